@@ -294,14 +294,15 @@ impl ScenarioInjector {
         let injector = processes::injector(&self.data_dir)?;
         let nodes = Vec::from_iter(injector.nodes.keys().cloned());
         let mut fault = fault.resolve_nodes(&nodes, |region| self.observations.leader(region.as_str()))?;
-        if let Some(spec) = fault.spec_mut() {
-            spec.resolve_names_in(&injector.cluster).await?;
+        if let Some(mut names) = fault.names() {
+            names.resolve_names_in(&injector.cluster).await?;
+            fault.set_names(names);
         }
         let effects = fault.effects(&nodes, self.seed)?;
         let ended_by_kill = self.faults_ended_by(&effects, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
         window.cut_links = cut_links(&effects, &nodes);
-        let applied = self.apply(plan_index, &injector, effects, fault.is_rule()).await;
+        let applied = self.apply(plan_index, &injector, effects, fault.is_rule).await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
         for (ended_index, effects) in ended_by_kill {
             let window_index = self.active[&ended_index].0;

@@ -1,14 +1,15 @@
-//! Implements the validation and the queries that involve several tables of a scenario, such as links and the topology.
+//! Validates and interprets a scenario's `[[link]]` and `[[expect]]` tables, and answers the other questions that involve
+//! several tables. For example, the time that a cluster may take to recover depends on its topology and its slowest link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyrum_node::topology::link::{self, LinkPlan};
-use keyrum_peers::{NodeName, SimulatedLink};
-use keyrum_types::{NodeId, Region};
+use keyrum_peers::SimulatedLink;
+use keyrum_types::Region;
 use toml::Spanned;
 
-use super::{ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Origin, Scenario, ValidationError};
+use super::{ExpectedVerdict, Scenario, ValidationError};
 use crate::experiment::{CheckResult, CheckVerdict};
 use crate::formatting::list;
 use crate::history_checks::{LIVE_CHECKS, checkers};
@@ -60,11 +61,11 @@ impl Scenario {
             + links.max().unwrap_or_default()
     }
 
-    /// Returns a failed check if a fault affects only operations that no built-in client calls. No seed can make such a
+    /// Returns a failed check if a table's `operations` are ones that no built-in client calls. No seed can make such a
     /// fault take effect, so the scenario is invalid, and the run is not merely inconclusive.
     pub fn check_faults_are_reachable(&self) -> Option<CheckResult> {
         let is_called = |operation: &String| OPERATIONS.iter().any(|called| called.name() == operation);
-        let findings = self.faults().filter_map(|fault| {
+        let findings = self.fault_tables.iter().map(Spanned::get_ref).filter_map(|fault| {
             let operations = fault.operations.as_ref()?;
             if operations.is_empty() || operations.iter().any(is_called) {
                 return None;
@@ -76,6 +77,7 @@ impl Scenario {
             );
             Some(Finding::new("scenario", message))
         });
+
         // A script can call any operation.
         let findings: Vec<Finding> = findings.filter(|_| self.script().is_none()).collect();
         (!findings.is_empty()).then(|| CheckResult::from_findings("scenario", findings))
@@ -86,6 +88,7 @@ impl Scenario {
         let names = self.topology.regions();
         let regions: Vec<Region> = names.iter().filter_map(|name| name.parse().ok()).collect();
         link::check(&self.links, &regions.iter().collect())?;
+
         let known: Vec<&str> = checkers().iter().map(|checker| checker.name).chain(LIVE_CHECKS).collect();
         let mut seen = BTreeSet::new();
         for expectation in &self.expectations {
@@ -98,74 +101,5 @@ impl Scenario {
             }
         }
         Ok(())
-    }
-
-    /// Checks that the node that a fault names can exist when the fault starts.
-    pub(super) fn check_target(&self, fault: &FaultPlan) -> Result<(), String> {
-        for node in fault.node.into_iter().chain(fault.peer) {
-            node.check_role(self.topology.nodes())?;
-        }
-        if let Some(peer) = fault.peer {
-            self.topology.check_node(peer)?;
-        }
-
-        // The remaining checks apply only to a `[[fault]]` table that names a node by ID.
-        let first_region = self.topology.regions().swap_remove(0);
-        let own = (fault.region.clone().unwrap_or(first_region), fault.node);
-        let parties = fault.parties().into_iter().map(|(region, node)| (region.to_string(), node));
-        for (region, node) in parties.chain([own]) {
-            if let (Some(NodeChoice::Number(node)), Origin::Listed) = (node, fault.origin) {
-                self.check_member(fault, &region, node)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that the topology has the links, and the API the errors, that a fault of `keyrum fault` needs.
-    pub(super) fn check_command(&self, fault: &FaultPlan) -> Result<(), String> {
-        let mut nodes = Vec::new();
-        for region in self.topology.regions().iter().flat_map(|name| name.parse::<Region>()) {
-            nodes.extend((1..=self.topology.nodes()).map(|id| NodeName { region: region.clone(), id }));
-        }
-        // Any two different nodes will do.
-        let mut id = 0;
-        let mut example = fault.with_node_ids(|_, node| {
-            id += 1;
-            node.check_role(self.topology.nodes()).map(|()| id)
-        })?;
-        // A logical ID can be checked only once the templates are installed.
-        if let Some(spec) = example.spec_mut()
-            && !self.topology.deployment().seed_files.is_empty()
-        {
-            spec.take_logical_key();
-        }
-        example.effects(&nodes, 0).map(drop)
-    }
-
-    /// Checks that a Region can have this node when a listed fault starts.
-    fn check_member(&self, fault: &FaultPlan, region: &String, node: NodeId) -> Result<(), String> {
-        let first_region = self.topology.regions().swap_remove(0);
-        // These are the faults of the same Region that may start earlier. If this fault waits for an event, any of them
-        // may.
-        let earlier_faults = || {
-            let in_region = |other: &FaultPlan| other.region.as_ref().unwrap_or(&first_region) == region;
-            self.faults().filter(move |other| in_region(other) && (other.at < fault.at || fault.when.is_some()))
-        };
-        let adds_node = |other: &&FaultPlan| other.kind.adds_node();
-        let highest = self.topology.nodes() + earlier_faults().filter(adds_node).count() as NodeId;
-        if node > highest {
-            return Err(format!("{region} has no node {node} at that time; its highest node id is {highest}"));
-        }
-        let removes_target = |other: &FaultPlan| {
-            other.kind == FaultKind::MemberRemoved
-                && other.node == Some(NodeChoice::Number(node))
-                && other.when.is_none()
-                && other.at < fault.at
-        };
-        if earlier_faults().any(removes_target) {
-            Err(format!("an earlier fault removes node {node} of {region}"))
-        } else {
-            Ok(())
-        }
     }
 }

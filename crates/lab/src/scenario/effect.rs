@@ -77,7 +77,7 @@ pub struct Link {
 }
 
 /// What happens to the traffic on a link.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub enum LinkChange {
     /// Nothing arrives. The backend may drop the traffic or hold it.
     Cut,
@@ -101,7 +101,7 @@ pub enum LinkChange {
 }
 
 /// How a node is stopped.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub enum StopMode {
     /// The process dies, and its unsynced writes survive.
     Kill,
@@ -117,7 +117,7 @@ pub enum StopMode {
 }
 
 /// How a disk misbehaves.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub enum DiskChange {
     /// Syncs fail after this many more.
     SyncFails(u64),
@@ -130,7 +130,7 @@ pub enum DiskChange {
 }
 
 /// How a node's clock is wrong. Offsets are in milliseconds.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ClockChange {
     /// The wall clock has this offset.
     Offset(i64),
@@ -154,7 +154,8 @@ impl Link {
 
     /// Returns the fault with which a real node makes this change, or `None` if TCP prevents it.
     pub fn node_fault(&self) -> Option<Fault> {
-        let (with, direction) = (self.scope.clone(), self.direction);
+        let with = self.scope.clone();
+        let direction = self.direction;
         Some(match self.change {
             LinkChange::Cut | LinkChange::Hold => Fault::Cut { with, direction },
             LinkChange::Delay { by_ms, jitter_ms } => Fault::Delay { with, direction, by_ms, jitter_ms },
@@ -197,6 +198,8 @@ pub fn cut_links(effects: &[Effect], nodes: &[NodeName]) -> BTreeSet<(String, St
         let Fault::Cut { with, direction } = part else {
             continue;
         };
+
+        // Name the far ends: the nodes of the same Region, and other Regions as a whole.
         let others = nodes.iter().filter(|other| *other != node);
         let (near, far): (Vec<_>, Vec<_>) = others.partition(|other| other.region == node.region);
         let regions = far.iter().map(|other| other.region.to_string());
@@ -206,6 +209,7 @@ pub fn cut_links(effects: &[Effect], nodes: &[NodeName]) -> BTreeSet<(String, St
             FaultScope::These(ends) => ends.iter().map(ToString::to_string).collect(),
             FaultScope::Clients => Vec::new(),
         };
+
         for end in ends {
             if *direction != Direction::In {
                 links.insert((node.to_string(), end.clone()));

@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ExecutionMode, StoreFault, Topology};
 pub(super) use descriptors::NO_POWER;
 
-/// A setting of a fault. Each variant is a field of [`FaultPlan`](super::FaultPlan), under its name in scenario files.
+/// A setting of a fault. Each variant is a field of a `[[fault]]` table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Setting {
     /// The duration of the fault.

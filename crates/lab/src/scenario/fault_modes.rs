@@ -1,11 +1,14 @@
 //! Says which mode can inject which fault: a running cluster, `keyrum lab sim` or `keyrum lab run`.
 //!
+//! For example, a simulation cannot inject `pause`, and a running cluster cannot inject `clock-off`. Each rejection
+//! names a mode that can.
+//!
 //! The reference's table of faults is generated from [`rows`], and `tests/lab/fault_table.rs` runs each of its cells.
 
 use keyrum_control::faults::grammar;
 
 use super::fault_kinds::{Example, NO_POWER};
-use super::{ExecutionMode, FaultKind, FaultPlan, Origin};
+use super::{ExecutionMode, FaultKind, Origin, ParsedFault};
 
 /// The options that change how a fault is injected, beyond those in the example of its kind.
 const VARIANTS: [&str; 14] = [
@@ -33,13 +36,13 @@ pub struct Row {
     pub kind: FaultKind,
     /// Why a running cluster cannot inject the fault, if it cannot.
     pub cluster_error: Option<String>,
-    plan: FaultPlan,
+    parsed: ParsedFault,
 }
 
 impl Row {
     /// Returns why a mode of the lab cannot inject the fault, if it cannot.
     pub fn lab_error(&self, mode: ExecutionMode) -> Option<String> {
-        self.plan.check_mode(mode).err()
+        self.parsed.check_mode(mode).err()
     }
 }
 
@@ -50,9 +53,10 @@ pub fn rows() -> Vec<Row> {
     });
     let row = |text| {
         let words = grammar::split(text).expect(text);
-        let plan = FaultPlan::from_words(&words, Origin::Listed).expect(text);
-        Row { words: text, kind: plan.kind, cluster_error: why_only_in_lab(&words), plan }
+        let parsed = ParsedFault::from_words(&words, Origin::Listed).expect(text);
+        Row { words: text, kind: parsed.plan.kind, cluster_error: why_only_in_lab(&words), parsed }
     };
+
     let mut rows = Vec::from_iter(examples.into_iter().chain(VARIANTS).map(row));
     rows.sort_by_key(|row| FaultKind::ALL.iter().position(|kind| *kind == row.kind));
     rows

@@ -1,13 +1,15 @@
-//! Maps a fault's name in a scenario file to its kind.
+//! Resolves the names in a [`FaultTable`]: that of its kind, and those of its nodes.
 //!
-//! A file may use the name of the kind itself. It may also use a name from `keyrum fault` and the control API, such as
-//! `cut`, in which case the fault's settings determine the kind.
+//! A table may use the name of the kind itself. It may also use a name from `keyrum fault`, and its settings then
+//! determine the kind. For example, `kind = "cut"` is `isolate` with `node = 2`, `one-way` if it also has
+//! `direction = "in"`, and `sever` without a node.
 
 use keyrum_peers::faults::PartitionShape;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::{Direction, FaultKind, FaultPlan, Origin};
+use super::fault_table::FaultTable;
+use super::{Direction, FaultKind, Origin};
 
 const CUT: &str = "cut";
 
@@ -20,6 +22,7 @@ fn parse_kind(text: &str) -> Result<FaultKind, String> {
     if text.contains(' ') {
         return Err(format!("a kind is one word; write `inject = {text:?}` in a [[fault]] table instead"));
     }
+
     let kind_names = FaultKind::ALL.map(|kind| (kind.name(), kind));
     let mut all = CLI_NAMES.iter().chain(&kind_names);
     let names: Vec<_> = all.clone().map(|(name, _)| *name).collect();
@@ -52,36 +55,23 @@ impl FaultKind {
     }
 }
 
-impl FaultPlan {
-    /// Resolves the fault's node settings, sets `kind` from its name, and removes the settings that only select the
-    /// kind. As on the command line, `cut` and `delay` apply to a whole Region unless they name a node.
-    pub(super) fn resolve(&mut self) -> Result<(), String> {
+impl FaultTable {
+    /// Turns `random = true` into the fault's origin.
+    pub(super) fn resolve_origin(&mut self) {
         if std::mem::take(&mut self.random) {
             self.origin = Origin::Random;
         }
-        if let Some(text) = self.inject.take() {
-            let timing = Self {
-                name: String::new(),
-                lasts: self.lasts,
-                when: self.when,
-                origin: self.origin,
-                ..Self::new(self.kind, self.at)
-            };
-            let has_only_timing = *self == timing;
-            self.replace_with_words(&text)?;
-            let error =
-                "a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`";
-            return has_only_timing.then_some(()).ok_or(error.to_owned());
-        }
-        if self.name.is_empty() {
-            "table".clone_into(&mut self.name);
-            return Err("missing field `inject` (or `kind`), as in inject = \"cut us-east-1/leader\"".to_owned());
-        }
+    }
+
+    /// Resolves the fault's node settings, sets `kind` from its name, and removes the settings that only select the
+    /// kind. As on the command line, `cut` and `delay` apply to a whole Region unless they name a node.
+    pub(super) fn resolve_names(&mut self) -> Result<(), String> {
         if let Some(node_setting) = self.node_setting.take() {
             self.node = Some(
                 node_setting.resolve(&mut self.region)?.ok_or("a fault needs one particular node, not \"random\"")?,
             );
         }
+
         // A `to` of the form `REGION/NODE` names another node instead of a Region.
         if let Some(to) = self.to.take_if(|to| to.contains('/')) {
             let (region, peer) = to.split_once('/').unwrap_or_default();
@@ -105,13 +95,6 @@ impl FaultPlan {
         };
         match self.shape {
             Some(_) => Err("only the fault kind `cut` accepts `shape`".to_owned()),
-            // The lab has these faults only in the words of `keyrum fault`.
-            None if matches!(self.kind, FaultKind::Lag | FaultKind::Hold | FaultKind::ReadFails) => {
-                self.check_settings()?;
-                let node = self.node.map(|node| format!("/{node}")).unwrap_or_default();
-                let region = self.region.as_deref().unwrap_or_default();
-                self.replace_with_words(&format!("{} {region}{node}", self.kind))
-            }
             None => Ok(()),
         }
     }
@@ -121,6 +104,7 @@ impl FaultPlan {
         // Both directions are the default, so treat that value as unset.
         self.direction.take_if(|direction| *direction == Direction::Both);
         let shape = self.shape.take();
+
         if self.clients.take() == Some(true) {
             return match (shape, self.node) {
                 (Some(_), _) => Err("`shape` cannot be combined with `clients`"),
@@ -129,6 +113,7 @@ impl FaultPlan {
             }
             .map_err(str::to_owned);
         }
+
         Ok(match shape {
             Some(shape) => FaultKind::of_shape(shape),
             None if self.node.is_none() => FaultKind::Sever,
@@ -178,6 +163,7 @@ mod tests {
         ] {
             assert_eq!(kind(fault), Ok(expected), "{fault}");
         }
+
         // Each row is an invalid fault, and the setting that its error must name.
         for (fault, setting) in [
             ("kind = 'kill'; shape = 'ring'", "`shape`"),

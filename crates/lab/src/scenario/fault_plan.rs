@@ -1,134 +1,54 @@
-//! Defines and validates a planned fault. It comes from a `[[fault]]` table of a scenario file, from a line of a
-//! script, or from the random planner.
+//! Defines a *planned fault*: the one form in which the simulator and the runner of real processes receive a fault.
+//!
+//! A fault can be written in several ways. These three have the same kind, targets and action:
+//!
+//! | Source | Spelling | Converted by |
+//! |---|---|---|
+//! | The words of `keyrum fault` | `delay 50ms us-east-1/leader` | `fault_command` |
+//! | A kind with its settings | `slow us-east-1/leader latency=50ms` | `fault_words`, then `fault_table` |
+//! | The fields of a table | `kind = "slow"`, `region = "us-east-1"`, `latency = "50ms"` | `fault_table` |
+//!
+//! Where released spellings behave differently, the conversion records the difference as a value, such as `is_rule`. No
+//! later step asks how the fault was written. When the fault is due, a backend calls [`FaultPlan::resolve_nodes`], which
+//! turns `leader` into a node ID, and then executes [`FaultPlan::effects`].
 
 use std::fmt;
 use std::time::Duration;
 
-use keyrum_control::faults::FaultSpec;
-use keyrum_peers::faults::PartitionShape;
-use keyrum_types::UnixMillis;
-use serde::Deserialize;
-use serde::de::{self, Deserializer};
+use keyrum_control::faults::{MockStore, OutageMode};
+use keyrum_control::logical_ids::KeyName;
+use keyrum_control::supervisor::protocol::Corruption;
+use keyrum_endpoint::api_faults::ApiFaultEffect;
+use keyrum_peers::faults::{Direction, HeldKey, PartitionShape};
+use keyrum_xks::KeyStoreFault;
 
-use super::{Direction, Event, ExecutionMode, FaultKind, NodeChoice, Rate, Setting, fault_names, time};
-use crate::formatting::{compact_duration, millis, shell_quote};
-use crate::node_choice::NodeSetting;
+use super::effect::{ClockChange, DiskChange, LinkChange, StopMode};
+use super::fault_table::FaultTable;
+use super::fault_targets::{End, Targets};
+use super::{Event, FaultKind};
+use crate::experiment::FaultWindow;
 
-/// A fault that is injected at a fixed time or on an event. A run is inconclusive unless each of these faults had an
-/// effect. Write `inject` and `at`, and optionally `for`, `when` and `random`. All other fields belong to the older
-/// form.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A fault, with its time and its targets.
+#[derive(Debug, Clone, PartialEq)]
 pub struct FaultPlan {
-    /// The fault, as the words after `keyrum fault`, such as `"delay 50ms us-east-1/leader"`.
-    #[serde(default)]
-    pub(super) inject: Option<String>,
-    /// The fault's words, unless it was written in an older form.
-    #[serde(skip)]
-    pub(super) words: Vec<String>,
-    /// The parsed words, if `keyrum fault` has this fault.
-    #[serde(skip)]
-    pub(crate) spec: Option<FaultSpec>,
-    /// In the older form, the name of a kind, or `"kill"`, `"cut"` or `"flip"`.
-    #[serde(default, rename = "kind", deserialize_with = "fault_names::known_name")]
-    pub(super) name: String,
-    /// The kind, resolved from `name` and the settings.
-    #[serde(skip)]
+    /// The kind under which the fault is counted and reported.
     pub kind: FaultKind,
-    /// For `cut`: partitions the Region's nodes from each other, as `keyrum fault cut --shape` does.
-    #[serde(default)]
-    pub(super) shape: Option<PartitionShape>,
-    /// When the fault begins, measured from the start of the clients. In a simulation, the nodes start at that moment
-    /// too, and elect their first leader shortly after it.
-    #[serde(deserialize_with = "time")]
-    pub at: Duration,
-    /// How long the fault lasts. The fault must end before the scenario's `minutes` are over. With `inject`, a fault
-    /// without a duration lasts until then.
-    #[serde(default, rename = "for", deserialize_with = "some_time")]
-    pub lasts: Option<Duration>,
-    /// An event, such as `"vote-won"`. From the time `at` on, the fault waits for this event, and `region` and `node`
-    /// default to the event's Region and node. Only simulations support events, and `certificates-end` does not.
-    #[serde(default)]
-    pub when: Option<Event>,
-    /// If `true`, the fault counts as a random one: it may have no effect, and a simulated partition drops its traffic
-    /// instead of holding it.
-    #[serde(default)]
-    pub(super) random: bool,
-    /// The name of the target Region. Default: the first Region.
-    #[serde(default)]
-    pub region: Option<String>,
-    /// The target node, resolved from `node_setting`. `None` means the leader.
-    #[serde(skip)]
-    pub node: Option<NodeChoice>,
-    /// The target node: `"leader"`, `"follower"`, `"follower2"` for the next follower, a node id, or a name that
-    /// includes the Region, such as `"us-east-1/2"` or `"us-east-1/leader"`. Default: `"leader"`.
-    #[serde(default, rename = "node")]
-    pub(super) node_setting: Option<NodeSetting>,
-    /// The Region at the other end of the affected links, or another node of the same Region, such as `"us-east-1/3"`.
-    /// `cut-courier` requires this field. Default: all others.
-    #[serde(default)]
-    pub to: Option<String>,
-    /// The node that `to` names.
-    #[serde(skip)]
-    pub peer: Option<NodeChoice>,
     /// Where the fault comes from.
-    #[serde(skip)]
     pub origin: Origin,
-    /// Whether a `time-passes` fault only records a script's `clock advance`, which moves the Regions' clocks together.
-    #[serde(skip)]
-    pub is_record_only: bool,
-    /// The direction of the traffic that is blocked. `one-way` requires `"in"` or `"out"`. Default: `"both"`.
-    #[serde(default)]
-    pub direction: Option<Direction>,
-    /// If `true`, the partition also separates the nodes from the endpoint and from all clients. Default: `false`.
-    #[serde(default)]
-    pub clients: Option<bool>,
-    /// The one simulated client host that is cut off, from 1 to 3. With `keyrum lab run`, the fault affects all
-    /// clients. Default: all hosts.
-    #[serde(default)]
-    pub client: Option<usize>,
-    /// The fate of the node's disk writes that were not yet synced. With `keyrum lab run`, `"lost"` and `"torn"`
-    /// require `--power-loss`. Default: `"kept"`.
-    #[serde(default)]
-    pub unsynced: Option<Unsynced>,
-    /// The number of disk syncs that still succeed before the fault takes effect. Default: `0`.
-    #[serde(default)]
-    pub after_syncs: Option<u64>,
-    /// The latency that the fault adds to messages, disk operations or key store responses.
-    #[serde(default, deserialize_with = "some_time")]
-    pub latency: Option<Duration>,
-    /// The clock offset, such as `"20s"`. A negative value, such as `"-5s"`, sets the clock back.
-    #[serde(default)]
-    pub by: Option<Offset>,
-    /// The percentage of TCP segments or requests that the fault affects, from 1 to 100.
-    #[serde(default)]
-    pub percent: Option<u64>,
-    /// The bandwidth limit, from `"1kbit"` to `"100Gbit"` per second. The units are `kbit`, `Mbit` and `Gbit`.
-    #[serde(default, deserialize_with = "some_rate")]
-    pub rate: Option<Rate>,
-    /// The number of days by which the fault advances the Region's clock.
-    #[serde(default)]
-    pub days: Option<u64>,
-    /// The injected response: the name of a KMS error such as `"ThrottlingException"`, `"silence"` for no response, or
-    /// a delay such as `"slow=300ms"`.
-    #[serde(default)]
-    pub answer: Option<String>,
-    /// The KMS operations that receive the injected response, such as `["Decrypt"]`. Default: all operations.
-    #[serde(default)]
-    pub operations: Option<Vec<String>>,
-    /// If `true`, the request is executed before the injected response replaces the real one. Default: `false`.
-    #[serde(default)]
-    pub after_change: Option<bool>,
-    /// If `true`, the fault affects the links between Regions instead of a node's links within its Region. It cannot be
-    /// combined with `node`. Default: `false`.
-    #[serde(default)]
-    pub between_regions: Option<bool>,
-    /// The number of requests that receive the injected response. Default: no limit.
-    #[serde(default)]
-    pub times: Option<u64>,
-    /// The rate of a monotonic clock, from 0.05 to 20. For example, `0.5` is half as fast as true time.
-    #[serde(default)]
-    pub speed: Option<f64>,
+    /// When the fault begins, or begins to wait for its event, measured from the start of the clients.
+    pub at: Duration,
+    /// How long the fault lasts. `None` if it is instantaneous, or lasts until it is healed.
+    pub lasts: Option<Duration>,
+    /// The event that the fault waits for.
+    pub when: Option<Event>,
+    /// The Region and the nodes that the fault affects.
+    pub targets: Targets,
+    /// Whether the fault also covers real nodes that are down, restart or join.
+    pub is_rule: bool,
+    /// What the fault does to its targets.
+    pub(crate) action: Action,
+    /// The words that describe the fault in traces and reports.
+    pub(super) text: Vec<Word>,
 }
 
 /// The source of a planned fault.
@@ -143,262 +63,154 @@ pub enum Origin {
     Random,
 }
 
+/// What a fault does. "The node" and "the Region" are those of its [`Targets`].
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Action {
+    /// Changes links of the node, or of all nodes of the Region. `direction` is as seen from those nodes.
+    Links { change: LinkChange, direction: Direction, traffic: Traffic },
+    /// Partitions the Region's nodes from each other. `cuts_clients` also cuts the clients off from the minority.
+    Partition { shape: PartitionShape, order: NodeOrder, cuts_clients: bool },
+    /// Holds back all traffic of the node.
+    Stall,
+    /// Makes the node's connections to its peers drop their data.
+    HalfOpen,
+    /// Lets the certificates of the Region's nodes expire.
+    ExpireCertificates,
+    /// Partitions the Region from the others, while all clocks advance by this many milliseconds.
+    Away(u64),
+    /// Fails the Region's requests, and partitions it from the others. Without `kms_only`, only the endpoint fails
+    /// requests, and the nodes do not know of the outage.
+    Outage { mode: OutageMode, kms_only: Option<bool> },
+    /// Replaces or delays responses.
+    Answer(Answer),
+    /// Hides new writes from readers.
+    Lag,
+    /// Holds back the messages between Regions, for one key or for all.
+    Hold { key: Option<KeyName<HeldKey>>, pending_rotations: bool },
+    /// Breaks one mock key store, or both.
+    KeyStore(KeyStoreFault, Option<MockStore>),
+    /// Stops the node.
+    Stop(StopMode),
+    /// Stops all nodes of the Region.
+    StopRegion(StopMode),
+    /// Makes the node's disk fail or slow down.
+    Disk(DiskChange),
+    /// Kills the node and corrupts this file, or else one that the backend chooses.
+    Corrupt(Corruption, Option<String>),
+    /// Restores the node's disk, at the end of the fault, to its state at the start.
+    RestoreDisk,
+    /// Kills the node and erases its disk.
+    EraseDisk,
+    /// Makes the node's clock wrong.
+    Clock(ClockChange),
+    /// Advances the Region's clock by this many milliseconds.
+    AdvanceClock(u64),
+    /// Only records that a script advances the Region's clock by this many milliseconds.
+    RecordClockAdvance(u64),
+    /// Adds a node to the Region.
+    AddMember,
+    /// Removes the node.
+    RemoveMember,
+    /// Makes the node write a snapshot.
+    Snapshot,
+    /// Makes the node write a snapshot, and purge its log.
+    Purge,
+    /// Starts a second process on the node's data directory.
+    SecondStart,
+    /// Rotates the Region's domain key, or destroys an old version.
+    RotateDomainKey,
+}
+
+/// The traffic that a fault on links affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    /// The traffic with other nodes.
+    Nodes,
+    /// The traffic with all clients, or with the one simulated client host that has this number.
+    Clients(Option<usize>),
+    /// The traffic with other nodes and with all clients.
+    NodesAndClients,
+}
+
+/// The order in which a Region's nodes take the positions of a partition shape. The first positions form the minority,
+/// and the middle one is the bridge. The examples have five nodes, of which node 3 is the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NodeOrder {
+    /// 1, 2, 3, 4, 5. The fault has no target node.
+    ById,
+    /// 3, 1, 2, 4, 5.
+    TargetFirst,
+    /// 3, 4, 5, 1, 2, which is rotated further for a bridge, until the target is in the middle.
+    Rotated,
+}
+
+/// The response that an `answer` fault injects, and the requests that get it. The fields are those of
+/// [`FaultSpec::Answer`](keyrum_control::faults::FaultSpec::Answer).
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Answer {
+    pub(super) answer: ApiFaultEffect,
+    pub(super) operations: Vec<String>,
+    pub(super) key: Option<String>,
+    pub(super) caller: Option<String>,
+    pub(super) share: Option<f64>,
+    /// Without a seed of its own, the fault draws its share of the requests from the run's seed.
+    pub(super) seed: Option<u64>,
+    pub(super) times: Option<u64>,
+    pub(super) after_change: bool,
+}
+
+/// A word of a fault's description.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Word {
+    /// A word that never changes.
+    Fixed(String),
+    /// The current name of a target. `written` is the user's own spelling, which applies until the nodes are resolved.
+    Target { end: End, written: Option<String> },
+}
+
 impl FaultPlan {
-    /// Returns a fault of this kind that starts at the time `at`, with no other settings.
+    /// Returns a fault of this kind that starts at the time `at`, with default settings.
     pub fn new(kind: FaultKind, at: Duration) -> Self {
-        Self {
-            name: kind.name().to_owned(),
-            kind,
-            inject: None,
-            words: Vec::new(),
-            spec: None,
-            shape: None,
-            at,
-            lasts: None,
-            when: None,
-            random: false,
-            region: None,
-            node: None,
-            node_setting: None,
-            to: None,
-            direction: None,
-            clients: None,
-            client: None,
-            unsynced: None,
-            after_syncs: None,
-            latency: None,
-            by: None,
-            percent: None,
-            rate: None,
-            days: None,
-            answer: None,
-            operations: None,
-            after_change: None,
-            between_regions: None,
-            times: None,
-            speed: None,
-            peer: None,
-            origin: Origin::default(),
-            is_record_only: false,
+        FaultTable { at, ..FaultTable::of_kind(kind) }.to_plan()
+    }
+
+    /// Returns the record of a fault that starts at `from_us`. Its nodes must already be resolved.
+    pub fn window(&self, from_us: u64) -> FaultWindow {
+        FaultWindow {
+            kind: self.kind.name().into(),
+            description: self.to_string(),
+            region: self.targets.only_region().map(|region| region.to_string()),
+            nodes: Vec::from_iter(self.targets.node_id()),
+            from_us,
+            scheduled: self.origin != Origin::Random,
+            ..FaultWindow::default()
         }
     }
 
-    /// Returns the settings that are specified, with their values in the syntax of a script.
-    fn specified_settings(&self) -> Vec<(Setting, String)> {
-        fn text(value: Option<impl ToString>) -> Option<String> {
-            value.map(|value| value.to_string())
+    /// Returns the multiple of the true rate at which the fault makes a monotonic clock run, if it changes that rate.
+    pub fn clock_rate(&self) -> Option<f64> {
+        match self.action {
+            Action::Clock(ClockChange::Rate(rate)) => Some(rate),
+            _ => None,
         }
-        fn lowercase_variant(value: Option<impl fmt::Debug>) -> Option<String> {
-            value.map(|value| format!("{value:?}").to_lowercase())
-        }
-        let time = |value: Option<Duration>| value.map(compact_duration);
-        let all = [
-            (Setting::Node, text(self.node)),
-            (Setting::To, self.to.clone().or(text(self.peer))),
-            (Setting::Rate, text(self.rate).map(|rate| rate.replace(' ', ""))),
-            (Setting::Direction, lowercase_variant(self.direction)),
-            (Setting::Clients, text(self.clients)),
-            (Setting::Client, text(self.client)),
-            (Setting::Unsynced, lowercase_variant(self.unsynced)),
-            (Setting::AfterSyncs, text(self.after_syncs)),
-            (Setting::Latency, time(self.latency)),
-            (Setting::By, text(self.by)),
-            (Setting::Percent, text(self.percent)),
-            (Setting::Days, text(self.days)),
-            (Setting::Answer, self.answer.clone()),
-            (Setting::Operations, self.operations.as_ref().map(|all| all.join(","))),
-            (Setting::AfterChange, text(self.after_change)),
-            (Setting::BetweenRegions, text(self.between_regions)),
-            (Setting::Times, text(self.times)),
-            (Setting::Speed, text(self.speed)),
-            (Setting::For, time(self.lasts)),
-        ];
-        all.into_iter().filter_map(|(setting, value)| Some((setting, value?))).collect()
     }
 
-    /// Checks that the fault has all settings that its kind requires, no others than it accepts, and valid values.
-    pub(super) fn check_settings(&self) -> Result<(), String> {
-        if self.spec.is_some() {
-            return Ok(());
+    /// Returns how far a `time-passes` fault advances its Region's clock, or 0 for any other fault.
+    pub(crate) fn advance_ms(&self) -> u64 {
+        match self.action {
+            Action::AdvanceClock(by_ms) | Action::RecordClockAdvance(by_ms) => by_ms,
+            _ => 0,
         }
-        let (kind, accepted) = (self.kind, self.kind.settings());
-        let specified: Vec<Setting> = self.specified_settings().into_iter().map(|(setting, _)| setting).collect();
-        // Reject a setting that the kind does not accept.
-        if let Some(unsupported) = specified.iter().find(|setting| !accepted.contains(setting)) {
-            let common = match self.origin {
-                Origin::Script => "",
-                _ if !self.words.is_empty() => "",
-                _ => "kind, at, region, ",
-            };
-            let names: String = accepted.iter().map(|setting| format!("{setting}, ")).collect();
-            return Err(format!("this fault does not accept `{unsupported}`; its settings are {common}{names}when"));
-        }
-        // Require the accepted settings that have no default.
-        let is_required = |setting: &&Setting| match (setting, kind) {
-            // A script can clear its faults with `heal`, so it needs `for` only if the effect depends on the duration.
-            (Setting::For, _) => {
-                self.origin != Origin::Script && self.words.is_empty()
-                    || matches!(kind, FaultKind::ClockDrift | FaultKind::Away)
-            }
-            (Setting::Percent, FaultKind::Answer) | (Setting::By, FaultKind::TimePasses) => false,
-            (Setting::Days, FaultKind::TimePasses) => self.by.is_none(),
-            _ => [
-                Setting::Latency,
-                Setting::Rate,
-                Setting::By,
-                Setting::Percent,
-                Setting::Days,
-                Setting::Answer,
-                Setting::Speed,
-            ]
-            .contains(setting),
-        };
-        if let Some(missing) = accepted.iter().filter(is_required).find(|setting| !specified.contains(setting)) {
-            return Err(format!("this fault requires `{missing}`"));
-        }
-        self.check_values()
-    }
-
-    /// Checks that a mode can inject the fault with its options. The error says why not, and names a mode that can.
-    pub(super) fn check_mode(&self, mode: ExecutionMode) -> Result<(), String> {
-        self.kind.check_mode(mode)?;
-        let loses_writes = !matches!(self.unsynced, None | Some(Unsynced::Kept));
-        if loses_writes && let Some(reason) = mode.power_loss_unsupported_reason() {
-            return Err(format!("`unsynced` must be \"kept\" here: {reason}"));
-        }
-        let reason = match self.spec.as_ref().filter(|_| mode == ExecutionMode::Simulation) {
-            Some(FaultSpec::DiskFull { after: 1.., .. }) => "a simulated disk is full at once; omit --after",
-            Some(FaultSpec::Flip { file: Some(_), .. }) => "in a simulation, the seed chooses the file; omit it",
-            _ => return Ok(()),
-        };
-        Err(format!("{reason}, or use `keyrum lab run`"))
-    }
-
-    /// Checks the ranges and the combinations of the settings' values.
-    fn check_values(&self) -> Result<(), String> {
-        let is_out_of_range = |value: Option<u64>, max| value.is_some_and(|value| !(1..=max).contains(&value));
-        let problem = match self.kind {
-            _ if is_out_of_range(self.percent, 100) => "`percent` must be from 1 to 100",
-            _ if is_out_of_range(self.times, u64::MAX) => "`times` must be at least 1",
-            _ if is_out_of_range(self.client.map(|client| client as u64), 3) => {
-                "`client` must be from 1 to 3, the number of a client host"
-            }
-            _ if self.speed.is_some_and(|speed| !(0.05..=20.0).contains(&speed) || speed == 1.0) => {
-                "`speed` must be from 0.05 to 20, and not 1"
-            }
-            _ if self.between_regions == Some(true) && self.node.is_some() => {
-                "`node` selects a node's links inside its Region, and `between_regions` selects the links between Regions; set only one of them"
-            }
-            _ if self.peer.is_some() && self.peer == self.node => {
-                "both ends of the link are the same node; name two nodes"
-            }
-            FaultKind::OneWay if self.direction.unwrap_or_default() == Direction::Both => {
-                "this fault requires `direction` to be \"in\" or \"out\""
-            }
-            FaultKind::CutPair if self.to.is_some() => {
-                "`to` must name a node of the same Region, such as \"us-east-1/3\""
-            }
-            FaultKind::Sever | FaultKind::Distant | FaultKind::CutCourier if self.peer.is_some() => {
-                "`to` must name a Region"
-            }
-            FaultKind::TimePasses if self.days.is_some() && self.by.is_some() => "set only one of `days` and `by`",
-            FaultKind::TimePasses if self.by.is_some_and(|by| by.0 < 0) => "a Region's clock cannot go back",
-            FaultKind::TimePasses | FaultKind::Away if self.advance_ms() > 36_500 * UnixMillis::DAY_MS => {
-                "a clock can advance by at most 100 years"
-            }
-            _ => return Ok(()),
-        };
-        Err(problem.to_owned())
-    }
-
-    /// Returns how far the fault advances a Region's clock.
-    pub fn advance_ms(&self) -> u64 {
-        let days_ms = self.days.unwrap_or(0).saturating_mul(UnixMillis::DAY_MS);
-        self.by.map_or(days_ms, |by| by.0.unsigned_abs())
-    }
-
-    /// Returns the fault's latency in milliseconds, which is at least 1.
-    pub fn latency_ms(&self) -> u64 {
-        self.latency.map_or(1, millis).max(1)
     }
 }
 
 /// Formats the fault like a script's `fault` line, such as `cut us-east-1/2 --for 3s`.
 impl fmt::Display for FaultPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.spec.is_some() {
-            return f.write_str(&Vec::from_iter(self.words.iter().map(|word| shell_quote(word))).join(" "));
-        }
-        let is_older = self.words.is_empty();
-        let setting_text = |name: String, value: &str| match value {
-            _ if is_older => format!(" {name}={value}"),
-            "true" => format!(" --{}", name.replace('_', "-")),
-            _ => format!(" --{} {value}", name.replace('_', "-")),
-        };
-        f.write_str(if is_older { self.kind.name() } else { &self.name })?;
-        let node = |node: NodeChoice| match &self.region {
-            Some(region) => format!("{region}/{node}"),
-            None => node.to_string(),
-        };
-        let targets = [self.node.map(node).or(self.region.clone()), self.peer.map(node).or(self.to.clone())];
-        for target in targets.into_iter().flatten() {
-            write!(f, " {target}")?;
-        }
-        for (setting, value) in self.specified_settings() {
-            if !matches!(setting, Setting::Node | Setting::To) && value != "false" {
-                f.write_str(&setting_text(setting.to_string(), &value))?;
-            }
-        }
-        self.when.map_or(Ok(()), |event| f.write_str(&setting_text("when".to_owned(), event.name())))
+        let words = self.text.iter().filter_map(|word| match word {
+            Word::Fixed(text) => Some(text.clone()),
+            Word::Target { end, written } => written.clone().or_else(|| self.targets.name(*end)),
+        });
+        f.write_str(&Vec::from_iter(words).join(" "))
     }
-}
-
-/// The `unsynced` setting determines what a crash does to disk writes that were not yet synced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Unsynced {
-    /// The writes survive, because only the process is killed.
-    Kept,
-    /// The writes are lost, as in a power failure.
-    Lost,
-    /// Each write independently survives, is lost, is partly written or is corrupted, as in a power failure.
-    Torn,
-}
-
-/// A clock offset in milliseconds. A negative offset means that the clock is behind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Offset(pub i64);
-
-impl fmt::Display for Offset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sign = if self.0 < 0 { "-" } else { "" };
-        write!(f, "{sign}{}", compact_duration(Duration::from_millis(self.0.unsigned_abs())))
-    }
-}
-
-impl<'de> Deserialize<'de> for Offset {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let magnitude = text.trim_start_matches('-');
-        let by = humantime::parse_duration(magnitude).ok();
-        let ms = by.and_then(|by| i64::try_from(by.as_millis()).ok());
-        match ms.filter(|ms| *ms > 0) {
-            Some(ms) if text.starts_with('-') => Ok(Self(-ms)),
-            Some(ms) => Ok(Self(ms)),
-            None => Err(de::Error::custom(format!(
-                "{text:?} is not a valid clock offset; use a value such as 500ms or 1h, or -5s \
-                 for a clock that is behind"
-            ))),
-        }
-    }
-}
-
-/// Deserializes a duration for an optional field.
-pub(super) fn some_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-    time(deserializer).map(Some)
-}
-
-/// Deserializes a bandwidth for an optional field.
-fn some_rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Rate>, D::Error> {
-    String::deserialize(deserializer)?.parse().map(Some).map_err(de::Error::custom)
 }

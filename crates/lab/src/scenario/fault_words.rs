@@ -1,14 +1,26 @@
-//! Turns the words of a script's `fault` line, or of a table's `inject`, into a [`FaultPlan`].
+//! Parses a fault as the user wrote it: the words of a script's `fault` line, or a `[[fault]]` table with or without
+//! `inject`.
 //!
-//! The [`grammar`] of `keyrum fault` parses every fault that a running cluster has, after the lab has removed its own
-//! options, such as `--when`. The lab's other faults have the form `KIND [TARGET [TARGET]] [--SETTING VALUE]...`, which
-//! maps to the fields of a `[[fault]]` table. So does the *older form* of released scripts, with `SETTING=VALUE`.
+//! Words have one of three syntaxes:
+//!
+//! | Example | Syntax | Parser |
+//! |---|---|---|
+//! | `delay 50ms us-east-1/2 --for 5s --when vote-won` | A fault of `keyrum fault` | The command line's [`grammar`] |
+//! | `clock-off us-east-1/2 --by 20s --for 5s` | A kind, its targets, and its settings as options | [`FaultTable`] |
+//! | `slow us-east-1/2 latency=50ms for=5s` | The *older form*, which only a script accepts | [`FaultTable`] |
+//!
+//! In the first example, the lab removes its own option `--when`, and the grammar parses the rest. The second becomes
+//! the table `kind = "clock-off"`, `node = "us-east-1/2"`, `by = "20s"`, `for = "5s"`, and the third likewise.
+//!
+//! Some words fit more than one syntax, such as `kill us-east-1`. [`ParsedFault::from_words`] chooses the meaning that
+//! released versions give them.
 
 use keyrum_control::faults::grammar;
 use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::fault_table::{FaultTable, Syntax};
 use super::{FaultKind, FaultPlan, Origin, Setting};
 use crate::formatting::compact_duration;
 
@@ -18,8 +30,67 @@ const SWITCHES: [&str; 3] = ["clients", "after_change", "between_regions"];
 /// The names in arguments of `keyrum fault` that look like settings, such as `slow=300ms`.
 const NAMED_ARGUMENTS: [&str; 4] = ["slow", "refuses", "forgets", "rotates"];
 
-impl FaultPlan {
-    /// Parses a fault whose targets contain no variables. It is not yet checked against a topology or a mode.
+/// A fault that is not yet checked against a topology or a mode. Only its plan outlasts that check.
+pub(crate) struct ParsedFault {
+    pub(crate) plan: FaultPlan,
+    /// The name and the settings as they were written, to which error messages refer.
+    pub(super) table: FaultTable,
+}
+
+impl FaultTable {
+    /// Parses a `[[fault]]` table of a scenario file. After an error, `name` is the fault's name for the message.
+    pub(super) fn parse(&mut self) -> Result<ParsedFault, String> {
+        self.resolve_origin();
+        if let Some(text) = self.inject.take() {
+            return self.parse_inject(&text);
+        }
+
+        if self.name.is_empty() {
+            "table".clone_into(&mut self.name);
+            return Err("missing field `inject` (or `kind`), as in inject = \"cut us-east-1/leader\"".to_owned());
+        }
+        self.resolve_names()?;
+        ParsedFault::from_table(self.clone())
+    }
+
+    /// Parses the `text` of this table's `inject`.
+    fn parse_inject(&mut self, text: &str) -> Result<ParsedFault, String> {
+        let timing = Self { at: self.at, lasts: self.lasts, when: self.when, origin: self.origin, ..Self::default() };
+        let has_only_timing = *self == timing;
+
+        let words = grammar::split(text)?;
+        self.name = words.first().cloned().unwrap_or_default();
+        let parsed = self.parse_with_timing(words, self.origin)?;
+
+        if !has_only_timing {
+            self.name = parsed.table.name;
+            let error =
+                "a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`";
+            return Err(error.to_owned());
+        }
+        Ok(parsed)
+    }
+
+    /// Parses the words of a fault that has this table's `at`, `for` and `when`.
+    fn parse_with_timing(&self, mut words: Vec<String>, origin: Origin) -> Result<ParsedFault, String> {
+        if !words.is_empty() {
+            words.extend(self.lasts.into_iter().flat_map(|lasts| ["--for".to_owned(), compact_duration(lasts)]));
+            words.extend(self.when.into_iter().flat_map(|event| ["--when".to_owned(), event.to_string()]));
+        }
+
+        let mut parsed = ParsedFault::from_words(&words, origin)?;
+        parsed.plan.at = self.at;
+        Ok(parsed)
+    }
+}
+
+impl ParsedFault {
+    /// Returns whether the fault was written in the words of `keyrum fault`, whose grammar has validated its values.
+    pub(crate) fn is_command(&self) -> bool {
+        self.table.syntax == Syntax::Command
+    }
+
+    /// Parses the words of a fault whose targets contain no variables.
     pub(crate) fn from_words(words: &[String], origin: Origin) -> Result<Self, String> {
         let (name, arguments) = words.split_first().ok_or("expected a fault, such as `cut us-east-1/leader`")?;
         if ["heal", "status"].contains(&name.as_str()) {
@@ -29,6 +100,7 @@ impl FaultPlan {
                     .to_owned(),
             );
         }
+
         let may_be_older = origin == Origin::Script && !arguments.iter().any(|word| is_option(word));
         if let Some((setting, value)) = older_setting(arguments) {
             if may_be_older {
@@ -39,12 +111,14 @@ impl FaultPlan {
                  the fault as for `keyrum fault`, such as `delay 50ms us-east-1/2 --for 5s`"
             ));
         }
+
         // Released scripts give these lines another meaning than `keyrum fault` does.
         let names_region = matches!(arguments, [word] if word.parse::<Region>().is_ok());
         let differs = names_region && ["outage", "store-forgets", "store-rotates"].contains(&name.as_str());
         if !grammar::is_fault(name) || may_be_older && differs {
             return Self::from_settings(words, origin);
         }
+
         Self::from_command(words, origin).or_else(|error| {
             // An event can supply the target that the command line requires.
             let has_event = arguments.iter().any(|word| word.starts_with("--when"));
@@ -60,21 +134,6 @@ impl FaultPlan {
         })
     }
 
-    /// Replaces the fault of a table with the one that `text` describes, and keeps its timing.
-    pub(super) fn replace_with_words(&mut self, text: &str) -> Result<(), String> {
-        let mut words = grammar::split(text)?;
-        self.name = words.first().cloned().unwrap_or_default();
-        if !words.is_empty() {
-            let timing =
-                [("--for", self.lasts.map(compact_duration)), ("--when", self.when.map(|event| event.to_string()))];
-            for (option, value) in timing {
-                words.extend(value.into_iter().flat_map(|value| [option.to_owned(), value]));
-            }
-        }
-        *self = Self { at: self.at, ..Self::from_words(&words, self.origin)? };
-        Ok(())
-    }
-
     /// Parses a fault of `keyrum fault`, with the options that the lab adds to it.
     fn from_command(words: &[String], origin: Origin) -> Result<Self, String> {
         let lab_options: &[&str] = match words[0].as_str() {
@@ -83,7 +142,10 @@ impl FaultPlan {
             "flip" | "tear" => &["--when", "--for"],
             _ => &["--when"],
         };
-        let (mut command, mut settings, mut rest) = (Vec::new(), Map::new(), words.iter());
+
+        let mut command = Vec::new();
+        let mut settings = Map::new();
+        let mut rest = words.iter();
         while let Some(word) = rest.next() {
             if lab_options.contains(&word.split('=').next().unwrap_or_default()) {
                 add_setting(&mut settings, word, &mut rest)?;
@@ -91,33 +153,39 @@ impl FaultPlan {
                 command.push(word.clone());
             }
         }
-        let mut fault = deserialize(settings, origin)?;
-        fault.name = words[0].clone();
-        fault.words = words.to_vec();
-        fault.set_request(grammar::parse(&command)?)?;
-        Ok(fault)
+
+        let table = FaultTable { name: words[0].clone(), syntax: Syntax::Command, ..deserialize(settings, origin)? };
+        let plan = FaultPlan::from_request(grammar::parse(&command)?, words, &table)?;
+        Ok(Self { plan, table })
     }
 
     /// Parses a kind, its targets and its settings.
     fn from_settings(words: &[String], origin: Origin) -> Result<Self, String> {
-        let (name, arguments) = (words[0].as_str(), &words[1..]);
+        let name = words[0].as_str();
+        let arguments = &words[1..];
         let is_target = |word: &&String| !word.contains('=') && !is_option(word);
         let (targets, rest) = arguments.split_at(arguments.iter().take_while(is_target).count());
-        let (mut settings, mut rest) = (Map::new(), rest.iter());
+
+        // Collect the fields of a table: the settings, the targets and the kind.
+        let mut settings = Map::new();
+        let mut rest = rest.iter();
         while let Some(word) = rest.next() {
             add_setting(&mut settings, word, &mut rest)?;
         }
         check_options(name, arguments)?;
+
         let names_node = targets.first().is_some_and(|first| first.contains('/'));
         let first_field = if names_node { "node" } else { "region" };
         for (field, target) in [first_field, "to"].into_iter().zip(targets) {
             settings.insert(field.to_owned(), json!(target));
         }
+
         let kills_region =
             matches!(name, "kill" | "crash") && targets.len() == 1 && !names_node && !settings.contains_key("when");
         let kind = if kills_region { FaultKind::Blackout.name() } else { name };
         settings.insert("kind".to_owned(), json!(kind));
-        let mut fault = deserialize(settings, origin)?;
+
+        let mut table = deserialize(settings, origin)?;
         let is_invalid = |target: &&String| !target.contains('/') && target.parse::<Region>().is_err();
         if let Some(word) = targets.iter().find(is_invalid).or(targets.get(2)) {
             return Err(format!(
@@ -125,21 +193,41 @@ impl FaultPlan {
                  arguments of `keyrum fault`, write each option as in `--for 5s`"
             ));
         }
-        if older_setting(arguments).is_none() {
-            fault.words = words.to_vec();
-        }
-        fault.resolve()?;
+
+        table.syntax = if older_setting(arguments).is_some() { Syntax::Fields } else { Syntax::Options };
+        table.resolve_origin();
+        table.resolve_names()?;
         // A link fault that names a Region but no node affects that Region's links to the other Regions.
-        if fault.kind.settings().contains(&Setting::BetweenRegions) && !names_node && !targets.is_empty() {
-            fault.between_regions = Some(true);
+        if table.kind.settings().contains(&Setting::BetweenRegions) && !names_node && !targets.is_empty() {
+            table.between_regions = Some(true);
         }
-        fault.check_settings()?;
+        table.check_settings()?;
+
         // An event supplies a node, and these two partitions default to the leader.
+        let parsed = Self::from_table(table)?;
+        let fault = &parsed.plan;
         let has_default_node = fault.when.is_some() || matches!(fault.kind, FaultKind::Minority | FaultKind::Bridge);
-        if fault.has_node() && !names_node && !has_default_node {
-            return Err(format!("this fault needs a node, such as {}/leader", fault.region()));
+        if fault.targets.has_node && !names_node && !has_default_node {
+            return Err(format!("this fault needs a node, such as {}/leader", fault.targets.region()));
         }
-        Ok(fault)
+        Ok(parsed)
+    }
+
+    /// Converts a table whose names are resolved.
+    fn from_table(table: FaultTable) -> Result<Self, String> {
+        if !matches!(table.kind, FaultKind::Lag | FaultKind::Hold | FaultKind::ReadFails) {
+            return Ok(Self { plan: table.to_plan(), table });
+        }
+
+        // The lab has these kinds only in the words of `keyrum fault`, so write the table that way. Do not parse the
+        // words as a script's, because invalid ones would fall back to a table again.
+        table.check_settings()?;
+        let region = table.region.as_deref().unwrap_or_default();
+        let node = table.node.map(|node| format!("/{node}")).unwrap_or_default();
+        let words = grammar::split(&format!("{} {region}{node}", table.kind))?;
+        let mut parsed = table.parse_with_timing(words, Origin::Listed)?;
+        parsed.plan.origin = table.origin;
+        Ok(parsed)
     }
 }
 
@@ -152,9 +240,11 @@ fn check_options(name: &str, arguments: &[String]) -> Result<(), String> {
     let Some(kind) = FaultKind::from_name(name) else {
         return Ok(());
     };
+
     let settings = kind.settings().iter().filter(|setting| !matches!(setting, Setting::Node | Setting::To));
     let mut known = Vec::from_iter(settings.map(|setting| format!("--{setting}").replace('_', "-")));
     known.push("--when".to_owned());
+
     let mut options = arguments.iter().filter(|word| is_option(word)).filter_map(|word| word.split('=').next());
     match options.find(|option| !known.contains(&option.replace('_', "-"))) {
         Some(option) => Err(format!("unknown option {option}; this fault has {}", known.join(", "))),
@@ -185,6 +275,7 @@ fn add_setting(
         None if SWITCHES.contains(&field.as_str()) => "true",
         None => rest.next().ok_or_else(|| format!("{name} needs a value"))?,
     };
+
     let value = match field.as_str() {
         "node" | "region" | "to" => {
             return Err("name the targets before the settings, as in `cut us-east-1/leader`".to_owned());
@@ -197,15 +288,16 @@ fn add_setting(
         // Numbers and Booleans get their types.
         _ => serde_json::from_str(text).unwrap_or(json!(text)),
     };
+
     match settings.insert(field, value) {
         Some(_) if is_option(word) => Err(format!("{name} is given twice; keep one")),
         _ => Ok(()),
     }
 }
 
-/// Builds a fault from the fields of a table. The caller sets its start time.
-fn deserialize(mut settings: Map<String, Value>, origin: Origin) -> Result<FaultPlan, String> {
+/// Builds a table from its fields. The caller sets the start time.
+fn deserialize(mut settings: Map<String, Value>, origin: Origin) -> Result<FaultTable, String> {
     settings.insert("at".to_owned(), json!("0s"));
-    let fault = FaultPlan::deserialize(Value::Object(settings)).map_err(|error| error.to_string())?;
-    Ok(FaultPlan { origin, ..fault })
+    let table = FaultTable::deserialize(Value::Object(settings)).map_err(|error| error.to_string())?;
+    Ok(FaultTable { origin, ..table })
 }

@@ -3,23 +3,35 @@
 //!
 //! The same file format serves both execution modes: `keyrum lab sim` simulates a scenario, and `keyrum lab run` runs
 //! it on real processes. A scenario is validated for its [`ExecutionMode`] before anything starts, and an error names
-//! the line of the file. The `planner` module chooses the faults for a seed, and `injection` translates each into its
-//! [`effect`]s.
+//! the line of the file.
+//!
+//! Most modules here concern faults. In the order in which a fault passes through them:
+//!
+//! | Step | Modules |
+//! |---|---|
+//! | Parse a table or a script's line | `fault_words`, `fault_table`, `fault_names` |
+//! | Convert it into a [`FaultPlan`] | `fault_command`, `fault_table::convert`, `fault_plan` |
+//! | Check it against the mode and the topology | `fault_checks`, `fault_kinds` |
+//! | Add the random faults of a seed | `planner` |
+//! | Resolve roles such as `leader`, when it is due | `fault_targets` |
+//! | Translate it for a backend | `injection`, [`effect`] |
 //!
 //! The doc comments of the file's fields are copied into `docs/reference/scenario.md`.
 //! `cluster-config/experiments/all-faults.toml` explains every setting with an example.
 
+mod cross_table;
 pub mod effect;
 mod events;
+mod fault_checks;
+mod fault_command;
 mod fault_kinds;
 pub mod fault_modes;
+mod fault_names;
 mod fault_plan;
+mod fault_table;
+mod fault_targets;
 mod fault_words;
 mod injection;
-mod workloads;
-
-mod cross_table;
-mod fault_names;
 mod key_store_faults;
 mod limits;
 mod overrides;
@@ -28,6 +40,7 @@ mod planner;
 mod tests;
 mod topology;
 mod without;
+mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -44,14 +57,16 @@ use toml::de::DeTable;
 use crate::formatting::list;
 pub use crate::names::REGIONS;
 use crate::script::Script;
-use crate::workload::WorkloadKind;
 
 pub use crate::node_choice::NodeChoice;
 pub use events::Event;
 use fault_kinds::RandomUse;
 pub use fault_kinds::{Component, FaultKind, Setting};
-use fault_plan::some_time;
-pub use fault_plan::{FaultPlan, Offset, Origin, Unsynced};
+pub(crate) use fault_plan::Action;
+pub use fault_plan::{FaultPlan, Origin};
+use fault_table::FaultTable;
+pub use fault_targets::Targets;
+pub(crate) use fault_words::ParsedFault;
 pub use key_store_faults::StoreFault;
 pub use keyrum_peers::faults::{Direction, Rate};
 pub use limits::NodeLimits;
@@ -103,7 +118,7 @@ pub struct Scenario {
     pub random: Option<Random>,
     /// Faults that are injected at fixed times, each in a `[[fault]]` table.
     #[serde(default, rename = "fault")]
-    faults: Vec<Spanned<FaultPlan>>,
+    fault_tables: Vec<Spanned<FaultTable>>,
     /// Groups of clients, each in a `[[workload]]` table. Default: the lab's standard clients, or none with a script.
     #[serde(default, rename = "workload")]
     workload_tables: Vec<Spanned<WorkloadTable>>,
@@ -117,6 +132,9 @@ pub struct Scenario {
     /// Values that the script uses as `$NAME`, and that `--set values.NAME=VALUE` and `--vary` can replace.
     #[serde(default)]
     values: BTreeMap<String, ScriptValue>,
+    /// The faults that `fault_tables` describe.
+    #[serde(skip)]
+    faults: Vec<FaultPlan>,
     /// The parsed script.
     #[serde(skip)]
     parsed: Option<Rc<Script>>,
@@ -320,6 +338,7 @@ impl Scenario {
             }
             invalid(offset, message)
         };
+
         // Parse the TOML and apply the overrides.
         let mut table = DeTable::parse(text).map_err(malformed)?;
         for setting in overrides {
@@ -327,12 +346,17 @@ impl Scenario {
         }
         let mut scenario = Self::deserialize(toml::Deserializer::from(table)).map_err(malformed)?;
         scenario.overrides = overrides.to_vec();
+
         // Resolve node names and fault kinds.
-        for fault in &mut scenario.faults {
-            let offset = fault.span().start;
-            let fault = fault.get_mut();
-            let resolved = fault.resolve();
-            resolved.map_err(|message| invalid(Some(offset), format!("fault {}: {message}", fault.name)))?;
+        let mut faults = Vec::new();
+        for table in &mut scenario.fault_tables {
+            let span = table.span();
+            let table = table.get_mut();
+            let parsed = table.parse();
+            let parsed =
+                parsed.map_err(|message| invalid(Some(span.start), format!("fault {}: {message}", table.name)))?;
+            scenario.faults.push(parsed.plan.clone());
+            faults.push(Spanned::new(span, parsed));
         }
         for workload in &mut scenario.workload_tables {
             let offset = workload.span().start;
@@ -341,8 +365,9 @@ impl Scenario {
             let settled = workload.resolve_routes();
             settled.map_err(|message| invalid(Some(offset), format!("workload {kind}: {message}")))?;
         }
+
         // Validate the tables first, because the script is checked against them.
-        scenario.check(execution_mode).map_err(|(offset, message)| invalid(Some(offset), message))?;
+        scenario.check(&faults, execution_mode).map_err(|(offset, message)| invalid(Some(offset), message))?;
         let parsed = scenario.parse_script(text, execution_mode);
         scenario.parsed = parsed.map_err(|(offset, message)| invalid(Some(offset), message))?.map(Rc::new);
         Ok(scenario)
@@ -357,6 +382,7 @@ impl Scenario {
         // TOML drops a line break that follows the opening quotes.
         let skipped = usize::from(literal.trim_start_matches(['"', '\'']).starts_with(['\r', '\n']));
         let first_line = before.matches('\n').count() + 1 + skipped;
+
         let values = self.values.iter().map(|(name, value)| {
             let text = match value {
                 ScriptValue::Text(text) => text.clone(),
@@ -366,6 +392,7 @@ impl Scenario {
             (name.clone(), text)
         });
         let parsed = Script::parse(source.get_ref(), first_line, values.collect(), self, execution_mode);
+
         // Convert the error's line number into a byte offset in the file.
         parsed.map(Some).map_err(|(line, message)| {
             let lines = text.split_inclusive('\n').take(line - 1);
@@ -376,21 +403,6 @@ impl Scenario {
     /// Returns the scenario's script, if it has one.
     pub fn script(&self) -> Option<&Rc<Script>> {
         self.parsed.as_ref()
-    }
-
-    /// Builds and validates the fault of a script's `fault` line from its words.
-    pub(crate) fn script_fault(&self, words: &[String], execution_mode: ExecutionMode) -> Result<FaultPlan, String> {
-        let mut fault = FaultPlan::from_words(words, Origin::Script)?;
-        if fault.kind == FaultKind::CertificatesEnd {
-            return Err("certificates expire at a fixed time, so this fault needs a [[fault]] table".to_owned());
-        }
-        self.check_fault(&fault, execution_mode)?;
-        // A fault that waits for an event takes the event's Region. An `answer` fault and all other faults default to
-        // the first Region.
-        if fault.when.is_none() || fault.kind == FaultKind::Answer {
-            fault.region.get_or_insert_with(|| self.topology.regions().swap_remove(0));
-        }
-        Ok(fault)
     }
 
     /// Returns the length of the period in which faults are injected, in minutes.
@@ -411,7 +423,7 @@ impl Scenario {
 
     /// Returns the faults of the `[[fault]]` tables.
     pub fn faults(&self) -> impl Iterator<Item = &FaultPlan> {
-        self.faults.iter().map(Spanned::get_ref)
+        self.faults.iter()
     }
 
     /// Returns the fault kinds that the `[[fault]]` tables and the `[random]` table name explicitly.
@@ -437,8 +449,8 @@ impl Scenario {
         self.workload_tables.iter().map(Spanned::get_ref)
     }
 
-    /// Validates every table of the scenario, except the script.
-    fn check(&self, execution_mode: ExecutionMode) -> Result<(), ValidationError> {
+    /// Validates every table of the scenario, except the script. `faults` are its parsed `[[fault]]` tables.
+    fn check(&self, faults: &[Spanned<ParsedFault>], execution_mode: ExecutionMode) -> Result<(), ValidationError> {
         if !MINUTES.contains(self.minutes.get_ref()) {
             let (min, max) = (MINUTES.start(), MINUTES.end());
             let message = format!("`minutes` must be from {min} to {max}");
@@ -452,15 +464,19 @@ impl Scenario {
             let message = "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
             return Err((limits.span().start, message.to_owned()));
         }
+
         self.topology.check()?;
         if let Some(random) = &self.random {
             random.check(execution_mode, &self.topology)?;
         }
-        for fault in &self.faults {
+
+        for fault in faults {
             let offset = fault.span().start;
-            let checked = self.check_fault(fault.get_ref(), execution_mode);
-            checked.map_err(|message| (offset, format!("fault {}: {message}", fault.get_ref().name)))?;
+            let fault = fault.get_ref();
+            self.check_fault(fault, execution_mode)
+                .map_err(|message| (offset, format!("fault {}: {message}", fault.table.name)))?;
         }
+
         for workload in &self.workload_tables {
             let offset = workload.span().start;
             let WorkloadTable { kind, region, .. } = workload.get_ref();
@@ -469,72 +485,8 @@ impl Scenario {
             let checked = workload.get_ref().to_workload(&self.topology);
             checked.map_err(|message| (offset, format!("workload {kind}: {message}")))?;
         }
-        self.check_links_and_expectations()
-    }
 
-    /// Checks that a fault is valid for the execution mode, the topology and the length of the run.
-    fn check_fault(&self, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
-        fault.check_mode(execution_mode)?;
-        // For a network fault of `keyrum fault`, `check_command` finds out whether its links exist.
-        if fault.spec.is_none() || fault.kind.component() == Component::Disk {
-            fault.kind.check(execution_mode, &self.topology)?;
-        }
-        fault.check_settings()?;
-        // The standard workloads and a script can use custom key stores too.
-        let has_stores = self.workload_tables().next().is_none()
-            || self.script.is_some()
-            || self.workload_tables().any(|workload| workload.kind == WorkloadKind::KeyStores.name());
-        if matches!(fault.kind, FaultKind::Store(_)) && execution_mode == ExecutionMode::Simulation && !has_stores {
-            return Err("no workload uses a custom key store; add a [[workload]] with kind = \"key-stores\"".to_owned());
-        }
-        let run_duration = Duration::from_secs_f64(self.minutes() * 60.0);
-        let ends_at = fault.at + fault.lasts.unwrap_or_default();
-        if ends_at >= run_duration && self.script.is_none() {
-            return Err(format!(
-                "this fault ends {} s after the clients start, but the run lasts only {} s; make \
-                 the fault end earlier or increase `minutes`",
-                ends_at.as_secs_f64(),
-                run_duration.as_secs_f64()
-            ));
-        }
-        let is_between_regions = fault.between_regions == Some(true);
-        if is_between_regions && self.topology.regions().len() < 2 {
-            return Err("`between_regions` requires two Regions, but the topology has only one".to_owned());
-        }
-        let affects_links = fault.spec.is_none() && fault.kind.settings().contains(&Setting::BetweenRegions);
-        if affects_links && !is_between_regions && self.topology.nodes() < 2 {
-            return Err("each Region has only one node, so the only links are between Regions; set \
-                 `between_regions = true`"
-                .to_owned());
-        }
-        self.check_region(fault.region.as_deref())?;
-        self.check_region(fault.to.as_deref())?;
-        let regions = self.topology.regions();
-        let target_region = fault.region.as_deref().unwrap_or(&regions[0]);
-        if fault.spec.is_some() {
-            self.check_command(fault)?;
-        } else if fault.kind == FaultKind::Answer {
-            // The API fault is built only to validate it, so its seed does not matter.
-            fault.answer_effect(0)?;
-        }
-        // A fault that waits for an event and names no Region takes the event's Region, so it may differ from `to`.
-        let follows_event = fault.when.is_some() && fault.region.is_none() && regions.len() > 1;
-        if fault.to.as_deref() == Some(target_region) && !follows_event {
-            return Err(format!("{target_region} cannot be partitioned from itself; set `to` to another Region"));
-        }
-        if fault.kind == FaultKind::CutCourier && fault.to.is_none() {
-            return Err("this fault requires `to`, the destination Region".to_owned());
-        }
-        if let Some(event) = fault.when {
-            event.check(execution_mode, &self.topology)?;
-            if fault.kind == FaultKind::CertificatesEnd {
-                return Err("certificates expire at a fixed time, so this fault does not accept `when`".to_owned());
-            }
-        }
-        if let Some(NodeChoice::Number(0)) = fault.node {
-            return Err("nodes are numbered from 1".to_owned());
-        }
-        self.check_target(fault)
+        self.check_links_and_expectations()
     }
 
     /// Checks that the topology has the named Region, if one is named.
@@ -583,6 +535,7 @@ impl Random {
         *self.events_per_minute.as_ref().unwrap_or(&self.per_minute).get_ref()
     }
 
+    /// Validates `events` and `events_per_minute`.
     fn check_events(&self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), ValidationError> {
         let Some(events) = &self.events else {
             return match &self.events_per_minute {
@@ -590,6 +543,7 @@ impl Random {
                 None => Ok(()),
             };
         };
+
         let offset = events.span().start;
         if let RandomEvents::Some(events) = events.get_ref() {
             if events.is_empty() {
@@ -599,6 +553,7 @@ impl Random {
                 event.check(execution_mode, topology).map_err(|message| (offset, message))?;
             }
         }
+
         if !self.kinds(execution_mode, topology).into_iter().any(FaultKind::has_duration) {
             let message = "`events` can trigger only faults that have a duration, and `kinds` lists no \
                  such fault";
@@ -607,6 +562,7 @@ impl Random {
         Ok(())
     }
 
+    /// Validates the whole table.
     fn check(&self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), ValidationError> {
         let offset = self.kinds.span().start;
         if let RandomKinds::Some(kinds) = self.kinds.get_ref() {
@@ -627,6 +583,7 @@ impl Random {
                 checked.map_err(|message| (offset, format!("fault {kind}: {message}")))?;
             }
         }
+
         for (name, rate) in
             [("per_minute", Some(&self.per_minute)), ("events_per_minute", self.events_per_minute.as_ref())]
         {
@@ -637,6 +594,7 @@ impl Random {
                 return Err((rate.span().start, message));
             }
         }
+
         self.check_events(execution_mode, topology)
     }
 }
@@ -653,4 +611,9 @@ fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error
     let invalid =
         |_| de::Error::custom(format!("{text:?} is not a valid duration; use a value such as 500ms, 10s or 2m"));
     humantime::parse_duration(&text).map_err(invalid)
+}
+
+/// Deserializes a duration for an optional field.
+fn some_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    time(deserializer).map(Some)
 }

@@ -9,9 +9,8 @@ use std::time::Duration;
 use keyrum_peers::faults::{Direction, Rate};
 use keyrum_types::NodeId;
 
-use super::{
-    Event, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Offset, Origin, Scenario, Setting, StoreFault, Unsynced,
-};
+use super::fault_table::{FaultTable, Offset, Unsynced};
+use super::{Event, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Origin, Scenario, Setting, StoreFault};
 use crate::formatting::millis;
 use crate::seeded_rng::SeededRng;
 use crate::state_checks::served;
@@ -54,18 +53,24 @@ const BETWEEN_REGIONS_KINDS: [(FaultKind, usize); 4] =
 impl Scenario {
     /// Returns the scenario's `[[fault]]` tables, and the random faults that end within `duration`, ordered by time.
     pub fn plan(&self, seed: u64, execution_mode: ExecutionMode, duration: Duration) -> Vec<FaultPlan> {
+        let first_region = &self.topology.regions()[0];
+        let mut plan = Vec::from_iter(self.faults().cloned());
+        for fault in &mut plan {
+            fault.default_to_region(first_region);
+        }
+
+        plan.extend(self.random_faults(seed, execution_mode, duration).iter().map(FaultTable::to_plan));
+        plan.sort_by_key(|fault| fault.at);
+        plan
+    }
+
+    /// Draws the faults of the `[random]` table that end within `duration`.
+    fn random_faults(&self, seed: u64, execution_mode: ExecutionMode, duration: Duration) -> Vec<FaultTable> {
         let regions = self.topology.regions();
         let mut planner = Planner::new(seed, execution_mode, regions.clone(), self.topology.nodes(), millis(duration));
         planner.election_ms = millis(self.topology.timing().election_timeout());
         planner.is_scripted = self.script().is_some();
-        planner.plan.extend(self.faults().cloned());
-        // A fault that waits for an event takes the event's Region. An `answer` fault and all other faults default to
-        // the first Region.
-        for fault in &mut planner.plan {
-            if fault.when.is_none() || fault.kind == FaultKind::Answer {
-                fault.region.get_or_insert_with(|| regions[0].clone());
-            }
-        }
+
         if let Some(random) = &self.random {
             let kinds = random.kinds(execution_mode, &self.topology);
             let kinds_with_duration: Vec<FaultKind> =
@@ -78,7 +83,7 @@ impl Scenario {
                 }
             }
         }
-        planner.finish()
+        planner.faults
     }
 }
 
@@ -101,6 +106,7 @@ pub fn standard_plan(
         let is_supported = |(kind, _): &&(FaultKind, usize)| kind.nodes_required() <= nodes;
         kinds.iter().filter(is_supported).flat_map(|(kind, weight)| [*kind].repeat(*weight)).collect()
     };
+
     let rng = &mut SeededRng::new(seed, "certain faults");
     for region in 0..region_count {
         // Use a lower rate with several Regions. If all of them always had faults, they would never exchange messages.
@@ -134,24 +140,31 @@ pub fn standard_plan(
             planner.add(rng.between(RANDOM_FROM_MS + 500, latest_start_ms), fault);
         }
     }
+
     // The guaranteed partitions between Regions. Each waits for its event, and then targets the event's Region.
     for event in [Event::PrimaryMoves, Event::FamilyRotates].into_iter().filter(|_| region_count > 1) {
         let mut fault = planner.default_fault(FaultKind::Sever, FIRST_REGION, rng.between(2_500, 4_000));
-        (fault.region, fault.when) = (None, Some(event));
+        fault.region = None;
+        fault.when = Some(event);
         planner.add(RANDOM_FROM_MS + rng.below(3_000), fault);
     }
+
     if has_stores {
-        let (kinds, per_minute) = (StoreFault::ALL.map(FaultKind::Store), 10.0);
+        let kinds = StoreFault::ALL.map(FaultKind::Store);
+        let per_minute = 10.0;
         planner.add_stream("key store", FIRST_REGION, &kinds, per_minute, NO_EVENTS);
     }
+
     // Every fourth seed ends with a slow failover.
     if seed % 4 == 3 && nodes >= 3 {
         planner.add_slow_failover(rng);
     }
-    planner.finish()
+
+    planner.faults.sort_by_key(|fault| fault.at);
+    planner.faults.iter().map(FaultTable::to_plan).collect()
 }
 
-/// Builds the fault plan of one run.
+/// Draws the random faults of one run, each as the table that a scenario file could list.
 struct Planner {
     seed: u64,
     execution_mode: ExecutionMode,
@@ -161,34 +174,29 @@ struct Planner {
     until_ms: u64,
     election_ms: u64,
     is_scripted: bool,
-    plan: Vec<FaultPlan>,
+    faults: Vec<FaultTable>,
 }
 
 impl Planner {
     fn new(seed: u64, execution_mode: ExecutionMode, regions: Vec<String>, nodes: NodeId, until_ms: u64) -> Self {
-        Self { seed, execution_mode, regions, nodes, until_ms, election_ms: 0, is_scripted: false, plan: Vec::new() }
-    }
-
-    fn finish(mut self) -> Vec<FaultPlan> {
-        self.plan.sort_by_key(|fault| fault.at);
-        self.plan
+        Self { seed, execution_mode, regions, nodes, until_ms, election_ms: 0, is_scripted: false, faults: Vec::new() }
     }
 
     /// Returns a fault of random origin with default settings, so that its target is the leader.
-    fn default_fault(&self, kind: FaultKind, region: usize, duration_ms: u64) -> FaultPlan {
-        FaultPlan {
+    fn default_fault(&self, kind: FaultKind, region: usize, duration_ms: u64) -> FaultTable {
+        FaultTable {
             origin: Origin::Random,
             region: Some(self.regions[region].clone()),
             lasts: kind.has_duration().then(|| Duration::from_millis(duration_ms)),
-            ..FaultPlan::new(kind, Duration::ZERO)
+            ..FaultTable::of_kind(kind)
         }
     }
 
     /// Adds a fault that starts at `at_ms`, unless it would not end before `until_ms`.
-    fn add(&mut self, at_ms: u64, mut fault: FaultPlan) {
+    fn add(&mut self, at_ms: u64, mut fault: FaultTable) {
         fault.at = Duration::from_millis(at_ms);
         if millis(fault.at + fault.lasts.unwrap_or_default()) < self.until_ms {
-            self.plan.push(fault);
+            self.faults.push(fault);
         }
     }
 
@@ -199,6 +207,7 @@ impl Planner {
         let mean_ms = (60_000.0 / per_minute) as u64;
         // The gap between two faults is uniform from 10% to 190% of the mean.
         let gap_ms = |rng: &mut SeededRng| (mean_ms.saturating_mul(rng.between(10, 190)) / 100).max(1);
+
         let mut at_ms = if self.is_scripted {
             rng.below(mean_ms.clamp(1, SCRIPT_FIRST_FAULT_MS))
         } else {
@@ -215,6 +224,7 @@ impl Planner {
                 fault.node.take_if(|_| rng.percent(70));
                 fault.when = Some(event);
             }
+
             match kind {
                 FaultKind::MemberAdded | FaultKind::MemberRemoved => self.replace_member(rng, region, at_ms),
                 _ => self.add(at_ms, fault),
@@ -247,8 +257,9 @@ impl Planner {
             // A follower needs a snapshot only if it misses enough entries; a node that joins after a purge always
             // does.
             Event::SnapshotInstall if rng.percent(50) => {
-                let (node, down_ms) = (Some(NodeChoice::FOLLOWER), 4_000);
-                self.add(at_ms, FaultPlan { node, ..self.default_fault(FaultKind::Crash, region, down_ms) });
+                let node = Some(NodeChoice::FOLLOWER);
+                let down_ms = 4_000;
+                self.add(at_ms, FaultTable { node, ..self.default_fault(FaultKind::Crash, region, down_ms) });
                 // The leader writes a snapshot shortly before the follower returns.
                 self.add(at_ms + 3_500, self.default_fault(FaultKind::SnapshotNow, region, NO_DURATION));
             }
@@ -267,29 +278,33 @@ impl Planner {
         let delay_ms = rng.pick(&[200, 400, 600]);
         let (kind, latency_ms) =
             if rng.percent(70) { (FaultKind::SlowDisk, delay_ms) } else { (FaultKind::Slow, delay_ms / 2) };
-        let (slow_at_ms, crash_after_ms) = (self.until_ms + 2_000, rng.between(500, 1_500));
+
+        let slow_at_ms = self.until_ms + 2_000;
+        let crash_after_ms = rng.between(500, 1_500);
         let down_ms = served::limit_ms(delay_ms) + 500;
-        let slow = FaultPlan {
+        let slow = FaultTable {
             node: Some(NodeChoice::FOLLOWER),
             latency: Some(Duration::from_millis(latency_ms)),
             ..self.default_fault(kind, FIRST_REGION, crash_after_ms + down_ms)
         };
         let unsynced = Some(rng.pick(&[Unsynced::Kept, Unsynced::Torn]));
+
         // These two faults start after the usual end, so remove the limit that `add` enforces.
         self.until_ms = u64::MAX;
         self.add(slow_at_ms, slow);
         self.add(
             slow_at_ms + crash_after_ms,
-            FaultPlan { unsynced, ..self.default_fault(FaultKind::Crash, FIRST_REGION, down_ms) },
+            FaultTable { unsynced, ..self.default_fault(FaultKind::Crash, FIRST_REGION, down_ms) },
         );
     }
 
     /// Returns a fault of this kind with random settings. A value that is listed twice is twice as likely.
-    fn random_fault(&self, rng: &mut SeededRng, kind: FaultKind, region: usize) -> FaultPlan {
+    fn random_fault(&self, rng: &mut SeededRng, kind: FaultKind, region: usize) -> FaultTable {
         let duration_ms = random_duration_ms(rng, kind);
         let mut fault = self.default_fault(kind, region, duration_ms);
         let region_count = self.regions.len();
         let has_setting = |setting| kind.settings().contains(&setting);
+
         // Choose the target: the links between Regions, or a node.
         if has_setting(Setting::BetweenRegions) && (self.nodes == 1 || (region_count > 1 && rng.percent(50))) {
             fault.between_regions = Some(true);
@@ -297,10 +312,12 @@ impl Planner {
             let any_node = NodeChoice::Number(rng.between(1, self.nodes));
             fault.node = Some(rng.pick(&[NodeChoice::Leader, NodeChoice::Leader, NodeChoice::FOLLOWER, any_node]));
         }
+
         // Choose any Region other than the fault's own.
         if kind == FaultKind::CutCourier || (kind == FaultKind::Sever && rng.percent(50)) {
             fault.to = Some(self.regions[(region + 1 + rng.index(region_count - 1)) % region_count].clone());
         }
+
         if has_setting(Setting::Direction) && (kind == FaultKind::OneWay || rng.percent(50)) {
             fault.direction = Some(rng.pick(&[Direction::In, Direction::Out]));
         }
@@ -313,7 +330,7 @@ impl Planner {
     }
 
     /// Chooses the affected clients and the strength of a random fault, such as its latency or its rate.
-    fn choose_parameters(&self, rng: &mut SeededRng, fault: &mut FaultPlan) {
+    fn choose_parameters(&self, rng: &mut SeededRng, fault: &mut FaultTable) {
         let kind = fault.kind;
         let has_setting = |setting| kind.settings().contains(&setting);
         let latencies_ms: &[u64] = match kind {
@@ -324,6 +341,7 @@ impl Planner {
             _ => &[30, 80, 200, 500],
         };
         let percentages = if kind == FaultKind::Lose { [2, 10, 30] } else { [10, 30, 60] };
+
         fault.clients = (has_setting(Setting::Clients) && rng.percent(50)).then_some(true);
         fault.client = (has_setting(Setting::Client) && self.execution_mode == ExecutionMode::Simulation)
             .then(|| 1 + rng.index(3));
@@ -361,7 +379,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::scenario::REGIONS;
+    use crate::scenario::{ParsedFault, REGIONS};
 
     fn standard(seed: u64, regions: usize) -> Vec<FaultPlan> {
         let names = REGIONS[..regions].iter().map(|name| (*name).to_owned());
@@ -380,7 +398,7 @@ mod tests {
                 let plan = standard(seed, regions);
                 assert_eq!(plan, standard(seed, regions));
                 let count_on_leader =
-                    |kind| plan.iter().filter(|fault| fault.kind == kind && fault.node.is_none()).count();
+                    |kind| plan.iter().filter(|fault| fault.kind == kind && fault.targets.node.is_none()).count();
                 assert_eq!([FaultKind::Crash, FaultKind::Isolate].map(count_on_leader), [regions, 1], "{seed}");
                 assert_eq!(plan.iter().filter(|fault| fault.when.is_some()).count(), regions - 1);
                 assert!(plan.iter().all(|fault| millis(fault.at + fault.lasts.unwrap_or_default()) < 30_000));
@@ -397,10 +415,11 @@ mod tests {
         let text = "title = 't'\n[topology]\nnodes = 5\n[random]\nkinds = 'all'\nper_minute = 600\nevents = 'all'";
         for execution_mode in [ExecutionMode::Simulation, ExecutionMode::Processes { power_loss: false }] {
             let scenario = Scenario::parse("t".as_ref(), text, execution_mode).unwrap();
-            let plan = scenario.plan(1, execution_mode, Duration::from_secs(60));
-            assert!(plan.len() > 1_000);
-            for fault in plan {
-                assert_eq!(scenario.check_fault(&fault, execution_mode), Ok(()), "{fault}");
+            let tables = scenario.random_faults(1, execution_mode, Duration::from_secs(60));
+            assert!(tables.len() > 1_000);
+            for table in tables {
+                let fault = ParsedFault { plan: table.to_plan(), table };
+                assert_eq!(scenario.check_fault(&fault, execution_mode), Ok(()), "{}", fault.plan);
             }
         }
     }

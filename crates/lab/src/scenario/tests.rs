@@ -2,6 +2,8 @@
 
 use keyrum_consensus::ReadMode;
 
+use super::effect::{ClockChange, LinkChange};
+use super::fault_plan::Traffic;
 use super::*;
 
 const PROCESSES: ExecutionMode = ExecutionMode::Processes { power_loss: false };
@@ -71,6 +73,7 @@ fn all_settings_are_parsed() {
         checker = "linearizable"
         verdict = "false"
     "#;
+
     let scenario = parse(text, ExecutionMode::Simulation).unwrap();
     assert_eq!(scenario.title, "A stale read");
     assert_eq!(scenario.minutes(), 0.5);
@@ -80,16 +83,18 @@ fn all_settings_are_parsed() {
     let random = scenario.random.as_ref().unwrap();
     assert_eq!(random.kinds(ExecutionMode::Simulation, topology), [FaultKind::Crash, FaultKind::ClockJump]);
     assert_eq!(random.per_minute(), 6.0);
+
     let [one_way, sever, clock] = &scenario.faults().collect::<Vec<_>>()[..] else { panic!("{scenario:?}") };
     assert_eq!(one_way.kind, FaultKind::OneWay);
     let times = (one_way.at, one_way.lasts);
     assert_eq!(times, (Duration::from_secs(5), Some(Duration::from_millis(1_500))));
-    assert_eq!(one_way.node, Some(NodeChoice::FOLLOWER));
-    assert_eq!(one_way.direction, Some(Direction::Out));
-    assert_eq!((one_way.clients, one_way.region.as_deref()), (Some(true), Some("eu-west-1")));
+    assert_eq!(one_way.to_string(), "one-way eu-west-1/follower direction=out clients=true for=1500ms");
+    let (change, direction, traffic) = (LinkChange::Cut, Direction::Out, Traffic::NodesAndClients);
+    assert_eq!(one_way.action, Action::Links { change, direction, traffic });
     assert_eq!(sever.when, Some(Event::PrimaryMoves));
-    assert_eq!(clock.by, Some(Offset(-5_000)));
-    assert_eq!(clock.node, Some(NodeChoice::Number(2)));
+    assert_eq!(clock.action, Action::Clock(ClockChange::Offset(-5_000)));
+    assert_eq!(clock.targets.node, Some(NodeChoice::Number(2)));
+
     let [sessions, keys] = &scenario.workload_tables().collect::<Vec<_>>()[..] else { panic!("{scenario:?}") };
     assert_eq!((sessions.clients, sessions.reads), (Some(4), Some(ReadMode::Lease)));
 
@@ -145,6 +150,7 @@ fn invalid_settings_are_reported_with_their_line() {
         assert!(error_text.contains(expected), "{lines}: {error_text}");
         assert!(error_text.contains("see docs/reference/scenario.md"), "{error_text}");
     }
+
     let error_text = parse("title = \"t\"\nminutes = 0", ExecutionMode::Simulation).unwrap_err();
     assert!(error_text.contains("line 2: "), "{error_text}");
     let error_text = parse("title = \"t\"\nminutes = 0.0", ExecutionMode::Simulation).unwrap_err();
@@ -190,6 +196,7 @@ fn invalid_faults_are_rejected() {
         assert!(error_text.contains("s.toml, line "), "{settings}: {error_text}");
         assert!(error_text.contains(expected), "{settings}: {error_text}");
     }
+
     let single_node = "[topology]\nregions = 1\nnodes = 1\n[[fault]]\nat = \"1s\"\nfor = \"1s\"\n";
     for (settings, expected) in [
         ("kind = \"isolate\"", "this fault requires 2 nodes per Region, but the topology has 1"),
@@ -218,6 +225,7 @@ fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
         assert_eq!(parse(&text, ExecutionMode::Simulation).is_ok(), simulation, "{rest}");
         assert_eq!(parse(&text, PROCESSES).is_ok(), processes, "{rest}");
     }
+
     // On real processes, faults that lose unsynced writes require `--power-loss`.
     for lossy_fault in [
         "kind = \"crash\"\nunsynced = \"lost\"",
@@ -234,6 +242,7 @@ fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
             assert!(error_text.contains("--power-loss LIBRARY"), "{error_text}");
         }
     }
+
     // `kinds = "all"` includes only the kinds that the mode and the topology support.
     let all = parse_lines("[random]\nkinds = \"all\"\nper_minute = 1").unwrap();
     let random = all.random.as_ref().unwrap();
@@ -353,10 +362,11 @@ fn words_and_older_forms_have_the_same_effects() {
     let nodes = names.map(|name| name.parse().unwrap());
     let effects = |text: &str| {
         let words = Vec::from_iter(text.split(' ').map(str::to_owned));
-        let fault = FaultPlan::from_words(&words, Origin::Script).unwrap();
+        let fault = ParsedFault::from_words(&words, Origin::Script).unwrap().plan;
         let fault = fault.resolve_nodes(&nodes, |_| Some(1)).unwrap();
         format!("{} {:?}", fault.kind, fault.effects(&nodes, 7).unwrap())
     };
+
     for (words, older) in [
         ("cut us-east-1/follower", "isolate us-east-1/2"),
         ("cut eu-west-1 us-east-1/2 --direction in", "cut us-east-1/2 eu-west-1 direction=out"),
@@ -381,6 +391,7 @@ fn a_table_takes_the_words_of_the_command_line() {
         let parsed = parse_fault(&format!("inject = '{}'\n[topology]\nnodes = 4", row.words));
         assert_eq!(parsed.is_ok(), row.lab_error(ExecutionMode::Simulation).is_none(), "{}: {parsed:?}", row.words);
     }
+
     for (table, cause) in [
         ("", "missing field `inject`"),
         ("inject = ''", "expected a fault"),
@@ -394,5 +405,14 @@ fn a_table_takes_the_words_of_the_command_line() {
     ] {
         let error = parse_fault(table).unwrap_err();
         assert!(error.contains(cause), "{table}: {error}");
+    }
+}
+
+/// Catches a script's line that fits neither the command line nor a table, and is passed between the two forever.
+#[test]
+fn a_line_that_fits_no_syntax_is_rejected() {
+    for words in ["read-fails", "read-fails us-east-1", "hold us-east-1"] {
+        let error = parse_lines(&format!("script = 'fault {words}'")).unwrap_err();
+        assert!(error.contains("; write `"), "{words}: {error}");
     }
 }

@@ -87,7 +87,7 @@ impl Script {
         let regions = scenario.topology.regions();
         let highest_node = |region: &String| {
             let node_adding_faults =
-                scenario.faults().filter(|fault| fault.kind.adds_node() && fault.region().as_str() == region);
+                scenario.faults().filter(|fault| fault.kind.adds_node() && fault.targets.region().as_str() == region);
             scenario.topology.nodes() + node_adding_faults.count() as NodeId
         };
         let mut parser = Parser {
@@ -417,7 +417,8 @@ impl Parser<'_> {
         let all_regions: Vec<&str> = self.regions.iter().map(String::as_str).collect();
         let advance = |region: &&str| {
             self.region_index(region)?;
-            self.scenario.script_fault(&["time-passes", region, "--by", by].map(str::to_owned), self.execution_mode)
+            let words = ["time-passes", region, "--by", by].map(str::to_owned);
+            self.scenario.script_fault(&words, self.execution_mode).map(|parsed| parsed.plan)
         };
         let regions = if regions.is_empty() { &all_regions[..] } else { regions };
         let faults = regions.iter().map(advance).collect::<Result<_, _>>()?;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::scenario::{Event, ExecutionMode, FaultKind, Scenario};
+use crate::scenario::effect::{DiskChange, LinkChange};
+use crate::scenario::{Action, Event, ExecutionMode, FaultKind, Scenario};
 
 /// Catches an invalid scenario, a workload or event that no seed draws, and magnitudes that stay below the timeouts.
 #[test]
@@ -23,7 +24,9 @@ fn seeds_draw_valid_and_varied_scenarios() {
     let of_kind = |kind| faults.iter().filter(move |fault| fault.kind == kind);
     assert!(faults.iter().any(|fault| fault.lasts > seconds(60)));
     assert!(of_kind(FaultKind::Isolate).any(|fault| fault.lasts > seconds(20)));
-    assert!(of_kind(FaultKind::SlowDisk).any(|fault| fault.latency > seconds(15)));
-    assert!(of_kind(FaultKind::Distant).any(|fault| fault.latency > seconds(10)));
-    assert!(of_kind(FaultKind::ClockRate).all(|fault| fault.speed > Some(6.0 / 7.0)));
+    assert!(faults.iter().any(|fault| matches!(fault.action, Action::Disk(DiskChange::Slow(15_001..)))));
+    assert!(of_kind(FaultKind::Distant).any(|fault| {
+        matches!(fault.action, Action::Links { change: LinkChange::Delay { by_ms: 10_001.., .. }, .. })
+    }));
+    assert!(of_kind(FaultKind::ClockRate).all(|fault| fault.clock_rate() > Some(6.0 / 7.0)));
 }

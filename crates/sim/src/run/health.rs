@@ -196,7 +196,7 @@ impl Run {
     /// Returns whether the run stays within the assumptions of leases, and does not set out to show a stale read
     /// itself.
     fn must_leases_hold(&self) -> bool {
-        let speeds = || self.plan.iter().filter_map(|fault| fault.speed);
+        let speeds = || self.plan.iter().filter_map(|fault| fault.clock_rate());
         let rate_ratio = speeds().fold(1.0, f64::min) / speeds().fold(1.0, f64::max);
         let is_in_disaster = self.health.is_none();
         let assumptions_hold = rate_ratio > CLOCK_RATE_RATIO_MIN && !is_in_disaster && self.damaged_disks.is_empty();

@@ -179,7 +179,7 @@ impl Run {
 
         // The statistics count the operations that a partition between Regions delays.
         if self.injected[&fault_number].separates_regions() {
-            let other_region = fault.to.as_deref().and_then(cluster::region_index);
+            let other_region = fault.targets.other_region().and_then(cluster::region_index);
             self.record_interrupted_operations(fault_number, region, other_region);
         }
         Ok(())
@@ -187,7 +187,7 @@ impl Run {
 
     /// Resolves targets such as "leader" to nodes, and translates the fault. It changes nothing yet.
     fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
-        let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
+        let region = cluster::region_index(fault.targets.region().as_str()).unwrap_or_default();
         // In a Region without a leader, "leader" means the first node.
         let leader_of = |region: &Region| {
             let index = index_of(region);
@@ -195,8 +195,9 @@ impl Run {
         };
         let nodes: Vec<NodeName> = self.roster.all().into_iter().map(cluster::node_name).collect();
         let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
-        if let Some((spec, known)) = fault.spec_mut().zip(self.seeded.identities.as_ref()) {
-            spec.resolve_names(known)?;
+        if let Some((mut names, known)) = fault.names().zip(self.seeded.identities.as_ref()) {
+            names.resolve_names(known)?;
+            fault.set_names(names);
         }
 
         let effects = fault.effects(&nodes, self.seed)?;

@@ -11,7 +11,7 @@ use std::fmt;
 
 use keyrum_lab::experiment::NOT_EXERCISED;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::{Event, FaultPlan, NodeChoice, Origin};
+use keyrum_lab::scenario::{Event, FaultPlan, Origin};
 use keyrum_lab::state_checks::Finding;
 use keyrum_types::NodeId;
 
@@ -35,13 +35,13 @@ impl Occurrence {
         self.event == awaited.event && awaited.region.is_none_or(|region| region == self.region)
     }
 
-    /// Returns whether this occurrence triggers `fault`. An event in the Region `fault.to` does not, because the fault
-    /// would partition that Region from itself.
+    /// Returns whether this occurrence triggers `fault`. An event in the Region of the far end does not, because the
+    /// fault would partition that Region from itself.
     fn triggers(&self, fault: &FaultPlan) -> bool {
-        let is_here = |name: &String| name == cluster::region(self.region).as_str();
+        let is_here = |name: &str| name == cluster::region(self.region).as_str();
         fault.when == Some(self.event)
-            && fault.region.as_ref().is_none_or(is_here)
-            && !fault.to.as_ref().is_some_and(is_here)
+            && fault.targets.region.as_deref().is_none_or(is_here)
+            && !fault.targets.other_region().is_some_and(is_here)
     }
 }
 
@@ -114,12 +114,8 @@ impl Run {
                 continue;
             };
 
-            // Aim the fault at the event's Region and, unless the fault names a node, at the event's node.
             let mut fault = planned.clone();
-            fault.region = Some(cluster::region(cause.region).to_string());
-            if fault.has_node() {
-                fault.node = fault.node.or(cause.node.map(NodeChoice::Number));
-            }
+            fault.targets.follow_event(&cluster::region(cause.region), cause.node);
 
             self.trace.line("fault", format_args!("#{number} is triggered by {cause}"));
             // A fault that was armed again counts only once.

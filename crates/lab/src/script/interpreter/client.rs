@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{ClientFuture, LineError, POLL_INTERVAL, ScriptRun};
 use crate::formatting::compact_duration;
-use crate::scenario::{FaultKind, FaultPlan, NodeChoice};
+use crate::scenario::{self, FaultKind, FaultPlan, NodeChoice, ParsedFault};
 use crate::script::expectation::Comparison;
 use crate::script::values::{Template, Variables};
 use crate::script::{Action, CLIENTS_MAX, ControlRequest, FaultWord, NodeRef, Operand, RepeatLimit, Statement, Target};
@@ -286,8 +286,8 @@ impl<'s> ScriptClient<'s> {
                 }
             });
         }
-        let mut fault = FaultPlan::from_words(&words, validated.origin).map_err(not_injected)?;
-        fault.region.clone_from(&validated.region);
+        let mut fault = ParsedFault::from_words(&words, validated.origin).map_err(not_injected)?.plan;
+        fault.targets.region.clone_from(&validated.targets.region);
         self.inject(fault).await
     }
 
@@ -295,11 +295,11 @@ impl<'s> ScriptClient<'s> {
     async fn advance_clocks(&self, faults: &[FaultPlan]) -> Result<(), LineError> {
         for fault in faults {
             let mut fault = fault.clone();
-            fault.is_record_only = true;
+            fault.action = scenario::Action::RecordClockAdvance(fault.advance_ms());
             self.inject(fault).await?;
         }
         let to_move = |name: &String| {
-            let own = faults.iter().filter(|fault| fault.region.as_ref() == Some(name));
+            let own = faults.iter().filter(|fault| fault.targets.region.as_ref() == Some(name));
             let region = name.parse().expect("the topology's Region names are valid");
             (region, own.map(FaultPlan::advance_ms).sum())
         };
@@ -334,10 +334,9 @@ impl<'s> ScriptClient<'s> {
     /// Injects a fault, and returns its index in the run's plan.
     async fn inject(&self, fault: FaultPlan) -> Result<Value, LineError> {
         let regions = &self.api.cluster().regions;
-        let region = regions.iter().position(|name| Some(name) == fault.region.as_ref()).unwrap_or(0);
+        let region = regions.iter().position(|name| Some(name) == fault.targets.region.as_ref()).unwrap_or(0);
         let starts_immediately = fault.when.is_none();
-        let defaults_to_leader = fault.has_node() && fault.node_id().is_none();
-        if starts_immediately && (!fault.kind.has_duration() || defaults_to_leader) {
+        if starts_immediately && (!fault.kind.has_duration() || fault.targets.has_role()) {
             // Wait until the Region has a leader.
             self.resolve_node(&Target { region, node: Some(NodeRef::Choice(NodeChoice::Leader)) }).await?;
         }

@@ -43,7 +43,7 @@ impl Parser<'_> {
                 words.push(FaultWord::Text(text));
             }
         }
-        let fault = self.scenario.script_fault(&example, self.execution_mode).map_err(|error| {
+        let parsed = self.scenario.script_fault(&example, self.execution_mode).map_err(|error| {
             // An error must quote the script's word, not its placeholder.
             example.iter().zip(&written).fold(error, |error, (placeholder, word)| {
                 error
@@ -51,12 +51,13 @@ impl Parser<'_> {
                     .replace(&format!("`{placeholder}`"), &format!("`{word}`"))
             })
         })?;
-        if let (None, Some(lasts)) = (&fault.spec, fault.lasts) {
+        if let Some(lasts) = parsed.plan.lasts.filter(|_| !parsed.is_command()) {
             parse_script_duration(&compact_duration(lasts))?;
         }
+        let fault = parsed.plan;
         self.faults.push(fault.clone());
         if fault.kind.adds_node() {
-            self.allow_added_nodes(fault.region.as_deref())?;
+            self.allow_added_nodes(fault.targets.region.as_deref())?;
         }
         Ok(Action::Fault(Box::new(fault), words))
     }

@@ -1,0 +1,228 @@
+//! Checks a parsed fault against the rest of its scenario, before anything runs.
+//!
+//! For example, `cut us-east-1/4` is well formed. It is valid only if the topology has us-east-1 with four nodes, or an
+//! earlier fault adds the fourth. The first check that fails supplies the message, so their order is visible to users.
+
+use std::time::Duration;
+
+use keyrum_control::supervisor::protocol::Corruption;
+use keyrum_peers::NodeName;
+use keyrum_types::{NodeId, Region};
+
+use super::effect::DiskChange;
+use super::fault_table::{FaultTable, Unsynced};
+use super::fault_targets::FarEnd;
+use super::{
+    Action, Component, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Origin, ParsedFault, Scenario, Setting,
+};
+use crate::workload::WorkloadKind;
+
+impl ParsedFault {
+    /// Checks that a mode can inject the fault with its options. The error says why not, and names a mode that can.
+    pub(super) fn check_mode(&self, mode: ExecutionMode) -> Result<(), String> {
+        self.plan.kind.check_mode(mode)?;
+
+        let loses_writes = !matches!(self.table.unsynced, None | Some(Unsynced::Kept));
+        if loses_writes && let Some(reason) = mode.power_loss_unsupported_reason() {
+            return Err(format!("`unsynced` must be \"kept\" here: {reason}"));
+        }
+
+        let reason = match self.plan.action {
+            _ if mode != ExecutionMode::Simulation => return Ok(()),
+            Action::Disk(DiskChange::Full(1..)) => "a simulated disk is full at once; omit --after",
+            Action::Corrupt(Corruption::Flip, Some(_)) => "in a simulation, the seed chooses the file; omit it",
+            _ => return Ok(()),
+        };
+        Err(format!("{reason}, or use `keyrum lab run`"))
+    }
+}
+
+impl Scenario {
+    /// Parses and validates the words of a script's `fault` line.
+    pub(crate) fn script_fault(&self, words: &[String], execution_mode: ExecutionMode) -> Result<ParsedFault, String> {
+        let mut parsed = ParsedFault::from_words(words, Origin::Script)?;
+        if parsed.plan.kind == FaultKind::CertificatesEnd {
+            return Err("certificates expire at a fixed time, so this fault needs a [[fault]] table".to_owned());
+        }
+        self.check_fault(&parsed, execution_mode)?;
+
+        parsed.plan.default_to_region(&self.topology.regions()[0]);
+        Ok(parsed)
+    }
+
+    /// Checks that a fault is valid for the execution mode, the topology and the length of the run.
+    pub(super) fn check_fault(&self, parsed: &ParsedFault, execution_mode: ExecutionMode) -> Result<(), String> {
+        let fault = &parsed.plan;
+        parsed.check_mode(execution_mode)?;
+        if parsed.is_command() {
+            self.check_command(fault, execution_mode)?;
+        } else {
+            self.check_table(&parsed.table, fault, execution_mode)?;
+        }
+
+        if let Some(event) = fault.when {
+            event.check(execution_mode, &self.topology)?;
+            if fault.kind == FaultKind::CertificatesEnd {
+                return Err("certificates expire at a fixed time, so this fault does not accept `when`".to_owned());
+            }
+        }
+
+        self.check_nodes(parsed)
+    }
+
+    /// Checks a fault of `keyrum fault`. Its effects show whether the topology has its links, and the API its errors.
+    fn check_command(&self, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
+        if fault.kind.component() == Component::Disk {
+            fault.kind.check(execution_mode, &self.topology)?;
+        }
+        self.check_fits_run(fault, execution_mode)?;
+        self.check_regions(fault)?;
+
+        // Any two different nodes will do as an example.
+        let mut example = fault.clone();
+        let mut id = 0;
+        example.targets.select_nodes(|_, _, node| {
+            id += 1;
+            node.check_role(self.topology.nodes()).map(|()| id)
+        })?;
+
+        // A logical ID can be checked only once the templates are installed.
+        if let Some(mut names) = example.names()
+            && !self.topology.deployment().seed_files.is_empty()
+        {
+            names.take_logical_key();
+            example.set_names(names);
+        }
+
+        let mut nodes = Vec::new();
+        for region in self.topology.regions().iter().flat_map(|name| name.parse::<Region>()) {
+            nodes.extend((1..=self.topology.nodes()).map(|id| NodeName { region: region.clone(), id }));
+        }
+        example.effects(&nodes, 0).map(drop)
+    }
+
+    /// Checks a kind with its settings. `fault` is the plan of `table`.
+    fn check_table(&self, table: &FaultTable, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
+        fault.kind.check(execution_mode, &self.topology)?;
+        table.check_settings()?;
+        self.check_fits_run(fault, execution_mode)?;
+
+        // Check that the selected links exist.
+        let regions = self.topology.regions();
+        let is_between_regions = table.between_regions == Some(true);
+        if is_between_regions && regions.len() < 2 {
+            return Err("`between_regions` requires two Regions, but the topology has only one".to_owned());
+        }
+        let affects_links = fault.kind.settings().contains(&Setting::BetweenRegions);
+        if affects_links && !is_between_regions && self.topology.nodes() < 2 {
+            return Err("each Region has only one node, so the only links are between Regions; set \
+                 `between_regions = true`"
+                .to_owned());
+        }
+        self.check_regions(fault)?;
+
+        // The API fault is built only to validate it, so the nodes and the seed do not matter.
+        if fault.kind == FaultKind::Answer {
+            table.parse_answer()?;
+            fault.effects(&[], 0)?;
+        }
+
+        // A fault that waits for an event and names no Region takes the event's Region, so it may differ from `to`.
+        let region = table.region.as_deref().unwrap_or(&regions[0]);
+        let follows_event = fault.when.is_some() && table.region.is_none() && regions.len() > 1;
+        if table.to.as_deref() == Some(region) && !follows_event {
+            return Err(format!("{region} cannot be partitioned from itself; set `to` to another Region"));
+        }
+        if fault.kind == FaultKind::CutCourier && table.to.is_none() {
+            return Err("this fault requires `to`, the destination Region".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Checks that a fault of a key store has clients to affect, and that any fault ends before the run does.
+    fn check_fits_run(&self, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
+        // The standard workloads and a script can use custom key stores too.
+        let has_stores = self.workload_tables().next().is_none()
+            || self.script.is_some()
+            || self.workload_tables().any(|workload| workload.kind == WorkloadKind::KeyStores.name());
+        if matches!(fault.kind, FaultKind::Store(_)) && execution_mode == ExecutionMode::Simulation && !has_stores {
+            return Err("no workload uses a custom key store; add a [[workload]] with kind = \"key-stores\"".to_owned());
+        }
+
+        let run_duration = Duration::from_secs_f64(self.minutes() * 60.0);
+        let ends_at = fault.at + fault.lasts.unwrap_or_default();
+        if ends_at >= run_duration && self.script.is_none() {
+            return Err(format!(
+                "this fault ends {} s after the clients start, but the run lasts only {} s; make \
+                 the fault end earlier or increase `minutes`",
+                ends_at.as_secs_f64(),
+                run_duration.as_secs_f64()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that the topology has the Regions of both ends.
+    fn check_regions(&self, fault: &FaultPlan) -> Result<(), String> {
+        self.check_region(fault.targets.region.as_deref())?;
+        self.check_region(fault.targets.other_region())
+    }
+
+    /// Checks that the nodes that a fault names can exist when the fault starts.
+    fn check_nodes(&self, parsed: &ParsedFault) -> Result<(), String> {
+        let fault = &parsed.plan;
+        let targets = &fault.targets;
+        if targets.node == Some(NodeChoice::Number(0)) {
+            return Err("nodes are numbered from 1".to_owned());
+        }
+        if let Some(node) = targets.node {
+            node.check_role(self.topology.nodes())?;
+        }
+
+        // The setting `to` can name only an initial node. A command's far end is checked like its near end.
+        let near_region = targets.region.clone().unwrap_or_else(|| self.topology.regions().swap_remove(0));
+        let mut ends = vec![(&near_region, targets.node)];
+        match &targets.far_end {
+            Some(FarEnd { region, node }) if parsed.is_command() => ends.push((region, *node)),
+            Some(FarEnd { node: Some(node), .. }) => self.topology.check_node(*node)?,
+            _ => {}
+        }
+
+        // The remaining checks apply only to a `[[fault]]` table that names a node by ID.
+        for (region, node) in ends {
+            if let (Some(NodeChoice::Number(node)), Origin::Listed) = (node, fault.origin) {
+                self.check_member(fault, region, node)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a Region can have this node when a listed fault starts.
+    fn check_member(&self, fault: &FaultPlan, region: &str, node: NodeId) -> Result<(), String> {
+        let first_region = self.topology.regions().swap_remove(0);
+        // These are the faults of the same Region that may start earlier. If this fault waits for an event, any of them
+        // may.
+        let earlier_faults = || {
+            let in_region = |other: &FaultPlan| other.targets.region.as_ref().unwrap_or(&first_region) == region;
+            self.faults().filter(move |other| in_region(other) && (other.at < fault.at || fault.when.is_some()))
+        };
+
+        let adds_node = |other: &&FaultPlan| other.kind.adds_node();
+        let highest = self.topology.nodes() + earlier_faults().filter(adds_node).count() as NodeId;
+        if node > highest {
+            return Err(format!("{region} has no node {node} at that time; its highest node id is {highest}"));
+        }
+
+        let removes_target = |other: &FaultPlan| {
+            other.kind == FaultKind::MemberRemoved
+                && other.targets.node == Some(NodeChoice::Number(node))
+                && other.when.is_none()
+                && other.at < fault.at
+        };
+        if earlier_faults().any(removes_target) {
+            Err(format!("an earlier fault removes node {node} of {region}"))
+        } else {
+            Ok(())
+        }
+    }
+}

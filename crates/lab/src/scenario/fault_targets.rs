@@ -1,0 +1,180 @@
+//! Describes where a planned fault applies, and resolves roles such as `leader` to node IDs.
+//!
+//! A fault has up to two targets. In `cut us-east-1/leader eu-west-1`, the *near end* is the leader of us-east-1, and
+//! the *far end* is all of eu-west-1. Only a fault on links has a far end. If just one end is a node, it is the near end.
+//!
+//! The targets become definite in two steps:
+//!
+//! 1. A fault that names no Region gets the first one, or that of the event for which it waits.
+//! 2. When the fault is injected, [`FaultPlan::resolve_nodes`] replaces each role with the node that has it then.
+
+use keyrum_peers::NodeName;
+use keyrum_types::{NodeId, Region};
+
+use super::fault_plan::Word;
+use super::{FaultKind, FaultPlan, NodeChoice, Origin};
+use crate::node_choice::next_node;
+
+/// The error for a fault of `keyrum fault` whose two ends are the same.
+pub(super) const SAME_TARGETS: &str = "its two targets are the same";
+
+/// The targets of a fault. Regions are plain names, because they are checked against the topology only after parsing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Targets {
+    /// The Region of the near end, once it is known.
+    pub region: Option<String>,
+    /// The node of the near end. If the fault `has_node`, `None` stands for the event's node, or else for the leader.
+    pub(super) node: Option<NodeChoice>,
+    /// The other end of the affected links. `None` stands for all other nodes, or all other Regions.
+    pub(super) far_end: Option<FarEnd>,
+    /// Whether the near end is one node, instead of a whole Region.
+    pub(super) has_node: bool,
+    /// Whether the fault affects all Regions, whatever `region` is.
+    pub(super) is_everywhere: bool,
+    /// Whether the nodes must resolve as they are written: to members, and to different ones. Otherwise, a random fault
+    /// moves from a removed node to the next one.
+    pub(super) is_exact: bool,
+}
+
+/// The far end of a fault on links: a Region, or one of its nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FarEnd {
+    pub(super) region: String,
+    pub(super) node: Option<NodeChoice>,
+}
+
+/// One of a fault's two targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    Near,
+    Far,
+}
+
+impl Targets {
+    /// Returns the Region of the near end, which is the first Region as long as none is known.
+    pub fn region(&self) -> Region {
+        self.region.as_deref().map_or_else(|| crate::names::region(0), parse_region)
+    }
+
+    /// Returns the Region of the near end, or `None` if the fault affects all Regions.
+    pub(super) fn only_region(&self) -> Option<Region> {
+        (!self.is_everywhere).then(|| self.region())
+    }
+
+    /// Returns the Region of the far end, if it differs from that of the near end.
+    pub fn other_region(&self) -> Option<&str> {
+        let far_region = self.far_end.as_ref()?.region.as_str();
+        (Some(far_region) != self.region.as_deref()).then_some(far_region)
+    }
+
+    /// Returns the ID of the near end. A role such as `leader` has an ID only after [`FaultPlan::resolve_nodes`].
+    pub(super) fn node_id(&self) -> Option<NodeId> {
+        id_of(self.node)
+    }
+
+    /// Returns whether the near end is a node that only its role identifies, so that the Region needs a leader.
+    pub(crate) fn has_role(&self) -> bool {
+        self.has_node && self.node_id().is_none()
+    }
+
+    /// Aims the fault at the Region of its event and, unless the fault names a node, at the event's node.
+    pub fn follow_event(&mut self, region: &Region, node: Option<NodeId>) {
+        self.region = Some(region.to_string());
+        if self.has_node {
+            self.node = self.node.or(node.map(NodeChoice::Number));
+        }
+    }
+
+    /// Returns the name of an end, such as `us-east-1/leader`, or `None` if nothing is known about it.
+    pub(super) fn name(&self, end: End) -> Option<String> {
+        let (region, node) = match end {
+            End::Near => (self.region.as_ref(), self.node),
+            End::Far => self.far_end.as_ref().map(|far| (Some(&far.region), far.node))?,
+        };
+        match (region, node) {
+            (Some(region), Some(node)) => Some(format!("{region}/{node}")),
+            (None, Some(node)) => Some(node.to_string()),
+            (region, None) => region.cloned(),
+        }
+    }
+
+    /// Replaces the node of each end with the ID that `select` returns for it.
+    pub(super) fn select_nodes(
+        &mut self,
+        mut select: impl FnMut(End, &Region, NodeChoice) -> Result<NodeId, String>,
+    ) -> Result<(), String> {
+        if self.has_node {
+            let id = select(End::Near, &self.region(), self.node.unwrap_or(NodeChoice::Leader))?;
+            self.node = Some(NodeChoice::Number(id));
+        }
+        if let Some(FarEnd { region, node: Some(node) }) = &mut self.far_end {
+            *node = NodeChoice::Number(select(End::Far, &parse_region(region), *node)?);
+        }
+        Ok(())
+    }
+}
+
+impl FaultPlan {
+    /// Gives a fault that names no Region this one, unless it will take the Region of its event. An `answer` fault
+    /// never does.
+    pub(super) fn default_to_region(&mut self, first_region: &str) {
+        if self.when.is_none() || self.kind == FaultKind::Answer {
+            self.targets.region.get_or_insert_with(|| first_region.to_owned());
+        }
+    }
+
+    /// Returns a copy of the fault with node IDs in place of roles, given the current members and leaders.
+    pub fn resolve_nodes(
+        &self,
+        all: &[NodeName],
+        leader_of: impl Fn(&Region) -> Option<NodeId>,
+    ) -> Result<Self, String> {
+        let ids_of = |region: &Region| Vec::from_iter(members_of(all, region).iter().map(|node| node.id));
+        let may_move = self.origin == Origin::Random && !self.targets.is_exact;
+
+        let mut targets = self.targets.clone();
+        targets.select_nodes(|end, region, choice| match (choice, ids_of(region)) {
+            (NodeChoice::Number(removed), ids) if may_move && end == End::Near && !ids.contains(&removed) => {
+                Ok(next_node(&ids, removed))
+            }
+            (choice, ids) => choice.select_from(&ids, leader_of(region)),
+        })?;
+        if targets.is_exact && targets.far_end.is_some() && targets.name(End::Near) == targets.name(End::Far) {
+            return Err(SAME_TARGETS.to_owned());
+        }
+
+        // A pair that names only one node includes the next one.
+        if let (FaultKind::CutPair, Some(id), None) = (self.kind, targets.node_id(), &targets.far_end) {
+            let region = targets.region();
+            let next = NodeChoice::Number(next_node(&ids_of(&region), id));
+            targets.far_end = Some(FarEnd { region: region.to_string(), node: Some(next) });
+        }
+
+        // From now on, the description shows the IDs.
+        let mut resolved = Self { targets, ..self.clone() };
+        for word in &mut resolved.text {
+            if let Word::Target { written, .. } = word {
+                *written = None;
+            }
+        }
+        Ok(resolved)
+    }
+}
+
+/// Returns those of `nodes` that belong to a Region.
+pub(super) fn members_of(nodes: &[NodeName], region: &Region) -> Vec<NodeName> {
+    Vec::from_iter(nodes.iter().filter(|node| node.region == *region).cloned())
+}
+
+/// Returns the ID of a node that is named by its ID.
+pub(super) fn id_of(node: Option<NodeChoice>) -> Option<NodeId> {
+    match node? {
+        NodeChoice::Number(id) => Some(id),
+        NodeChoice::Leader | NodeChoice::Follower(_) => None,
+    }
+}
+
+/// Returns the Region that a target of a validated fault names.
+pub(super) fn parse_region(name: &str) -> Region {
+    name.parse().expect("Region names were validated when the scenario was parsed")
+}
