@@ -6,11 +6,29 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use keyrum_lab::experiment::Experiment;
-use keyrum_lab::scenario::fault_modes::{Row, rows};
+use keyrum_lab::scenario::fault_modes::rows;
 use keyrum_lab::scenario::{Component, ExecutionMode, FaultKind, StoreFault};
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::{Cluster, ClusterSpec, combined_output, keyrum, powerloss_library, wait};
 use serde_json::{Value, json};
+
+/// The words of a fault, and the kind under which the lab records it.
+type Example = (&'static str, FaultKind);
+
+/// Faults whose effects real processes must execute, although no row of the table has those effects.
+const OTHER_EFFECTS: [Example; 10] = [
+    ("sync-fails us-east-1/follower --after 2", FaultKind::SyncFails),
+    ("one-way us-east-1/leader --direction out --clients", FaultKind::OneWay),
+    ("minority us-east-1/leader --clients", FaultKind::Minority),
+    ("cut-client us-east-1/leader --client 1", FaultKind::CutClient),
+    ("lose 90% us-east-1 eu-west-1", FaultKind::Lose),
+    ("bandwidth 8kbit us-east-1 eu-west-1", FaultKind::Bandwidth),
+    ("answer KMSInternalException CreateKey --after-change --share 99% --times 100", FaultKind::Answer),
+    // A script gives these three an older meaning.
+    ("delay us-east-1", FaultKind::Delay),
+    ("outage us-east-1", FaultKind::Outage),
+    ("cut us-east-1", FaultKind::Sever),
+];
 
 /// Returns the first section of `fault_probes.txt` whose heading has one of these names.
 fn section(names: &[&str]) -> String {
@@ -23,14 +41,14 @@ fn section(names: &[&str]) -> String {
 }
 
 /// Returns a scenario that injects these faults one after another.
-fn scenario(rows: &[&Row]) -> String {
+fn scenario(examples: &[Example]) -> String {
     let (mut script, mut tables) = (section(&["setup"]), section(&["tables"]));
-    for row in rows {
-        let probe = section(&[row.words, row.kind.name(), "others"]);
+    for &(words, kind) in examples {
+        let probe = section(&[words, kind.name(), "others"]);
         if !probe.contains("FAULT") {
-            tables += &format!("[[fault]]\ninject = '{}'\nat = '2s'\nfor = '3s'\n", row.words);
+            tables += &format!("[[fault]]\ninject = '{words}'\nat = '2s'\nfor = '3s'\n");
         }
-        script += &section(&["each"]).replace("PROBE", &probe).replace("FAULT", &format!("fault {}", row.words));
+        script += &section(&["each"]).replace("PROBE", &probe).replace("FAULT", &format!("fault {words}"));
     }
     format!("title = 't'\nscript = '''\n{script}'''\n{tables}")
 }
@@ -41,35 +59,39 @@ fn assert_rejected(output: &Output, reason: &str) {
     assert!(reason.contains("`keyrum lab "), "{reason}");
 }
 
-/// Runs one column of the table. The scenario's file follows `arguments`.
-fn run_lab_column(mode: ExecutionMode, arguments: &[&str]) {
+/// Runs one column of the table, and then the faults in `others`. The scenario's file follows `arguments`.
+fn run_lab_column(mode: ExecutionMode, arguments: &[&str], others: &[Example]) {
     let directory = tempfile::tempdir().unwrap();
-    let run = |rows: &[&Row]| {
-        std::fs::write(directory.path().join("s.toml"), scenario(rows)).unwrap();
+    let run = |examples: &[Example]| {
+        std::fs::write(directory.path().join("s.toml"), scenario(examples)).unwrap();
         let mut command = Command::new(keyrum());
         command.current_dir(&directory).arg("lab").args(arguments);
         command.args(["s.toml", "--seed", "1", "--history", "h.json"]).output().unwrap()
     };
-    let (all, mut runs) = (rows(), vec![Vec::new()]);
-    for row in &all {
+
+    let mut runs = vec![Vec::new()];
+    for row in rows() {
+        let example = (row.words, row.kind);
         let is_lasting = matches!(
             row.kind,
             FaultKind::BitFlip | FaultKind::OldDisk | FaultKind::LostDisk | FaultKind::CertificatesEnd
         );
         match row.lab_error(mode) {
-            Some(reason) => assert_rejected(&run(&[row]), &reason),
-            None if is_lasting && mode == ExecutionMode::Simulation => runs.push(vec![row]),
-            None => runs[0].push(row),
+            Some(reason) => assert_rejected(&run(&[example]), &reason),
+            None if is_lasting && mode == ExecutionMode::Simulation => runs.push(vec![example]),
+            None => runs[0].push(example),
         }
     }
-    for rows in runs {
-        let output = run(&rows);
+    runs.extend((!others.is_empty()).then(|| others.to_vec()));
+
+    for examples in runs {
+        let output = run(&examples);
         assert!(output.status.success(), "{}", combined_output(&output));
         let history = std::fs::read(directory.path().join("h.json")).unwrap();
         let experiment: Experiment = serde_json::from_slice(&history).unwrap();
         let mut faults = experiment.faults.iter();
-        for row in rows {
-            assert!(faults.any(|fault| fault.kind == row.kind.name() && fault.effects != Some(0)), "{}", row.words);
+        for (words, kind) in examples {
+            assert!(faults.any(|fault| fault.kind == kind.name() && fault.effects != Some(0)), "{words}");
         }
     }
 }
@@ -77,7 +99,7 @@ fn run_lab_column(mode: ExecutionMode, arguments: &[&str]) {
 /// Catches words that a simulation accepts but ignores, or rejects without naming another mode.
 #[test]
 fn the_column_of_lab_sim_is_true() {
-    run_lab_column(ExecutionMode::Simulation, &["sim", "--scenario"]);
+    run_lab_column(ExecutionMode::Simulation, &["sim", "--scenario"], &[]);
 }
 
 /// Catches words that `keyrum lab run` accepts but ignores, or rejects without naming another mode.
@@ -88,7 +110,7 @@ fn extended_the_column_of_lab_run_is_true() {
     if power_loss {
         arguments.extend(["--power-loss", powerloss_library().to_str().unwrap()]);
     }
-    run_lab_column(ExecutionMode::Processes { power_loss }, &arguments);
+    run_lab_column(ExecutionMode::Processes { power_loss }, &arguments, &OTHER_EFFECTS);
 }
 
 /// Returns the response of us-east-1, or null if there is none in time.

@@ -6,7 +6,6 @@ mod examples;
 mod explore;
 #[cfg(target_os = "linux")]
 mod families;
-mod fault_kinds;
 mod fault_table;
 mod hosts;
 mod packets;

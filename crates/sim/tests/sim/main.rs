@@ -2,6 +2,7 @@
 
 mod child;
 mod disasters;
+mod fault_settings;
 mod generated;
 mod independent_checker;
 mod mechanisms;

@@ -1,0 +1,83 @@
+//! Injects every kind of fault that has settings, in a `[[fault]]` table with all of them.
+//!
+//! Real processes execute the same effects. `tests/lab/fault_table.rs` observes each effect on them.
+
+use keyrum_lab::experiment::Status;
+use keyrum_lab::scenario::{ExecutionMode, FaultKind, Setting};
+use keyrum_sim::{SimOptions, record};
+
+/// The tables of the scenario, except its faults.
+const TABLES: &str = "
+topology = { regions = 2, nodes = 3 }
+workload = [{ kind = 'key-lifecycle', clients = 2, objects = 2 }, { kind = 'primary-moves', clients = 4, objects = 4 }]
+";
+
+/// When the first fault starts, how long each lasts, and the time from one start to the next.
+const FIRST_FAULT_MS: usize = 3_000;
+const DURATION_MS: usize = 1_500;
+const INTERVAL_MS: usize = 3_000;
+
+/// Returns a valid TOML value for a setting of a fault in us-east-1.
+fn setting_value(kind: FaultKind, setting: Setting) -> String {
+    let value = match (setting, kind) {
+        (Setting::For, _) => return format!("'{DURATION_MS}ms'"),
+        (Setting::Node, _) => "'leader'",
+        (Setting::To, FaultKind::CutPair | FaultKind::Slow) => "'us-east-1/follower2'",
+        (Setting::To, _) => "'eu-west-1'",
+        (Setting::Direction, _) => "'out'",
+        (Setting::Clients | Setting::BetweenRegions | Setting::AfterChange, _) => "true",
+        (Setting::Client, _) => "1",
+        (Setting::Unsynced, _) => "'torn'",
+        (Setting::AfterSyncs, _) => "2",
+        (Setting::Latency, _) => "'30ms'",
+        (Setting::Percent, _) => "60",
+        (Setting::Rate, _) => "'64kbit'",
+        (Setting::Days, _) => "3",
+        (Setting::By, _) => "'1s'",
+        (Setting::Speed, _) => "0.9",
+        (Setting::Answer, _) => "'KMSInternalException'",
+        (Setting::Operations, _) => "['DescribeKey', 'EnableKey', 'DisableKey']",
+        (Setting::Times, _) => "100",
+    };
+    value.to_owned()
+}
+
+/// Returns the settings of each fault to inject for a kind. Together they are all that the kind accepts.
+fn setting_lists(kind: FaultKind) -> Vec<Vec<Setting>> {
+    let without = |excluded: &[Setting]| {
+        Vec::from_iter(kind.settings().iter().copied().filter(|setting| !excluded.contains(setting)))
+    };
+    match kind {
+        // These settings are alternatives, so each gets its own fault.
+        FaultKind::TimePasses => vec![vec![Setting::Days], vec![Setting::By]],
+        _ if kind.settings().contains(&Setting::BetweenRegions) => {
+            vec![without(&[Setting::Node]), without(&[Setting::BetweenRegions, Setting::To])]
+        }
+        // `fault_table.rs` covers the key stores, and each kind that has only a duration and a node.
+        FaultKind::Store(_) => Vec::new(),
+        _ if without(&[Setting::For, Setting::Node]).is_empty() => Vec::new(),
+        _ => vec![kind.settings().to_vec()],
+    }
+}
+
+/// Catches a setting that a scenario may contain, but with which a fault is rejected, is skipped, or has no effect.
+#[test]
+fn extended_every_fault_takes_effect_with_every_setting() {
+    let topology = SimOptions::scenario(1, &format!("title = 't'{TABLES}")).scenario.unwrap().1.topology;
+    let mut tables = Vec::new();
+    for kind in FaultKind::ALL.into_iter().filter(|kind| kind.check(ExecutionMode::Simulation, &topology).is_ok()) {
+        for settings in setting_lists(kind) {
+            let at_ms = FIRST_FAULT_MS + tables.len() * INTERVAL_MS;
+            let lines = settings.into_iter().map(|setting| format!("{setting} = {}\n", setting_value(kind, setting)));
+            tables.push(format!("[[fault]]\nkind = '{kind}'\nat = '{at_ms}ms'\n{}", String::from_iter(lines)));
+        }
+    }
+    assert!(tables.len() > 25, "{tables:?}");
+
+    // A run is inconclusive if one of its listed faults had no effect.
+    let minutes = (FIRST_FAULT_MS + tables.len() * INTERVAL_MS) as f64 / 60_000.0;
+    let text = format!("title = 't'\nminutes = {minutes:?}{TABLES}{}", tables.concat());
+    let (verdict, experiment) = record(SimOptions::scenario(1, &text));
+    assert_eq!(verdict.status, Status::Passed, "{verdict}");
+    assert_eq!(experiment.faults.len(), tables.len());
+}
