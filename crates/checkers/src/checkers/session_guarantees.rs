@@ -6,7 +6,7 @@
 //!
 //! - `monotonic-reads`, which `local` and `eventual` guarantee: a session is one client's reads from one node, until
 //!   that node restarts. A restarted node begins with the state on its disk, which may be older than the state that it
-//!   served before.
+//!   served before. The start and the end of a `lag` fault count as restarts.
 //! - `monotonic-reads-anywhere`: a session is all reads of one client.
 //! - `read-your-writes`: a read takes effect after the writes that were acknowledged to its client.
 //! - `monotonic-writes` and `writes-follow-reads`: calls need not take effect after they start, and only the order of a
@@ -28,37 +28,6 @@ use crate::model::{ObjectHistory, ObjectOp};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;
 use crate::{History, ResultBuilder};
-
-/// The kinds of faults that never restart a node, in alphabetical order for binary search.
-const FAULTS_WITHOUT_RESTART: [&str; 27] = [
-    "bandwidth",
-    "bridge",
-    "clock-jump",
-    "clock-off",
-    "cut-client",
-    "cut-courier",
-    "cut-pair",
-    "delay",
-    "distant",
-    "domain-key-turns",
-    "halves",
-    "isolate",
-    "lose",
-    "member-added",
-    "minority",
-    "one-way",
-    "pause",
-    "purge-now",
-    "reorder",
-    "repeat",
-    "ring",
-    "sever",
-    "slow",
-    "slow-disk",
-    "snapshot-now",
-    "stall",
-    "time-passes",
-];
 
 fn changes_state(op: &ObjectOp) -> bool {
     !op.effect.is_read_only()
@@ -99,7 +68,7 @@ impl<K: Ord> Sessions<K> {
 fn possible_restarts(faults: &[FaultWindow], call: &Call) -> usize {
     let restarting_faults = faults.iter().filter(|fault| {
         let region = fault.region.as_ref();
-        FAULTS_WITHOUT_RESTART.binary_search(&fault.kind.as_ref()).is_err()
+        fault.ends_sessions != Some(false)
             && region.is_none_or(|region| *region == call.region)
             && (fault.nodes.is_empty() || call.node.is_none_or(|node| fault.nodes.contains(&node)))
     });
@@ -286,15 +255,4 @@ fn describe_violation(calls: &[usize], experiment: &Experiment) -> String {
     });
     let shown: Vec<String> = shown.collect();
     format!("no order that satisfies this guarantee explains the calls {}", shown.join(", "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Catches an unsorted list, in which binary search misses faults.
-    #[test]
-    fn the_fault_list_is_sorted() {
-        assert!(FAULTS_WITHOUT_RESTART.is_sorted());
-    }
 }

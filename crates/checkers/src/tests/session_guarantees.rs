@@ -36,11 +36,11 @@ fn reads_of_one_node_do_not_go_back() {
 /// Catches a guarantee that is enforced across a node's restart, or that is waived for a fault that restarts no node.
 #[test]
 fn a_restart_ends_a_session() {
-    let verdict_with_fault = |kind: &'static str, node| {
+    let verdict_with_fault = |ends_sessions, node| {
         let mut experiment = experiment(writes_then_reads(&[(1, "2"), (1, "1")]));
         // The fault falls between the two reads from node 1, which start at 10 and 20.
         experiment.faults.push(FaultWindow {
-            kind: kind.into(),
+            ends_sessions,
             description: String::new(),
             region: Some(REGION.to_owned()),
             nodes: vec![node],
@@ -51,9 +51,10 @@ fn a_restart_ends_a_session() {
         });
         checker_by_name("monotonic-reads").unwrap().check(&experiment).verdict
     };
-    assert_eq!(verdict_with_fault("crash", 1), CheckVerdict::True);
-    assert_eq!(verdict_with_fault("crash", 2), CheckVerdict::False);
-    assert_eq!(verdict_with_fault("pause", 1), CheckVerdict::False);
+    assert_eq!(verdict_with_fault(Some(true), 1), CheckVerdict::True);
+    assert_eq!(verdict_with_fault(None, 1), CheckVerdict::True);
+    assert_eq!(verdict_with_fault(Some(true), 2), CheckVerdict::False);
+    assert_eq!(verdict_with_fault(Some(false), 1), CheckVerdict::False);
 }
 
 /// Catches a weak read that may return a value before its write has started.

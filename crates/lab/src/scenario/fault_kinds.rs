@@ -200,14 +200,19 @@ pub enum FaultKind {
 struct Descriptor {
     name: &'static str,
     example: Example,
+    /// The settings that the kind accepts in addition to `kind`, `at`, `when` and `region`.
     settings: &'static [Setting],
     component: Component,
     /// The fewest nodes per Region.
     nodes_min: u64,
+    /// Whether the kind may add a node, also to replace a corrupt one.
     adds_node: bool,
     random: RandomUse,
     modes: Modes,
+    /// The likely reason if an injected fault had no effect.
     why_no_effect: &'static str,
+    /// Whether a node may serve an older state than before once the fault starts or ends, as it does after a restart.
+    ends_sessions: bool,
 }
 
 /// The words that inject a kind. The reference lists them, and a test runs them in every mode.
@@ -326,6 +331,11 @@ impl FaultKind {
     /// node.
     pub fn adds_node(self) -> bool {
         self.descriptor().adds_node
+    }
+
+    /// Returns whether a node's reads may go back in time when a fault of this kind starts or ends.
+    pub(crate) fn ends_sessions(self) -> bool {
+        self.descriptor().ends_sessions
     }
 
     /// Returns whether a fault of this kind has a duration, as opposed to being instantaneous.

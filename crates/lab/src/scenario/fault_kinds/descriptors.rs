@@ -1,4 +1,6 @@
 //! Describes each kind of fault in one row. No column has a default, and a kind without a row does not compile.
+//!
+//! [`Descriptor`] explains the columns. The constants above the rows are the messages that several kinds share.
 
 use super::Component::*;
 use super::Example::*;
@@ -82,342 +84,344 @@ descriptors! {
         name: "crash", settings: &[For, Node, Unsynced],
         example: Command("kill us-east-1/follower"),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: ALREADY_STOPPED,
+        modes: Both, why_no_effect: ALREADY_STOPPED, ends_sessions: true,
     }
     Blackout {
         name: "blackout", settings: &[For, Unsynced],
         example: Lab("blackout us-east-1", ONE_NODE),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: ALREADY_STOPPED,
+        modes: Both, why_no_effect: ALREADY_STOPPED, ends_sessions: true,
     }
     Pause {
         name: "pause", settings: &[For, Node],
         example: Command("pause us-east-1/follower"),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlyProcesses(CANNOT_PAUSE), why_no_effect: ALREADY_STOPPED,
+        modes: OnlyProcesses(CANNOT_PAUSE), why_no_effect: ALREADY_STOPPED, ends_sessions: false,
     }
     LostWrites {
         name: "lost-writes", settings: &[For, Node, AfterSyncs],
         example: Lab("lost-writes us-east-1/follower", NO_POWER),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
-        modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED,
+        modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED, ends_sessions: true,
     }
     TornWrites {
         name: "torn-writes", settings: &[For, Node, AfterSyncs],
         example: Lab("torn-writes us-east-1/follower", NO_POWER),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
-        modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED,
+        modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED, ends_sessions: true,
     }
     SyncFails {
         name: "sync-fails", settings: &[For, Node, AfterSyncs],
         example: Command("sync-fails us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_WRITE,
+        modes: Both, why_no_effect: NO_WRITE, ends_sessions: true,
     }
     DiskFull {
         name: "disk-full", settings: &[For, Node],
         example: Command("disk-full us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_WRITE,
+        modes: Both, why_no_effect: NO_WRITE, ends_sessions: true,
     }
     SlowDisk {
         name: "slow-disk", settings: &[For, Node, Latency],
         example: Command("slow-disk 50ms us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_WRITE,
+        modes: Both, why_no_effect: NO_WRITE, ends_sessions: false,
     }
     BitFlip {
         name: "bit-flip", settings: &[For, Node],
         example: Command("flip us-east-1/follower"),
         component: Disk, nodes_min: 3, adds_node: true, random: Always,
-        modes: Both, why_no_effect: DAMAGE_UNREAD,
+        modes: Both, why_no_effect: DAMAGE_UNREAD, ends_sessions: true,
     }
     Tear {
         name: "tear", settings: &[For, Node],
         example: Command("tear us-east-1/follower"),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
-        modes: OnlyProcesses(CANNOT_TEAR), why_no_effect: NOT_DAMAGED,
+        modes: OnlyProcesses(CANNOT_TEAR), why_no_effect: NOT_DAMAGED, ends_sessions: true,
     }
     OldDisk {
         name: "old-disk", settings: &[For, Node],
         example: Lab("old-disk us-east-1/follower", REAL_DIRECTORY),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
-        modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED,
+        modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED, ends_sessions: true,
     }
     LostDisk {
         name: "lost-disk", settings: &[For, Node],
         example: Lab("lost-disk us-east-1/follower", REAL_DIRECTORY),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
-        modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED,
+        modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED, ends_sessions: true,
     }
     Isolate {
         name: "isolate", settings: &[For, Node, Clients],
         example: Command("cut us-east-1/follower"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     OneWay {
         name: "one-way", settings: &[For, Node, Clients, Direction],
         example: Command("cut us-east-1/follower --direction in"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Halves {
         name: "halves", settings: &[For],
         example: Command("cut us-east-1 --shape halves"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Minority {
         name: "minority", settings: &[For, Node, Clients],
         example: Command("cut us-east-1 --shape minority"),
         component: Consensus, nodes_min: 3, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Bridge {
         name: "bridge", settings: &[For, Node],
         example: Command("cut us-east-1 --shape bridge"),
         component: Consensus, nodes_min: 3, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Ring {
         name: "ring", settings: &[For],
         example: Command("cut us-east-1 --shape ring"),
         component: Consensus, nodes_min: 4, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CutPair {
         name: "cut-pair", settings: &[For, Node, To, Direction],
         example: Command("cut us-east-1/leader us-east-1/follower"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CutClient {
         name: "cut-client", settings: &[For, Node, Client],
         example: Command("cut us-east-1/leader --clients"),
         component: Api, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_CLIENT,
+        modes: Both, why_no_effect: NO_CLIENT, ends_sessions: false,
     }
     Stall {
         name: "stall", settings: &[For, Node],
         example: Lab("stall us-east-1/follower", TWO_CUTS),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Slow {
         name: "slow", settings: &[For, Node, To, Latency],
         example: Command("delay 50ms us-east-1/follower --jitter 10ms"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Lose {
         name: "lose", settings: &[For, Node, To, Percent, BetweenRegions],
         example: Command("lose 50% us-east-1/follower"),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Repeat {
         name: "repeat", settings: &[For, Node, Percent, BetweenRegions],
         example: Lab("repeat us-east-1/follower --percent 50", TCP_ORDERS),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE,
+        modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Reorder {
         name: "reorder", settings: &[For, Node, Percent, BetweenRegions],
         example: Lab("reorder us-east-1/follower --percent 50", TCP_ORDERS),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE,
+        modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Bandwidth {
         name: "bandwidth", settings: &[For, Node, To, Rate, BetweenRegions],
         example: Command("bandwidth 64kbit us-east-1/follower"),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Sever {
         name: "sever", settings: &[For, To, Direction],
         example: Command("cut us-east-1 eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CutCourier {
         name: "cut-courier", settings: &[For, Node, To, Direction],
         example: Command("cut us-east-1/leader eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Delay {
         name: "delay", settings: &[For],
         example: Command("cut eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Distant {
         name: "distant", settings: &[For, To, Latency],
         example: Command("delay 50ms us-east-1 eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MESSAGE,
+        modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     ClockOff {
         name: "clock-off", settings: &[For, Node, By],
         example: Lab("clock-off us-east-1/leader --by 20s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     ClockJump {
         name: "clock-jump", settings: &[For, Node, By],
         example: Lab("clock-jump us-east-1/leader --by 5s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     MemberAdded {
         name: "member-added", settings: &[],
         example: Lab("member-added us-east-1", CLUSTER_COMMAND),
         component: Members, nodes_min: 1, adds_node: true, random: Always,
-        modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE,
+        modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE, ends_sessions: false,
     }
+    // The node stops, and a later node may get its ID.
     MemberRemoved {
         name: "member-removed", settings: &[Node],
         example: Lab("member-removed us-east-1/follower", CLUSTER_COMMAND),
         component: Members, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE,
+        modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE, ends_sessions: true,
     }
     SnapshotNow {
         name: "snapshot-now", settings: &[Node],
         example: Lab("snapshot-now us-east-1/leader", NO_SNAPSHOT_CONTROL),
         component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING,
+        modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING, ends_sessions: false,
     }
     PurgeNow {
         name: "purge-now", settings: &[Node],
         example: Lab("purge-now us-east-1/leader", NO_SNAPSHOT_CONTROL),
         component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING,
+        modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING, ends_sessions: false,
     }
     TimePasses {
         name: "time-passes", settings: &[Days, By],
         example: Lab("time-passes us-east-1 --by 8d", CLOCK_COMMAND),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
-        modes: Both, why_no_effect: NO_LEADER,
+        modes: Both, why_no_effect: NO_LEADER, ends_sessions: false,
     }
     DomainKeyTurns {
         name: "domain-key-turns", settings: &[],
         example: Lab("domain-key-turns us-east-1", MANUAL_ROTATION),
         component: DomainKey, nodes_min: 1, adds_node: false, random: Always,
-        modes: OnlySimulation(MANUAL_ROTATION), why_no_effect: NO_LEADER,
+        modes: OnlySimulation(MANUAL_ROTATION), why_no_effect: NO_LEADER, ends_sessions: false,
     }
     Answer {
         name: "answer", settings: &[For, Answer, Operations, AfterChange, Percent, Times],
         example: Command("answer ThrottlingException CreateKey"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
-        modes: Both, why_no_effect: NO_REQUEST,
+        modes: Both, why_no_effect: NO_REQUEST, ends_sessions: false,
     }
     Outage {
         name: "outage", settings: &[For],
         example: Command("outage us-east-1 --mode unavailable"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
-        modes: Both, why_no_effect: NO_REQUEST,
+        modes: Both, why_no_effect: NO_REQUEST, ends_sessions: false,
     }
     ClockDrift {
         name: "clock-drift", settings: &[For, Node, By],
         example: Lab("clock-drift us-east-1/leader --by 5s --for 2s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 2, adds_node: false, random: Never,
-        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     ClockRate {
         name: "clock-rate", settings: &[For, Node, Speed],
         example: Lab("clock-rate us-east-1/leader --speed 0.9", SYSTEM_CLOCK),
         component: Clock, nodes_min: 2, adds_node: false, random: Never,
-        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     HalfOpen {
         name: "half-open", settings: &[Node],
         example: Lab("half-open us-east-1/follower", TCP_RETRANSMITS),
         component: Consensus, nodes_min: 2, adds_node: false, random: Never,
-        modes: OnlySimulation(TCP_RETRANSMITS), why_no_effect: NO_MESSAGE,
+        modes: OnlySimulation(TCP_RETRANSMITS), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     SecondStart {
         name: "second-start", settings: &[Node],
         example: Lab("second-start us-east-1/follower", ONE_PROCESS),
         component: Disk, nodes_min: 1, adds_node: false, random: Never,
-        modes: OnlySimulation(ONE_PROCESS), why_no_effect: NOT_RUNNING,
+        modes: OnlySimulation(ONE_PROCESS), why_no_effect: NOT_RUNNING, ends_sessions: false,
     }
     Away {
         name: "away", settings: &[For, Days],
         example: Lab("away eu-west-1 --days 8 --for 2s", COMBINED_FAULT),
         component: Courier, nodes_min: 1, adds_node: false, random: Never,
-        modes: OnlySimulation(COMBINED_FAULT), why_no_effect: NO_MESSAGE,
+        modes: OnlySimulation(COMBINED_FAULT), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CertificatesEnd {
         name: "certificates-end", settings: &[For],
         example: Lab("certificates-end us-east-1", LONG_CERTIFICATES),
         component: Consensus, nodes_min: 2, adds_node: false, random: Never,
-        modes: OnlySimulation(LONG_CERTIFICATES), why_no_effect: NO_MESSAGE,
+        modes: OnlySimulation(LONG_CERTIFICATES), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Store(Slow) {
         name: "store-slow", settings: &[For, Latency],
         example: Command("store-slow 100ms"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Refuses) {
         name: "store-refuses", settings: &[For],
         example: Command("store-refuses"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Garbage) {
         name: "store-garbage", settings: &[For],
         example: Command("store-garbage"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(WrongIntegrity) {
         name: "store-wrong-integrity", settings: &[For],
         example: Command("store-wrong-integrity"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Forgets) {
         name: "store-forgets", settings: &[For],
         example: Command("store-forgets"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Rotates) {
         name: "store-rotates", settings: &[For],
         example: Command("store-rotates"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(LocksOut) {
         name: "store-locks-out", settings: &[For],
         example: Command("store-locks-out"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Dies) {
         name: "store-dies", settings: &[For],
         example: Command("store-dies"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
-        modes: Both, why_no_effect: NO_STORE_REQUEST,
+        modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
+    // A lag serves the Region's newest state of its start. Afterwards, a propagation delay may serve an older one.
     Lag {
         name: "lag", settings: &[For],
         example: Command("lag us-east-1"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
-        modes: Both, why_no_effect: NO_LAGGING_READ,
+        modes: Both, why_no_effect: NO_LAGGING_READ, ends_sessions: true,
     }
     Hold {
         name: "hold", settings: &[For],
         example: Command("hold"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
-        modes: Both, why_no_effect: NOTHING_HELD,
+        modes: Both, why_no_effect: NOTHING_HELD, ends_sessions: false,
     }
     ReadFails {
         name: "read-fails", settings: &[For, Node],
         example: Command("read-fails us-east-1/leader"),
         component: Disk, nodes_min: 1, adds_node: false, random: Never,
-        modes: OnlyProcesses(CANNOT_FAIL_READS), why_no_effect: NO_READ,
+        modes: OnlyProcesses(CANNOT_FAIL_READS), why_no_effect: NO_READ, ends_sessions: true,
     }
 }
