@@ -1,5 +1,9 @@
 //! Defines the kinds of faults: their names, the settings that they accept, and the execution modes (simulation or real
 //! processes) and topologies that support them.
+//!
+//! A *kind* is the name under which the lab counts and reports a fault. It is finer than a command of `keyrum fault`:
+//! `cut us-east-1/2` has the kind `isolate`, and `cut us-east-1` has the kind `sever`. A kind's *descriptor* is its row
+//! in `descriptors`, and holds everything that the lab must know about the kind before a run.
 
 mod descriptors;
 
@@ -358,7 +362,9 @@ impl FaultKind {
     /// Checks that the execution mode and the topology support this kind. The error explains why they do not.
     pub fn check(self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), String> {
         self.check_mode(execution_mode)?;
-        let (regions, nodes) = (topology.regions().len(), topology.nodes());
+
+        let regions = topology.regions().len();
+        let nodes = topology.nodes();
         let affects_links = self.settings().contains(&Setting::BetweenRegions);
         if affects_links && regions == 1 && nodes == 1 {
             return Err("this fault affects links between nodes, but the topology has only one node".to_owned());

@@ -1,4 +1,7 @@
-//! The `[limits]` table of a scenario file.
+//! Parses the `[limits]` table of a scenario file, which shrinks the batches, caches and files of simulated nodes.
+//!
+//! For example, with `append_entries = 2`, a follower that missed ten log entries needs five RPCs to catch up, and a
+//! fault can fall between any two of them.
 
 use std::num::NonZeroUsize;
 

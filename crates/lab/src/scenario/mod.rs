@@ -322,8 +322,9 @@ impl Scenario {
     ) -> Result<Self, ScenarioError> {
         // Builds the error for a problem at a byte offset of the file.
         let invalid = |offset: Option<usize>, message: String| {
-            let line = offset.and_then(|offset| text.as_bytes().get(..offset));
-            let line = line.map(|before| before.iter().filter(|byte| **byte == b'\n').count() + 1);
+            let line = offset
+                .and_then(|offset| text.as_bytes().get(..offset))
+                .map(|before| before.iter().filter(|byte| **byte == b'\n').count() + 1);
             let file = file.to_owned();
             match overrides {
                 [] => ScenarioError::Invalid { file, line, message },
@@ -352,9 +353,9 @@ impl Scenario {
         for table in &mut scenario.fault_tables {
             let span = table.span();
             let table = table.get_mut();
-            let parsed = table.parse();
-            let parsed =
-                parsed.map_err(|message| invalid(Some(span.start), format!("fault {}: {message}", table.name)))?;
+            let parsed = table
+                .parse()
+                .map_err(|message| invalid(Some(span.start), format!("fault {}: {message}", table.name)))?;
             scenario.faults.push(parsed.plan.clone());
             faults.push(Spanned::new(span, parsed));
         }
@@ -362,8 +363,9 @@ impl Scenario {
             let offset = workload.span().start;
             let workload = workload.get_mut();
             let kind = workload.kind.clone();
-            let settled = workload.resolve_routes();
-            settled.map_err(|message| invalid(Some(offset), format!("workload {kind}: {message}")))?;
+            workload
+                .resolve_routes()
+                .map_err(|message| invalid(Some(offset), format!("workload {kind}: {message}")))?;
         }
 
         // Validate the tables first, because the script is checked against them.
@@ -412,8 +414,7 @@ impl Scenario {
 
     /// Returns the safety mechanisms that the scenario switches off.
     pub fn without(&self) -> BTreeSet<Mechanism> {
-        let without = self.without.as_ref();
-        without.map(|without| without.get_ref().0.clone()).unwrap_or_default()
+        self.without.as_ref().map(|without| without.get_ref().0.clone()).unwrap_or_default()
     }
 
     /// Returns the `[limits]` table.
@@ -440,8 +441,7 @@ impl Scenario {
     /// Returns whether the scenario may inject an [`effect::Effect::Service`].
     pub fn has_service_faults(&self) -> bool {
         let scripted = self.script().into_iter().flat_map(|script| script.fault_kinds());
-        let mut kinds = scripted.chain(self.fault_kinds());
-        kinds.any(|kind| kind.component() == Component::Api)
+        scripted.chain(self.fault_kinds()).any(|kind| kind.component() == Component::Api)
     }
 
     /// Returns the `[[workload]]` tables.
@@ -457,8 +457,7 @@ impl Scenario {
             return Err((self.minutes.span().start, message));
         }
         if let Some(without) = &self.without {
-            let checked = without.get_ref().check(execution_mode);
-            checked.map_err(|message| (without.span().start, message))?;
+            without.get_ref().check(execution_mode).map_err(|message| (without.span().start, message))?;
         }
         if let Some(limits) = self.limits.as_ref().filter(|_| execution_mode != ExecutionMode::Simulation) {
             let message = "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
@@ -480,10 +479,9 @@ impl Scenario {
         for workload in &self.workload_tables {
             let offset = workload.span().start;
             let WorkloadTable { kind, region, .. } = workload.get_ref();
-            let checked = self.check_region(region.as_deref());
-            checked.map_err(|message| (offset, format!("workload {kind}: {message}")))?;
-            let checked = workload.get_ref().to_workload(&self.topology);
-            checked.map_err(|message| (offset, format!("workload {kind}: {message}")))?;
+            let invalid = |message: String| (offset, format!("workload {kind}: {message}"));
+            self.check_region(region.as_deref()).map_err(invalid)?;
+            workload.get_ref().to_workload(&self.topology).map_err(invalid)?;
         }
 
         self.check_links_and_expectations()
@@ -579,8 +577,7 @@ impl Random {
                     );
                     return Err((offset, message));
                 }
-                let checked = kind.check(execution_mode, topology);
-                checked.map_err(|message| (offset, format!("fault {kind}: {message}")))?;
+                kind.check(execution_mode, topology).map_err(|message| (offset, format!("fault {kind}: {message}")))?;
             }
         }
 

@@ -1,7 +1,8 @@
 //! Applies settings from the command line that replace those of a scenario file: `--set NAME=VALUE`.
 //!
 //! They are applied to the parsed TOML. Every field of the file can therefore be set, and an override is validated like
-//! the file's own value.
+//! the file's own value. For example, `--set nodes=5` sets `nodes` in `[topology]`, `--set reads=local` sets `reads` in every
+//! `[[workload]]`, and `--set fault.2.for=3s` changes only the second `[[fault]]`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -102,9 +103,12 @@ impl Override {
                 list(short_names())
             ));
         }
+
         // A value that is not valid TOML is a string without quotes.
         let value = DeValue::parse(&self.value)
             .map_or_else(|_| DeValue::String(self.value.as_str().into()), Spanned::into_inner);
+
+        // Create the table if it is missing and has defaults.
         match path[0] {
             table @ ("topology" | "limits") if !root.contains_key(table) => {
                 insert(root, table, DeValue::Table(DeTable::new()))
@@ -120,6 +124,7 @@ impl Override {
         {
             return Err(format!("the scenario's [values] table has no `{name}`; add it to the file"));
         }
+
         match path[..] {
             // An account ID looks like a number.
             ["topology", "account"] if !value.is_str() => {
@@ -127,6 +132,8 @@ impl Override {
             }
             _ => set(root, &path, &value)?,
         }
+
+        // Two settings also affect a related field.
         if path == ["topology", "seed_files"]
             && let Some(DeValue::Table(topology)) = root.get_mut("topology").map(Spanned::get_mut)
         {
@@ -144,22 +151,27 @@ impl Override {
 
 /// Sets a field. In an array of tables, it is set in all of them, unless the path selects one by its number.
 fn set<'i>(table: &mut DeTable<'i>, path: &[&'i str], value: &DeValue<'i>) -> Result<(), String> {
-    let (name, mut rest) = (path[0], &path[1..]);
+    let name = path[0];
+    let mut rest = &path[1..];
     if rest.is_empty() {
         insert(table, name, value.clone());
         return Ok(());
     }
+
     let mut inner_tables = table.get_mut(name).map_or_else(Vec::new, |inner_tables| tables(inner_tables.get_mut()));
     if inner_tables.is_empty() {
         return Err(format!("the scenario has no `{name}` table to change; add one to the file"));
     }
+
     // A number in the path, such as the 2 in `fault.2.for`, selects one of the tables.
     if let Ok(number) = rest[0].parse::<usize>() {
         if !(1..=inner_tables.len()).contains(&number) || rest.len() == 1 {
             return Err(format!("expected {name}.NUMBER.FIELD, with a number from 1 to {}", inner_tables.len()));
         }
-        (inner_tables, rest) = (vec![inner_tables.swap_remove(number - 1)], &rest[1..]);
+        inner_tables = vec![inner_tables.swap_remove(number - 1)];
+        rest = &rest[1..];
     }
+
     inner_tables.into_iter().try_for_each(|table| set(table, rest, value))
 }
 
@@ -184,6 +196,7 @@ fn link_all_regions<'i>(root: &DeTable<'i>) -> Result<DeValue<'i>, String> {
     if names.len() < 2 {
         return Err("a link connects two Regions, but the topology has only one; to slow the links between a Region's nodes, set node_round_trip_ms".to_owned());
     }
+
     let zero = DeValue::parse("0").expect("0 is a TOML value").into_inner();
     let mut links = DeArray::new();
     for (index, one) in names.iter().enumerate() {

@@ -1,4 +1,7 @@
-//! Parses and validates the `[topology]` table of a scenario file.
+//! Parses and validates the `[topology]` table of a scenario file, which describes the cluster.
+//!
+//! For example, `regions = 2` and `nodes = 3` select us-east-1 and eu-west-1, each with the nodes 1 to 3. The table also
+//! has the Raft timing, and the *deployment*: the keys, identities and settings that `keyrum dev` takes as flags.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,6 +21,8 @@ use super::{REGIONS, ValidationError, time};
 pub const REGIONS_MAX: usize = 3;
 /// The maximum number of initial nodes in a Region.
 pub const NODES_MAX: NodeId = 5;
+/// The duration of the slowest acceptable failover, in election timeouts.
+const FAILOVER_TIMEOUTS: u32 = 11;
 
 /// The cluster on which the experiment runs.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -102,10 +107,7 @@ impl Topology {
     /// Returns the names of the Regions.
     pub fn regions(&self) -> Vec<String> {
         match self.regions.get_ref() {
-            Regions::Count(count) => {
-                let names = REGIONS.iter().take(*count);
-                names.map(|name| (*name).to_owned()).collect()
-            }
+            Regions::Count(count) => REGIONS.iter().take(*count).map(|name| (*name).to_owned()).collect(),
             Regions::Names(names) => names.clone(),
         }
     }
@@ -133,7 +135,8 @@ impl Topology {
 
     /// Returns why the Regions may never keep a leader, if the election timeout is too short for their latency.
     pub fn unstable_leader_reason(&self) -> Option<String> {
-        let (timeout_ms, round_trip_ms) = (self.timing().election_timeout().as_millis(), self.node_round_trip_ms);
+        let timeout_ms = self.timing().election_timeout().as_millis();
+        let round_trip_ms = self.node_round_trip_ms;
         (timeout_ms < 4 * u128::from(round_trip_ms)).then(|| {
             format!("an election timeout of {timeout_ms} ms is less than four round trips of {round_trip_ms} ms, so a stable leader is not guaranteed")
         })
@@ -161,6 +164,7 @@ impl Topology {
         let seeds = self.seed.iter().chain(&self.seed_files).cloned();
         let factor = self.request_quota_factor.clone().map_or(1.0, Spanned::into_inner);
         let region = |name: &String| name.parse().expect("the names were validated when the scenario was parsed");
+
         Deployment {
             regions: self.regions().iter().map(region).collect(),
             seed_files: seeds.map(Spanned::into_inner).collect(),
@@ -187,6 +191,7 @@ impl Topology {
             std::fs::metadata(file)
                 .map_err(|cause| (span.start, format!("cannot read the `{name}` file {}: {cause}", file.display())))?;
         }
+
         let is_usable = |factor: f64| self.request_quotas && factor > 0.0 && factor.is_finite();
         match &self.request_quota_factor {
             Some(factor) if !is_usable(*factor.get_ref()) => {
@@ -213,6 +218,7 @@ impl Topology {
     pub(super) fn check(&self) -> Result<(), ValidationError> {
         self.check_deployment()?;
         self.checked_timing()?;
+
         let offset = self.regions.span().start;
         let names = self.regions();
         let count = match self.regions.get_ref() {
@@ -230,10 +236,12 @@ impl Topology {
                 return Err((offset, format!("Region {name} is listed twice")));
             }
         }
+
         if !(1..=NODES_MAX).contains(&self.nodes()) {
             let message = format!("a Region must have 1 to {NODES_MAX} nodes");
             return Err((self.nodes.span().start, message));
         }
+
         match &self.snapshot_every {
             Some(every) if *every.get_ref() == 0 => {
                 Err((every.span().start, "`snapshot_every` must be at least 1".to_owned()))
@@ -277,6 +285,3 @@ fn three() -> Spanned<NodeId> {
 fn all_regions() -> Spanned<Regions> {
     Spanned::new(0..0, Regions::Count(REGIONS_MAX))
 }
-
-/// The duration of the slowest acceptable failover, in election timeouts.
-const FAILOVER_TIMEOUTS: u32 = 11;

@@ -1,4 +1,7 @@
-//! The `without` field of a scenario, which switches safety mechanisms off.
+//! Parses the `without` field of a scenario, which switches safety mechanisms off in a simulation.
+//!
+//! A *mechanism* is a part of Keyrum that one guarantee depends on. A run with `without = ["read-index"]`, for example,
+//! shows what goes wrong if a leader serves reads without confirming that it still leads.
 
 use std::collections::BTreeSet;
 

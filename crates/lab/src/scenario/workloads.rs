@@ -91,10 +91,11 @@ impl WorkloadTable {
 
     /// Validates the table against the topology, and returns the workload with all defaults filled in.
     pub(super) fn to_workload(&self, topology: &Topology) -> Result<workload::Workload, String> {
-        let kind = WorkloadKind::ALL.into_iter().find(|kind| kind.name() == self.kind);
-        let kind = kind.ok_or_else(|| {
+        let kind = WorkloadKind::ALL.into_iter().find(|kind| kind.name() == self.kind).ok_or_else(|| {
             format!("unknown workload kind; the kinds are {}", list(WorkloadKind::ALL.map(WorkloadKind::name)))
         })?;
+
+        // Check the counts and the nodes.
         let readers = self.readers.as_ref();
         let mut counts = self.clients.into_iter().chain(readers.map(|readers| readers.clients));
         if counts.any(|clients| !(1..=CLIENTS_MAX).contains(&clients)) {
@@ -108,6 +109,8 @@ impl WorkloadTable {
                 topology.check_node(node)?;
             }
         }
+
+        // Check what only some kinds require or reject.
         let regions = topology.regions();
         if kind.is_multi_region() && regions.len() == 1 {
             return Err("this workload uses multi-Region keys, but the topology has only one Region".to_owned());
@@ -127,6 +130,7 @@ impl WorkloadTable {
         if kind == WorkloadKind::Families && self.region.is_some() {
             return Err("this workload calls every Region, so it does not accept a Region".to_owned());
         }
+
         let default = workload::Workload::new(kind);
         Ok(workload::Workload {
             pause: self.pause_range(default.pause)?,
@@ -149,21 +153,22 @@ impl Scenario {
     /// Returns the workloads to run. A scenario with neither `[[workload]]` tables nor a script gets default workloads,
     /// which differ between a simulation and real processes.
     pub fn built_in_workloads(&self, execution_mode: ExecutionMode) -> Vec<workload::Workload> {
-        let workloads = self.workload_tables().map(|table| {
+        let mut workloads = Vec::from_iter(self.workload_tables().map(|table| {
             table.to_workload(&self.topology).expect("the table was validated when the scenario was parsed")
-        });
-        let mut workloads: Vec<_> = workloads.collect();
+        }));
+
         if workloads.is_empty() && self.script().is_none() {
             let region_count = self.topology.regions().len();
             workloads = match execution_mode {
                 ExecutionMode::Simulation => workload::Workload::standard(region_count),
                 ExecutionMode::Processes { .. } => workload::Workload::one_of_each_kind(region_count),
             };
+
             // A key store fault has an effect only if a client uses a custom key store.
-            let mut fault_kinds = self.fault_kinds().into_iter();
-            if fault_kinds.any(|kind| matches!(kind, FaultKind::Store(_))) {
+            if self.fault_kinds().into_iter().any(|kind| matches!(kind, FaultKind::Store(_))) {
                 workloads.push(workload::Workload::key_stores());
             }
+
             for workload in workloads.iter_mut().filter(|workload| workload.route == Route::Endpoint) {
                 workload.reads = self.topology.default_reads();
             }
