@@ -351,8 +351,8 @@ pub struct FaultWindow {
     /// Whether the scenario explicitly requests this fault, in a table or in its script.
     #[serde(default)]
     pub scheduled: bool,
-    /// Whether a node's reads may go back in time when the fault starts or ends, as after a restart. The lab sets it from
-    /// the kind before it runs the checkers. If it is unknown, they assume so.
+    /// Whether a node's reads may go back in time when the fault starts or ends, as after a restart. The lab sets it
+    /// from the kind before it runs the checkers. If it is unknown, they assume so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends_sessions: Option<bool>,
     /// The reason why the fault could not be injected.

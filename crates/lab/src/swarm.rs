@@ -50,8 +50,8 @@ impl Swarm {
 
     /// Returns the scenario file of a seed for a user to edit, with `inject` for each fault that words can express.
     ///
-    /// It is the same run as [`Self::draw`]. That function keeps the older form, because a trace describes each fault as
-    /// it was written, and the traces of seeds are released.
+    /// It is the same run as [`Self::draw`]. That function keeps the older form, because a trace describes each fault
+    /// as it was written, and the traces of seeds are released.
     pub fn print(seed: u64) -> String {
         Self::draw_with(seed, Fault::inject_table).text
     }

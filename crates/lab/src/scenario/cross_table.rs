@@ -1,5 +1,6 @@
-//! Validates and interprets a scenario's `[[link]]` and `[[expect]]` tables, and answers the other questions that involve
-//! several tables. For example, the time that a cluster may take to recover depends on its topology and its slowest link.
+//! Validates and interprets a scenario's `[[link]]` and `[[expect]]` tables, and answers the other questions that
+//! involve several tables. For example, the time that a cluster may take to recover depends on its topology and its
+//! slowest link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

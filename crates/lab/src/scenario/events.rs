@@ -1,8 +1,8 @@
 //! Defines the events that can trigger a fault.
 //!
 //! Some bugs need a fault within a few milliseconds, which a fixed time rarely hits. With `when = "vote-won"`, a fault
-//! instead waits until a node wins an election, and by default hits that node. Only the simulator can detect an event and
-//! stop the cluster at that instant.
+//! instead waits until a node wins an election, and by default hits that node. Only the simulator can detect an event
+//! and stop the cluster at that instant.
 
 use std::fmt;
 

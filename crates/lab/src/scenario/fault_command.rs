@@ -1,11 +1,11 @@
 //! Converts a fault of `keyrum fault` into a [`FaultPlan`].
 //!
-//! The command line's grammar parses words such as `cut eu-west-1 us-east-1/leader --direction in` into a [`FaultSpec`].
-//! This module chooses the kind under which the lab records that fault (`cut-courier`), its near end (the leader), its
-//! far end (eu-west-1) and its action (cut the traffic that the leader sends).
+//! The command line's grammar parses words such as `cut eu-west-1 us-east-1/leader --direction in` into a
+//! [`FaultSpec`]. This module chooses the kind under which the lab records that fault (`cut-courier`), its near end
+//! (the leader), its far end (eu-west-1) and its action (cut the traffic that the leader sends).
 //!
-//! The patterns in `action_of` name every field, so a new fault or option of the command line does not compile until the
-//! lab handles it.
+//! The patterns in `action_of` name every field, so a new fault or option of the command line does not compile until
+//! the lab handles it.
 
 use std::time::Duration;
 

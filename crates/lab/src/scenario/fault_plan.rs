@@ -9,8 +9,8 @@
 //! | The fields of a table | `kind = "slow"`, `region = "us-east-1"`, `latency = "50ms"` | `fault_table` |
 //!
 //! Where released spellings behave differently, the conversion records the difference as a value, such as `is_rule`. No
-//! later step asks how the fault was written. When the fault is due, a backend calls [`FaultPlan::resolve_nodes`], which
-//! turns `leader` into a node ID, and then executes [`FaultPlan::effects`].
+//! later step asks how the fault was written. When the fault is due, a backend calls [`FaultPlan::resolve_nodes`],
+//! which turns `leader` into a node ID, and then executes [`FaultPlan::effects`].
 
 use std::fmt;
 use std::time::Duration;

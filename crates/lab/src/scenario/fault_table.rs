@@ -18,8 +18,8 @@
 //! ```
 //!
 //! A kind with settings is also how a script writes the faults that only the lab has, and how the planner draws random
-//! faults, so both fill in a [`FaultTable`] too. `fault_names` resolves a table's kind and nodes, and `convert` turns the
-//! table into a [`FaultPlan`](super::FaultPlan).
+//! faults, so both fill in a [`FaultTable`] too. `fault_names` resolves a table's kind and nodes, and `convert` turns
+//! the table into a [`FaultPlan`](super::FaultPlan).
 
 mod convert;
 

@@ -1,7 +1,8 @@
 //! Describes where a planned fault applies, and resolves roles such as `leader` to node IDs.
 //!
 //! A fault has up to two targets. In `cut us-east-1/leader eu-west-1`, the *near end* is the leader of us-east-1, and
-//! the *far end* is all of eu-west-1. Only a fault on links has a far end. If just one end is a node, it is the near end.
+//! the *far end* is all of eu-west-1. Only a fault on links has a far end. If just one end is a node, it is the near
+//! end.
 //!
 //! The targets become definite in two steps:
 //!

@@ -1,7 +1,7 @@
 //! Defines the faults of the mock XKS proxy and the mock HSM, which back custom key stores in the lab.
 //!
-//! A [`StoreFault`] is only the kind of such a fault, such as `store-slow`. The mocks take a [`KeyStoreFault`], which also
-//! has the fault's values, such as the latency. This module converts between the two.
+//! A [`StoreFault`] is only the kind of such a fault, such as `store-slow`. The mocks take a [`KeyStoreFault`], which
+//! also has the fault's values, such as the latency. This module converts between the two.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Applies settings from the command line that replace those of a scenario file: `--set NAME=VALUE`.
 //!
 //! They are applied to the parsed TOML. Every field of the file can therefore be set, and an override is validated like
-//! the file's own value. For example, `--set nodes=5` sets `nodes` in `[topology]`, `--set reads=local` sets `reads` in every
-//! `[[workload]]`, and `--set fault.2.for=3s` changes only the second `[[fault]]`.
+//! the file's own value. For example, `--set nodes=5` sets `nodes` in `[topology]`, `--set reads=local` sets `reads` in
+//! every `[[workload]]`, and `--set fault.2.for=3s` changes only the second `[[fault]]`.
 
 use std::fmt;
 use std::str::FromStr;

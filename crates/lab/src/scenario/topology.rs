@@ -1,7 +1,7 @@
 //! Parses and validates the `[topology]` table of a scenario file, which describes the cluster.
 //!
-//! For example, `regions = 2` and `nodes = 3` select us-east-1 and eu-west-1, each with the nodes 1 to 3. The table also
-//! has the Raft timing, and the *deployment*: the keys, identities and settings that `keyrum dev` takes as flags.
+//! For example, `regions = 2` and `nodes = 3` select us-east-1 and eu-west-1, each with the nodes 1 to 3. The table
+//! also has the Raft timing, and the *deployment*: the keys, identities and settings that `keyrum dev` takes as flags.
 
 use std::path::PathBuf;
 use std::time::Duration;

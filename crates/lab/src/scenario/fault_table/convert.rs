@@ -1,7 +1,7 @@
 //! Converts a kind with its settings into a [`FaultPlan`].
 //!
-//! For example, `kind = "one-way"`, `node = 2`, `direction = "in"` has node 2 as its near end, the action of cutting the
-//! traffic that it receives from other nodes, and the description `one-way 2 direction=in`.
+//! For example, `kind = "one-way"`, `node = 2`, `direction = "in"` has node 2 as its near end, the action of cutting
+//! the traffic that it receives from other nodes, and the description `one-way 2 direction=in`.
 //!
 //! The conversion cannot fail, because a scenario's faults are checked against each other after all are converted. A
 //! missing or invalid value gets a placeholder, and `fault_checks` then rejects the table.
