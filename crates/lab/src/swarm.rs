@@ -21,7 +21,7 @@ use crate::formatting::list;
 use crate::scenario::REGIONS;
 use crate::seeded_rng::SeededRng;
 use crate::workload::WorkloadKind;
-use fault::{Cluster, Fault};
+use fault::Cluster;
 use schedule::Schedule;
 
 /// The fields of `[limits]`, each with the values that a seed may give it.
@@ -45,19 +45,6 @@ pub struct Swarm {
 impl Swarm {
     /// Draws the scenario of a seed.
     pub fn draw(seed: u64) -> Self {
-        Self::draw_with(seed, Fault::older_table)
-    }
-
-    /// Returns the scenario file of a seed for a user to edit, with `inject` for each fault that words can express.
-    ///
-    /// It is the same run as [`Self::draw`]. That function keeps the older form, because a trace describes each fault
-    /// as it was written, and the traces of seeds are released.
-    pub fn print(seed: u64) -> String {
-        Self::draw_with(seed, Fault::inject_table).text
-    }
-
-    /// Draws the scenario of a seed, and writes each fault with `to_table`.
-    fn draw_with(seed: u64, to_table: fn(&Fault) -> String) -> Self {
         let rng = &mut SeededRng::new(seed, "swarm");
         let cluster = draw_cluster(rng);
         let workloads = draw_workloads(rng, cluster);
@@ -84,7 +71,7 @@ impl Swarm {
         }
         let names = list(workloads.iter().map(|kind| kind.name()));
         swarm.choices.insert("workloads".to_owned(), names);
-        swarm.text.extend(schedule.faults.iter().map(to_table));
+        swarm.text.extend(schedule.faults.iter().map(ToString::to_string));
         swarm
     }
 

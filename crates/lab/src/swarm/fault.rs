@@ -1,11 +1,12 @@
 //! Draws the target and the magnitudes of one fault, and writes it as a `[[fault]]` table.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use keyrum_types::NodeId;
 use serde_json::Value;
 
-use crate::scenario::{Component, FaultKind, NodeChoice, REGIONS, Setting};
+use crate::scenario::{Component, FaultKind, NodeChoice, Setting};
 use crate::seeded_rng::SeededRng;
 
 /// The Regions of a cluster, and the number of nodes in each.
@@ -76,89 +77,18 @@ impl Fault {
     pub(super) fn lasting(self, for_ms: u64) -> Self {
         Self { for_ms, ..self }
     }
+}
 
-    /// Returns the table in the older form, with a `kind` and its settings.
-    pub(super) fn older_table(&self) -> String {
-        let settings = self.fields.iter().map(|(name, value)| format!("{name} = {value}\n"));
-        self.table(&format!("kind = \"{}\"", self.kind), &String::from_iter(settings))
-    }
-
-    /// Returns the table with `inject`, or in the older form if no words have exactly the fault's effect.
-    pub(super) fn inject_table(&self) -> String {
-        let Some(words) = self.words() else {
-            return self.older_table();
-        };
-        let when = self.field("when").map(|event| format!("when = \"{event}\"\n"));
-        self.table(&format!("inject = \"{words}\""), &when.unwrap_or_default())
-    }
-
-    /// Returns a table that has the fault's times between `first_line` and `last_lines`.
-    fn table(&self, first_line: &str, last_lines: &str) -> String {
-        let lasts = if self.kind.has_duration() { format!("for = \"{}ms\"\n", self.for_ms) } else { String::new() };
-        format!("\n[[fault]]\n{first_line}\nat = \"{}ms\"\n{lasts}{last_lines}random = true\n", self.at_ms)
-    }
-
-    /// Returns the value of a field, without quotes.
-    fn field(&self, name: &str) -> Option<String> {
-        let value = self.fields.get(name)?;
-        Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
-    }
-
-    /// Returns the fault's words, which are those of `keyrum fault` if it has the fault.
-    fn words(&self) -> Option<String> {
-        use FaultKind::*;
-
-        // A fault without a Region takes its target from its event. Words cannot name only the far end.
-        let region = self.field("region");
-        let has_node = self.kind.settings().contains(&Setting::Node) && self.field("between_regions").is_none();
-        let node = self.field("node").unwrap_or_else(|| NodeChoice::Leader.to_string());
-        let near_end = region.clone().map(|region| if has_node { format!("{region}/{node}") } else { region });
-        let far_end = self.field("to");
-        if near_end.is_none() && far_end.is_some() {
-            return None;
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "\n[[fault]]\nkind = \"{}\"\nat = \"{}ms\"", self.kind, self.at_ms)?;
+        if self.kind.has_duration() {
+            writeln!(f, "for = \"{}ms\"", self.for_ms)?;
         }
-
-        // Choose the words before the targets.
-        let has_target = near_end.is_some();
-        let cuts_clients = self.field("clients").is_some();
-        let mut words = vec![match self.kind {
-            Crash => "kill".to_owned(),
-            BitFlip => "flip".to_owned(),
-            Sever | CutCourier | CutClient | Halves | Ring => "cut".to_owned(),
-            Isolate | OneWay if has_target && !cuts_clients => "cut".to_owned(),
-            CutPair if far_end.is_some() => "cut".to_owned(),
-            Slow | Distant if has_target => format!("delay {}", self.field("latency")?),
-            SlowDisk if has_target => format!("slow-disk {}", self.field("latency")?),
-            Lose => format!("lose {}%", self.field("percent")?),
-            Bandwidth => format!("bandwidth {}", self.field("rate")?),
-            // In words, a key store fault has no target, and counts as a fault of the first Region.
-            Store(_) if region.as_deref() == Some(REGIONS[0]) => {
-                let latency = self.field("latency").map(|latency| format!(" {latency}"));
-                return Some(format!("{}{}", self.kind, latency.unwrap_or_default()));
-            }
-            // In words, `slow-disk` needs a node, and a random `cut` drops the traffic that `delay` holds.
-            Store(_) | SlowDisk | Delay => return None,
-            kind => kind.to_string(),
-        }];
-        let has_argument = words[0].contains(' ');
-        words.extend(near_end.into_iter().chain(far_end));
-
-        // Add the remaining settings as options.
-        match self.kind {
-            Halves | Ring => words.push(format!("--shape {}", self.kind)),
-            CutClient => words.push("--clients".to_owned()),
-            _ => {}
+        for (name, value) in &self.fields {
+            writeln!(f, "{name} = {value}")?;
         }
-        for name in self.fields.keys() {
-            match name.as_str() {
-                "region" | "node" | "to" | "between_regions" | "when" => {}
-                "latency" | "percent" | "rate" if has_argument => {}
-                "clients" => words.push("--clients".to_owned()),
-                "after_syncs" if self.kind == SyncFails => words.push(format!("--after {}", self.field(name)?)),
-                _ => words.push(format!("--{} {}", name.replace('_', "-"), self.field(name)?)),
-            }
-        }
-        Some(words.join(" "))
+        writeln!(f, "random = true")
     }
 }
 

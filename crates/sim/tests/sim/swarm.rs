@@ -5,7 +5,7 @@ use keyrum_lab::swarm::Swarm;
 use keyrum_types::Mechanism;
 use tempfile::NamedTempFile;
 
-use crate::child::{Run, Trace, WITHOUT_TRACE, all_pass};
+use crate::child::{Run, WITHOUT_TRACE, all_pass};
 
 /// The most seeds that a search may need.
 const SEEDS_MAX: u64 = 500;
@@ -18,13 +18,10 @@ const FOUND_ON_PROCESSES: [&str; 4] =
 #[test]
 fn a_seed_and_its_printed_scenario_are_the_same_run() {
     let file = NamedTempFile::new().unwrap();
-    std::fs::write(&file, Swarm::print(1)).unwrap();
-    let [(drawn, drawn_trace), (_, saved_trace)] = [Run::swarm(1), Run::from_scenario(1, file.path())].map(Run::pass);
-
-    // A trace describes each fault as it was written, after the fault's number.
-    let events =
-        |trace: &Trace| Vec::from_iter(trace.0.lines().flat_map(|line| line.split(" #").next().map(str::to_owned)));
-    assert!(events(&drawn_trace) == events(&saved_trace), "the traces differ");
+    std::fs::write(&file, Swarm::draw(1).text).unwrap();
+    let [drawn, saved] =
+        [Run::swarm(1), Run::from_scenario(1, file.path())].map(|run| run.start(WITHOUT_TRACE).pass().verdict);
+    assert_eq!(drawn.trace, saved.trace);
     assert_eq!(drawn.replay_command(), "keyrum lab sim --seed 1");
     assert!(drawn.to_string().contains("; snapshot_every: "), "{drawn}");
 }

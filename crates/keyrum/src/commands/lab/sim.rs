@@ -91,7 +91,7 @@ fn print_scenario(args: &LabSim) -> Result<ExitCode, Failure> {
             "a seed draws a scenario only if no flag describes the run; use --print-scenario with --seed alone".into(),
         );
     }
-    let text = Swarm::print(first_seed(args));
+    let text = Swarm::draw(first_seed(args)).text;
     output::report_line(&text, &serde_json::json!({ "scenario": text }).to_string())?;
     Ok(ExitCode::SUCCESS)
 }
