@@ -10,5 +10,6 @@ mod licenses;
 mod links;
 mod mechanisms;
 mod planted_bugs;
+mod profiles;
 mod repository;
 mod skipped_tests;
