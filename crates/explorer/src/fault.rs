@@ -1,5 +1,8 @@
 //! The faults that the explorer injects, with their names and descriptions for flags and reports. `plan` decides which
 //! of them apply to a call, `observations` how long each lasts, and the `interceptor` carries them out.
+//!
+//! The *command* is the user's program, and a *call* is one of its API requests. A *case* is one fault at one call. The
+//! report shows all cases in a *matrix*, and groups failed cases with the same cause into a *finding*.
 
 use std::fmt;
 use std::str::FromStr;
@@ -67,8 +70,9 @@ impl Fault {
             || matches!(self, Self::KeyDisabled | Self::SessionExpired | Self::Burst | Self::Slow | Self::Silence)
     }
 
-    /// Returns whether the calls that appear under this fault are explored too. A silence would make each of their
-    /// cases wait, and the key behind a moved alias would look like a duplicate.
+    /// Returns whether the calls that the command makes only under this fault get cases too, which inject this fault,
+    /// their *parent*, as well as their own. A silence would make each of those cases wait, and the key behind a moved
+    /// alias would look like a duplicate.
     pub(crate) fn can_be_parent(self) -> bool {
         !matches!(self, Self::Silence | Self::AliasMoved)
     }

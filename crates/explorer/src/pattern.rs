@@ -2,7 +2,11 @@
 //! faults whose failures the user accepts. `plan`, `verdict` and `runner` match them against call IDs.
 //!
 //! A call's ID has the form `REGION/OPERATION/HASH`. For example, `Decrypt`, `us-*/*` and `cryptographic` all select
-//! `us-east-1/Decrypt/3fa1`.
+//! `us-east-1/Decrypt/3fa1`. The hash covers the parameters that are the same in every run. Two endings may follow it:
+//!
+//! - A *suffix* tells apart calls that share the hash, such as those with different keys (`3fa1-9c02e7`) or from
+//!   different clients (`3fa1-client2`). A pattern without the suffix selects all of them.
+//! - A *repetition* names a later occurrence of a repeated call (`3fa1.2`). The pattern `*/*/3fa1` does not select it.
 
 use std::fmt;
 use std::path::Path;
@@ -36,7 +40,8 @@ impl FromStr for CallPattern {
             }
         };
 
-        // Reject a misspelled operation, which would silently select nothing.
+        // Reject a misspelled operation, which would silently select nothing. `operation_named` knows only KMS, so the
+        // explored operations of STS must bypass it. It is called for its error, which suggests similar names.
         let is_explored = |action: ApiAction| action.name() == operation && properties(action).work != Work::Unexplored;
         if !operation.contains('*') && operation != CRYPTOGRAPHIC && !ApiAction::all().any(is_explored) {
             operation_named(operation).map_err(|error| error.to_string())?;
@@ -57,6 +62,7 @@ impl CallPattern {
         self.matches_exactly(id) || without_suffix(id).is_some_and(|shared| self.matches_exactly(&shared))
     }
 
+    /// Matches each part of the pattern against that of the ID, suffix included. Parts that it omits match anything.
     fn matches_exactly(&self, id: &str) -> bool {
         // A pattern without a slash names only an operation, so the ID's Region is skipped.
         let skipped = usize::from(!self.0.contains('/'));

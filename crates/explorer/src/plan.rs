@@ -7,6 +7,14 @@
 //!
 //! The first level of an exploration has the calls of two runs without faults (the *baseline*). The second level has
 //! the calls that appear only under a fault of the first level, their *parent*.
+//!
+//! - The *command* is the user's program, and the *check* is the shell command of `--check`, which runs after it.
+//! - A *row* is a line of the report's *matrix*, which has a column for each fault.
+//! - A call's *identity* recognizes it across runs by its Region, operation and stable parameters. Its *variant* tells
+//!   it apart from calls with the same identity, for example by its key. Its *shape* is both together, without the
+//!   write that the call depends on, so a retry has the shape of its call.
+//! - A *client* is one SDK client in the command. Its Region, access key, user agent and connection identify it.
+//! - A *position* counts all calls of a run, and an *index* counts the occurrences of one distinct call, both from 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,7 +79,7 @@ pub(crate) struct Planner<'r> {
     baselines: [&'r [ObservedCall]; 2],
     options: &'r ExploreOptions,
     stable_values: Arc<StableValues>,
-    /// The calls of the baseline, and those that have been planned since.
+    /// The shapes of the baseline's calls, and of those that `calls_after` has found since.
     known: BTreeSet<CallShape>,
     /// The IDs that distinct calls have taken.
     ids: BTreeSet<String>,
@@ -112,7 +120,7 @@ impl<'r> Planner<'r> {
         successes.into_iter().map(fewer).collect()
     }
 
-    /// Returns the selected calls of the baseline.
+    /// Plans the first level: returns the rows of the baseline's calls that the options select.
     pub(crate) fn baseline_calls(&mut self) -> Vec<Arc<PlannedCall>> {
         let mut planned = Vec::new();
         for call in distinct_calls(self.baselines, &self.stable_values, self.options.repeats) {
@@ -129,7 +137,7 @@ impl<'r> Planner<'r> {
 
     /// Returns a row for each occurrence of a call that gets faults of its own.
     fn plan_occurrences(&mut self, call: &DistinctCall<'_>) -> Vec<PlannedCall> {
-        // Prefer the occurrences that can get faults.
+        // Put the self-managed occurrences last, because their cases are skipped.
         let exchange_of = |index: usize| &call.run[call.positions[index]].exchange;
         let mut order: Vec<usize> = (0..call.positions.len()).collect();
         order.sort_by_key(|index| exchange_of(*index).is_self_managed);
@@ -139,6 +147,7 @@ impl<'r> Planner<'r> {
         let explores_middle =
             self.options.check.is_some() || properties(call.matcher.identity.operation).is_cryptographic();
 
+        // Choose each occurrence's ID suffix and faults. `repetition` is its rank in `order`, counted from 1.
         let mut rows = Vec::new();
         let mut connections = BTreeSet::new();
         for (repetition, index) in (1..).zip(order) {
@@ -147,6 +156,7 @@ impl<'r> Planner<'r> {
             let is_new_client = connections.len() < CONNECTIONS_MAX
                 && exchange.test_start == first.test_start
                 && connections.insert(connection(call.run, call.positions[index]));
+
             let (suffix, only): (_, &[Fault]) = match repetition {
                 1 => (String::new(), &Fault::ALL),
                 _ if exchange.is_self_managed => break,
@@ -160,9 +170,10 @@ impl<'r> Planner<'r> {
         rows
     }
 
-    /// Returns the selected calls that are new in a run of the case `parent`. Calls that failed are no way out of the
-    /// parent's fault, and are left out.
+    /// Plans the second level: returns the rows of the selected calls that are new in a run of the case `parent`, such
+    /// as a fallback to another Region. A call that failed did not help the command to recover, and is left out.
     pub(crate) fn calls_after(&mut self, parent: &PlannedCase, run: &[ObservedCall]) -> Vec<Arc<PlannedCall>> {
+        // The faults of the second level.
         const FAULTS: [Fault; 7] = [
             Fault::Throttle,
             Fault::ErrorBefore,
@@ -180,6 +191,7 @@ impl<'r> Planner<'r> {
                 continue;
             }
 
+            // Give the call an ID, with its variant's hash as a suffix if the plain ID is taken.
             let identity = self.stable_values.identify(call);
             let variant = self.stable_values.variant(call);
             let mut id = identity.id();
@@ -187,6 +199,7 @@ impl<'r> Planner<'r> {
                 id = format!("{id}-{}", short_hash("", &variant, 3));
             }
 
+            // Plan only this first occurrence.
             let call = DistinctCall {
                 id,
                 detail: format!("under {} {}", parent.call.id, parent.fault),
@@ -219,6 +232,7 @@ impl<'r> Planner<'r> {
         // An excluded write counts as set-up, and has propagated before the test begins.
         let hidden_write = observed.depends_on.map(|(write, _)| &run[write]).filter(|write| !self.is_excluded(write));
 
+        // Keep the selected faults that apply. A silence or rotation that is kept here is used up for later calls.
         let mut faults = only.to_vec();
         faults.retain(|fault| {
             options.selects(*fault)
@@ -274,7 +288,8 @@ impl<'r> Planner<'r> {
         connections.len() < limit && connections.insert(connection(run, position))
     }
 
-    /// Returns whether an operator's change applies to a call. Nobody else changes what the command manages itself.
+    /// Returns whether a fault in which an operator changes a key or alias applies to a call. No operator moves an
+    /// alias, rotates a key or moves a primary if the command *manages* such things, by calling their operations.
     /// Each key gets only one rotation, which this function records.
     fn can_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position].summary;
@@ -306,6 +321,7 @@ impl<'r> Planner<'r> {
                     && !manages(|other| other == Operation::CreateKey)
                     && !manages(|other| other == Operation::UpdatePrimaryRegion)
             }
+            // `KeyDisabled`, the only other fault that `plan` passes.
             _ => uses_key,
         }
     }

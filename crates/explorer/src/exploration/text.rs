@@ -29,12 +29,14 @@ impl fmt::Display for Exploration {
             writeln!(f, "To accept a finding, copy its cases into a file and pass that file to --accept.")?;
         }
 
+        // The notes, the reasons why the exploration is incomplete, and the output of a failed run without faults.
         for note in self.notes.iter().chain(&self.reasons) {
             writeln!(f, "{note}")?;
         }
         for line in &self.baseline_output {
             writeln!(f, "  | {line}")?;
         }
+
         writeln!(
             f,
             "{} in {:.1} s, with {} ms of overhead per run\n{}",

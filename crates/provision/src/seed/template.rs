@@ -162,6 +162,7 @@ fn load_stacks(
     let mut loader = Loader::new(overrides);
 
     // A directory names its own stacks. A template file must wait, because its name depends on the other files.
+    // Its *claim* holds the name that it would like. `loader.source` numbers the sources in the order of loading.
     let mut claims = Vec::new();
     for TemplateSource { source, text } in sources {
         let file = &source.path;
@@ -189,6 +190,7 @@ fn load_stacks(
         }
     }
 
+    // Settle the names of the template files, and then read them.
     files.assign(&mut claims)?;
     for claim in claims {
         let template = loader.reader.parse(claim.file, claim.text)?;
@@ -215,7 +217,8 @@ fn translate_stacks(
     let state = state_with_identities(default_region, &identities)?;
     policy_checks::check(&resources, &state, &mut report);
 
-    // These steps ignore values that cannot be evaluated, so each gets an evaluator with a new size budget.
+    // An evaluator fails once its results exceed a total size. These steps ignore values that cannot be evaluated, and
+    // would not report that failure, so each gets a new evaluator.
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
 
@@ -278,6 +281,7 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
             scope.supplied(name);
         }
 
+        // A resource with a `child` is a nested stack that was read, and has a scope of its own.
         for resource in scope.stack.resources.values().filter(|resource| resource.child.is_none()) {
             let kind = &resource.kind;
             match properties_of(kind) {

@@ -95,6 +95,7 @@ impl Machine {
                 Options { proxy: Some(ProxyToken::from_admin_token(CLUSTER)), ..Options::default() },
             ),
             admin: (listen_on(ADMIN_PORT), Options::default()),
+            // The cluster's ID also serves as its admin token.
             admin_token: CLUSTER.to_owned(),
             host_routes: None,
             ports: Vec::new(),
@@ -132,7 +133,8 @@ impl Machine {
         }
     }
 
-    /// Returns the clock, entropy, network, disk latency and switches for one start of the node's process.
+    /// Returns the clock, entropy, network, disk latency and switches for one start of the node's process. The
+    /// *switches* turn safety mechanisms off, as `--without pre-vote` does, and carry the limits on batch sizes.
     fn world(&self, boot: u64) -> World {
         let host = self.location.host();
         let network = SimNetwork {

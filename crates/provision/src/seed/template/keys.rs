@@ -116,6 +116,7 @@ impl Keys {
     /// Adds an `AWS::KMS::ReplicaKey` to the seed of its primary key.
     fn add_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let region = &item.scope.stack.target.region;
+        // A replica takes its key ID from `PrimaryKeyArn`, so `key` also identifies the primary's seed.
         let (key, settings) = self.add_key_or_replica(item, report)?;
 
         let arn = item.properties.require("PrimaryKeyArn")?;

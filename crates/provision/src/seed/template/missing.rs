@@ -4,7 +4,7 @@
 //! `template` then calls [`list_all`], which surveys all resources, and returns one error that asks for both. Each
 //! such value is a *need*. The survey runs only after a failure, so it never rejects a template that would load.
 //!
-//! [`unused_override`] finds the opposite mistake: a supplied value that no template mentions.
+//! [`unused_override`] finds the opposite mistake: a supplied value, or *override*, that no template mentions.
 
 use std::collections::BTreeSet;
 
@@ -125,6 +125,7 @@ fn look_up_all(scope: Scope<'_>, node: &Node) {
         _ => false,
     };
 
+    // `text` and `supplied` are called to mark the values that they look up, so a failure does not matter.
     // The ARN of a managed policy is itself a name, under which the user may supply the policy's document.
     if is_reference
         && let Ok(text) = scope.text(node)

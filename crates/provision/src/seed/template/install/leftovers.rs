@@ -3,6 +3,8 @@
 //! `install` calls [`handle`] last. Every start lists the leftovers, and an *update* (`--update-stacks`) removes them.
 //! It deletes a leftover alias, role, user or managed policy. CloudFormation would also schedule the deletion of a
 //! removed key. Keyrum only disables it, so that an edit can never make a ciphertext unreadable.
+//!
+//! The *notice* tells the user about each leftover: as a *change* if an update acts on it, and otherwise as a *remark*.
 
 use keyrum_state::{Identity, StackResource, Stacks, command};
 use keyrum_types::{KeyState, key_arn};
@@ -43,6 +45,7 @@ pub(super) async fn handle(
             (None, _) => "an update deletes it",
         };
 
+        // Without an update, or for a leftover that is kept, the cluster stays as it is and nothing can fail.
         let removal = if update && keep_reason.is_none() { remove(regions, existing).await } else { Ok(()) };
         match removal {
             Ok(()) => {
@@ -61,6 +64,7 @@ pub(super) async fn handle(
 
 /// Returns why no update touches a leftover, if its stack is unknown or is not loaded.
 fn remark_if_stack_not_loaded(catalog: &Catalog, resource: &StackResource) -> Option<String> {
+    // `root` is the name, Region and account of the top-level stack.
     let Some(root @ (name, region, _)) = &resource.root else {
         return Some("it is no longer in a loaded template, and version 1.4 did not record its stack; if it is obsolete, delete it through the API".to_owned());
     };
