@@ -55,6 +55,7 @@ test-long: tools
 	$(CARGO) test --workspace --no-run --test e2e --test procedures --test sim
 	$(call PIP,boto3) boto3 cryptography
 	$(MAKE) --jobs 3 --keep-going long-lane-processes long-lane-packages long-lane-simulations
+	$(LANE) test PROFILE=release
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar

@@ -80,7 +80,8 @@ run_with_cluster() (
 
 # The long simulations only compute, so they yield to the tests that have deadlines.
 run_long_simulations() {
-  renice -n 10 -p "$BASHPID" >/dev/null 2>&1 || true
+  # The bash of macOS has no $BASHPID.
+  renice -n 10 -p "$(exec sh -c 'echo $PPID')" >/dev/null 2>&1 || true
   NEXTEST_PROFILE=simulations run --tests -- extended_
 }
 

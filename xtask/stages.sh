@@ -69,11 +69,13 @@ cpu_seconds() {
   tr ',ms' '.  ' <"$1" | LC_ALL=C awk '{ sum += $1 * 60 + $2 + $3 * 60 + $4 } END { printf "%.1f", sum }'
 }
 
-# Stops the lanes that a failure or Ctrl-C has left running, and prints the table of stages.
+# Stops the lanes that a failure or Ctrl-C has left running, and prints their output and the table of stages.
 finish() {
   local group
   for group in $lanes; do
     kill -- "-$group" 2>/dev/null || true
+    wait "$group" 2>/dev/null || true
+    cat "$scratch/lane-$group"
   done
 
   times >"$scratch/times"
