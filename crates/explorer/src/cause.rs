@@ -5,7 +5,9 @@
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
 //!
 //! Each run is a *case*: one fault injected at one KMS call. Cases with equal causes are reported as one *finding*. An
-//! *orphan* is a key or grant that was created without the command receiving its ID.
+//! *orphan* is a key or grant that was created without the command receiving its ID. A *lasting* fault, such as an
+//! outage, can outlast a correct client's retries. The *check* is the user's `--check` command, and an *invariant* is a
+//! condition that a test requires even when KMS fails. A run without a `status` has exceeded the timeout.
 
 use keyrum_server::ApiAction;
 use keyrum_types::Operation;
@@ -43,7 +45,7 @@ pub(crate) enum Cause {
     Hang(ApiAction),
     /// This task did not fail over, whichever lasting fault or Region failed it. See [`task`].
     NoFailover(&'static str),
-    /// The command failed after this change by an operator, or after a short page that it followed.
+    /// The command failed after this change by an operator, or after an empty, truncated page that it followed.
     Change(Fault),
     /// The user's check failed after a fault in this operation.
     CheckFailed(ApiAction),

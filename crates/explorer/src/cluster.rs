@@ -58,7 +58,7 @@ pub(crate) struct DevCluster {
     ready: Value,
     /// Whether `--regions` lists all Regions, so that none starts on first use.
     has_fixed_regions: bool,
-    /// Whether the cluster has loaded seed files. The client packages require that if a test names any.
+    /// Whether the cluster has loaded seed files. Keyrum's client libraries require that if a test names any.
     has_seed_files: bool,
 }
 
@@ -116,7 +116,7 @@ impl DevCluster {
     }
 
     /// Writes a copy of the ready file that names `endpoint` instead of the cluster's endpoint, and returns its path.
-    /// The Regions keep their order.
+    /// The Regions keep their order, so the JSON is assembled as text. Keyrum's client libraries read this copy.
     pub(crate) fn write_ready_file(&self, endpoint: &str) -> Result<PathBuf, Failure> {
         let region = |name: &Region| format!("\"{name}\":{}", self.ready["regions"][name.as_str()]);
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();

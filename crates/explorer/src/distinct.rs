@@ -56,6 +56,7 @@ struct Description {
 }
 
 /// Returns the distinct calls in the order of the first run, followed by those that only the second run made.
+/// `stable_values` are the parameter values that both runs share, and `repeats` is the value of `--repeats`.
 pub(crate) fn distinct_calls<'r>(
     runs: [&'r [ObservedCall]; 2],
     stable_values: &Arc<StableValues>,
@@ -70,7 +71,8 @@ pub(crate) fn distinct_calls<'r>(
     let mut seen = BTreeSet::new();
     for (run, described) in runs.into_iter().zip(&described) {
         for Description { identity, variant } in described {
-            // A variant counts only if its identity has several. It must then occur in both runs, and rank high enough.
+            // A variant counts only if its identity has several. It must then occur in both runs, and be among the
+            // first `variants_max` of these `siblings`.
             let siblings = variants.get(identity).map_or(&[][..], Vec::as_slice);
             let variant = (siblings.len() > 1).then_some(variant);
             let rank = match variant {
@@ -107,6 +109,7 @@ pub(crate) fn distinct_calls<'r>(
                 },
                 run,
                 positions: (0..run.len()).filter(is_occurrence).collect(),
+                // Only the first variant reports the omitted ones, so that they are counted once.
                 omitted_variants: match rank {
                     Some(0) => siblings.len().saturating_sub(variants_max),
                     _ => 0,

@@ -7,6 +7,11 @@
 //!
 //! The results form a *matrix* of calls and faults. Failed cases with the same cause form one *finding*, unless the
 //! user has listed them in the `--accept` file.
+//!
+//! - The *set-up command* (`--setup`) prepares the state from which all runs start. The *check* (`--check`) is a shell
+//!   command that looks for harm after each run.
+//! - A *lasting* fault, such as an outage, can outlast a correct client's retries or its timeout.
+//! - A call's ID has the form `REGION/OPERATION/HASH`. It ends with `.N` for the Nth occurrence of a repeated call.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -103,7 +108,8 @@ impl<'o> Explorer<'o> {
 
         // Explore the calls that appeared only under a fault. Each belongs to the first parent that led to it.
         // An outage is the best parent, because it leaves the command no way back to the first call.
-        // The cases that a check or a requirement can add come last, so that they take no call from another parent.
+        // The cases that `--check` or `--must-fail-over` can add come last, so that they take no call from another
+        // parent.
         parents.sort_by_key(|parent| {
             let PlannedCase { call, fault } = &parent.case;
             let is_repetition = call.id.contains('.');
@@ -155,6 +161,7 @@ impl<'o> Explorer<'o> {
             [oldest, others @ ..] => progress.working_on(format!("{oldest}, and {} more", others.len())),
         };
 
+        // Each job runs cases until the queue is empty, and collects those that can be parents.
         let jobs = sessions.iter_mut().map(|session| async move {
             let mut parents = Vec::new();
             let next_case = || queue.borrow_mut().next();
@@ -286,6 +293,7 @@ impl<'o> Explorer<'o> {
         };
         self.result.calls.extend(calls.iter().map(row));
 
+        // `merged` counts the similar calls that a row stands for, and that get no faults themselves.
         let merged: Vec<_> = calls
             .iter()
             .filter(|call| call.merged > 0)
@@ -310,6 +318,7 @@ impl<'o> Explorer<'o> {
             self.result.notes.push(note);
         }
 
+        // Add a failed case to one finding for each of its causes.
         let findings_before = self.result.findings.len();
         let mut findings = Vec::new();
         if outcome.verdict.status() == Status::Failed && !outcome.accepted {
@@ -348,6 +357,7 @@ impl<'o> Explorer<'o> {
         });
         let index = existing.unwrap_or(self.causes.len());
 
+        // Describe the finding as this case shows it. An existing finding may take over this description below.
         let mut finding = Finding {
             number: index + 1,
             title: cause.title(),
@@ -365,8 +375,8 @@ impl<'o> Explorer<'o> {
             return index + 1;
         }
 
-        // The simplest fault explains a finding, in whichever order the jobs finish. Advice about connection errors
-        // would mislead if a 503 fails the command too.
+        // The simplest fault, which sorts first, explains a finding, in whichever order the jobs finish. Advice about
+        // connection errors would mislead if a 503 fails the command too.
         let (known_cause, known_fault) = &mut self.causes[index];
         let known = &mut self.result.findings[index];
         if *known_cause == cause && fault < *known_fault {

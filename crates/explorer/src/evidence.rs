@@ -1,5 +1,6 @@
 //! Extracts from a failed run what leads the user to the code: an excerpt of the output, the user's own line in a stack
-//! trace, and the run's calls. The `driver` puts them into each finding.
+//! trace, and the run's calls. The `driver` puts them into each *finding*, which reports the failed runs with one
+//! cause.
 //!
 //! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
@@ -11,7 +12,7 @@ use crate::observations::RunObservations;
 /// The maximum number of characters shown of each output line.
 const LINE_CHARACTERS_MAX: usize = 300;
 
-/// The number of lines that list calls, and how many calls before the faulted one they include.
+/// The number of lines that list calls, and how many calls they include before the one that got the fault.
 const CALL_LINES_MAX: usize = 8;
 const EARLIER_CALLS: usize = 2;
 
@@ -125,8 +126,8 @@ fn shorten(line: &str) -> String {
     [&characters[..half], &['…'], &characters[characters.len() - half..]].concat().into_iter().collect()
 }
 
-/// Returns the index of the line with which the last error message begins. The errors in a `cause` are indented or
-/// prefixed, and count only if there is no other.
+/// Returns the index of the line with which the last error message begins. The errors in JavaScript's `cause` are
+/// indented or prefixed, and count only if there is no other.
 fn error_heading(lines: &[&str]) -> Option<usize> {
     // pytest marks the lines of a message with `E`.
     let is_pytest_error = |index: usize| lines[index].starts_with("E   ");

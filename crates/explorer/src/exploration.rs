@@ -3,6 +3,9 @@
 //! The result is a matrix with one row for each distinct call of the explored command, and one column for each fault.
 //! Each cell is a [`Case`] with a [`Verdict`]. Failed cases that have the same cause form one [`Finding`]. The `driver`
 //! fills in the [`Exploration`] as the cases finish.
+//!
+//! The *check* is the user's `--check` command, which looks for harm after each run. A *confirming run* repeats a
+//! failed case, to tell a real failure from a flaky one.
 
 pub(crate) mod html;
 mod junit;
@@ -139,7 +142,7 @@ impl Case {
 /// One row of the matrix: a distinct call.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct ExploredCall {
-    /// The call's ID, in the form `REGION/OPERATION/HASH`.
+    /// The call's ID, in the form `REGION/OPERATION/HASH`. The `pattern` module explains the endings that may follow.
     pub(crate) id: String,
     /// A human-readable description that distinguishes the call from other calls of the same operation.
     pub(crate) detail: String,
@@ -149,7 +152,8 @@ pub(crate) struct ExploredCall {
     pub(crate) cases: BTreeMap<Fault, Case>,
 }
 
-/// A group of failed cases that have the same cause.
+/// A group of failed cases that have the same cause. Its *first case* is the one that the report describes: of those
+/// with the finding's own cause, the one whose fault comes first in [`Fault::ALL`].
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Finding {
     /// The finding's number, counted from 1.

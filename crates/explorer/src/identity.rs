@@ -16,6 +16,8 @@
 //! - A *variant* holds the details that tell apart calls with one identity, such as their clients or existing keys.
 //! - A *member* is a top-level field of a request.
 //! - A write has *propagated* once no stale read can miss it.
+//! - A call's *position* is its index among the calls of its run. *Set-up calls* only prepare a test, and have none.
+//! - The *set-up command* (`--setup`) runs once, and creates the state from which all runs start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +33,9 @@ use crate::properties::properties;
 /// The request members that name a key, by precedence.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "TargetKeyId", "SourceKeyId", "DestinationKeyId"];
 
-/// A request's parameters, flattened into pairs of a top-level member's name and a string in its value.
+/// A request's parameters, flattened into pairs of a top-level member's name and a string in its value. For example,
+/// `{"EncryptionContext": {"a": "b"}}` pairs `EncryptionContext` with `""`, `a` and `b`. If `KeyId` names a key that
+/// the run created, that key's CreateKey parameters appear under names such as `KeyId.Description`.
 pub(crate) type Parameters = BTreeSet<(String, String)>;
 
 /// A call as it was observed in one run, before values that vary between runs are removed. It holds no secrets.
@@ -121,6 +125,7 @@ pub(crate) struct RunTracker {
 impl RunTracker {
     /// Describes a request. The secrets in `input` must already be redacted.
     pub(crate) fn observe(&self, region: &str, operation: ApiAction, access_key: &str, input: &Value) -> ObservedCall {
+        // Summarize the call, with an alias resolved to its key.
         let key_name = KEY_MEMBERS.iter().find_map(|member| input[member].as_str()).map(resource);
         let by_alias = key_name.filter(|name| name.starts_with("alias/"));
         let key = match by_alias {
@@ -136,6 +141,7 @@ impl RunTracker {
             has_grant_token: input["GrantToken"].is_string() || input["GrantTokens"][0].is_string(),
         };
 
+        // Flatten the request. Keys that existed before the run are kept apart, and count only for the variant.
         let mut parameters = Parameters::new();
         let mut fixed_keys = Parameters::new();
         for (member, value) in input.as_object().into_iter().flatten() {

@@ -9,7 +9,9 @@
 //! `hold` fault, which keeps a resource in a transient state such as `Creating`. The `operator` changes keys.
 //!
 //! A *set-up call* only prepares a test, and gets no fault. The *check* is the user's `--check` command, which runs
-//! afterwards. A *test package* is one of Keyrum's client libraries, which report on tests under `/_keyrum/explore/`.
+//! afterwards. A *test package* is one of Keyrum's client libraries, which report on tests under `/_keyrum/explore/`. A
+//! *short page* is an empty, truncated first page of a list. A call's *position* is its index among the run's calls,
+//! not counting set-up calls.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -70,6 +72,7 @@ pub(crate) struct Interceptor {
     pub(crate) cluster: ClusterAddress,
     /// The Region of unsigned calls.
     pub(crate) first_region: String,
+    /// Records the run's history, and redacts the secrets in requests.
     pub(crate) recorder: Recorder,
     /// The account of each declared access key.
     pub(crate) accounts: BTreeMap<String, String>,
@@ -238,7 +241,8 @@ impl Interceptor {
         }
 
         let mut parts = call.request.http.parts.clone();
-        // The recording endpoint in front of this handler removes the decision from the response.
+        // Ask for the authorization decision. The recording endpoint in front of this handler removes the decision from
+        // the response.
         parts.headers.entry(&ASKS_DECISION_HEADER).or_insert(Detail::Full.header_value());
         // A request that chooses its read mode does not lag.
         if call.is_exempt_from_lag {
@@ -249,6 +253,7 @@ impl Interceptor {
         let succeeded = response.status().is_success();
         let body = json_body(&response).await;
 
+        // Record what the cluster did, even if a fault then replaces the response.
         let ends_transient = {
             let mut observations = lock(&self.observations);
             if succeeded {
@@ -347,7 +352,8 @@ impl Interceptor {
     async fn execute_with_change(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
         let summary = &call.observed.summary;
 
-        // Only the response names the key of every call. Except for `primary-moved`, the call is a read.
+        // Execute the call first to learn its key, which a request may omit or name by an alias. That is harmless for a
+        // read, and only `primary-moved` applies to writes.
         let (response, body) = match fault {
             Fault::PrimaryMoved => (None, Value::Null),
             _ => {
@@ -376,7 +382,8 @@ impl Interceptor {
             *lock(&self.effects.disabled_key) = Some(operator);
         }
 
-        // A call that must meet the change is executed after it, even if it has already run to name its key.
+        // A call that must meet the change is executed after it, even if it has already run to name its key. `Reverses`
+        // marks operations such as Decrypt, which need the key of an earlier call.
         let is_change_first = fault == Fault::KeyDisabled || properties(summary.operation).work == Work::Reverses;
         match response {
             Some(response) if !is_change_first => response,
@@ -461,6 +468,7 @@ impl Interceptor {
         let path = request.parts.uri.path();
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
         match (request.parts.method.as_str(), path) {
+            // The command reads the call log, for example to count its calls.
             ("GET", "/_keyrum/calls") => {
                 let mut observations = lock(&self.observations);
                 observations.mark_counted();
@@ -472,6 +480,7 @@ impl Interceptor {
                     return hook_response(respond(list));
                 }
             }
+            // The command injects or clears a fault of its own.
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
             }

@@ -8,6 +8,11 @@
 //! A *case* is one fault at one planned call. If only another case leads to that call, the run has both faults.
 //! *Set-up calls* only prepare a test, and never get a fault. A call's *position* is its index among the other calls of
 //! the run. All times are measured from the start of the run.
+//!
+//! - A *transient* is a fault that waiting cures: a stale read, or a *slow transition*, which holds a resource in a
+//!   state such as `Creating`.
+//! - A *burst* throttles calls until the SDK has run out of retries. In a *silence*, a call gets no response.
+//! - A *short page* is an empty, truncated first page of a list.
 
 use std::time::Duration;
 
@@ -79,7 +84,7 @@ pub(crate) struct RunObservations {
     pub(crate) is_setup: bool,
     /// Whether a fault that the command injected itself may be active.
     pub(crate) has_own_fault: bool,
-    /// What the command's test package has reported about its tests.
+    /// What Keyrum's client library in the command has reported about its tests.
     pub(crate) tests: TestReports,
     /// The position of the first call since the command last reset the cluster.
     test_start: usize,
@@ -217,6 +222,7 @@ impl RunObservations {
             held.position.is_some_and(|start| self.calls[start].summary.operation == Operation::RotateKeyOnDemand);
         let is_transient = shows_transient_state(operation, body, is_rotation);
         if is_transient && position.is_some() && position != held.position {
+            // The command has met the state, so its pauses count from now on.
             held.waited.get_or_insert_default();
             self.saw_transient_state = true;
         }
@@ -282,6 +288,7 @@ impl FaultState {
             .find(|earlier| earlier.id.is_some() && earlier.id == *invocation)
             .map(|earlier| now.saturating_sub(earlier.began_at));
 
+        // Decide whether the fault begins at this call, or still lasts.
         let gets_fault = match self.position {
             None => self.count_occurrence(call),
             Some(first) => !self.is_over && self.lasts(&calls[first], call, retried_since),
@@ -298,6 +305,7 @@ impl FaultState {
             return Action::Forward;
         }
 
+        // Record that the call gets the fault, and keep the wait that this forces from counting toward the timeout.
         self.position.get_or_insert(calls.len() - 1);
         if retried_since.is_none() {
             self.invocations.push(Invocation { id: invocation.clone(), began_at: now });

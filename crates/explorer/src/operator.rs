@@ -18,7 +18,8 @@ use crate::fault::Fault;
 pub(crate) struct Operator {
     pub(crate) world: World,
     pub(crate) cluster: ClusterAddress,
-    /// An undeclared access key ID that selects the key's account, such as the account's ID.
+    /// An access key ID that selects the key's account, such as the account's ID. It is *undeclared*: it belongs to no
+    /// user that the cluster knows.
     pub(crate) access_key: String,
     pub(crate) region: String,
     /// The key's ID or ARN. For `alias-moved`, the alias.
@@ -44,6 +45,7 @@ impl Operator {
                 let input = json!({ "KeyId": key["KeyId"], "PrimaryRegion": replica });
                 self.call(primary, "UpdatePrimaryRegion", &input).await?
             }
+            // `KeyDisabled`, the only other fault that the interceptor passes.
             _ => self.call_on_key("DisableKey").await?,
         };
         Ok(self.cluster.controller().settle().await?)

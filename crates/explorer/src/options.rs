@@ -67,7 +67,8 @@ impl ExploreOptions {
         arguments
     }
 
-    /// Returns whether the command is a client of a service that keeps running between the runs.
+    /// Returns whether the command is a client of a service that keeps running between the runs. A fixed `--port`
+    /// implies that, because such a service must know the endpoint in advance.
     pub(crate) fn has_service(&self) -> bool {
         self.port.is_some_and(|port| port != 0)
     }
@@ -91,6 +92,7 @@ impl ExploreOptions {
 
     /// Returns the command that runs only one case, and the case `parent` that leads to its call.
     pub(crate) fn replay_command(&self, call: &str, fault: Fault, parent: Option<(&str, Fault)>) -> String {
+        // Repeat the flags that define the cluster and the command's environment.
         let mut flags: Vec<String> =
             self.cluster_flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
         flags.extend(self.dev_args.iter().map(|argument| format!("--dev-arg={}", argument.to_string_lossy())));
@@ -104,6 +106,7 @@ impl ExploreOptions {
         flags.extend(self.bind.map(|bind| format!("--bind={bind}")));
         flags.extend(self.port.map(|port| format!("--port={port}")));
 
+        // Select the parent, and repeat the flags that affect the case's ID or its verdict.
         if let Some((parent_call, parent_fault)) = parent {
             flags.extend([format!("--call={parent_call}"), format!("--fault={parent_fault}")]);
         }

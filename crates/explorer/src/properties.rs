@@ -3,6 +3,9 @@
 //! command that ignores its failure.
 //!
 //! The table has no wildcard, so a new operation of KMS or STS does not compile until it has a row.
+//!
+//! A *transition* is a temporary state, such as `Creating`. A *verdict* says whether the user's command coped with a
+//! fault.
 
 use keyrum_server::ApiAction::{self, Iam, Kms, Sts};
 use keyrum_server::sts::StsAction::*;
@@ -13,7 +16,7 @@ use keyrum_types::Operation::*;
 pub(crate) enum Work {
     /// Encrypts data or a new data key under the key's current material.
     Encrypts,
-    /// Needs the same key as the earlier call that produced its input.
+    /// Needs the same key as the earlier call that produced its input, as Decrypt and Verify do.
     Reverses,
     /// Uses key material in another way.
     UsesKey,
@@ -51,7 +54,7 @@ pub(crate) enum Change {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Properties {
     pub(crate) work: Work,
-    /// Whether equal requests have results that cannot replace each other.
+    /// Whether equal requests have results that cannot replace each other, as two new data keys cannot.
     pub(crate) has_new_result: bool,
     /// Whether the operation starts a transient state, such as `Creating` or `CONNECTING`.
     pub(crate) starts_transition: bool,
@@ -65,6 +68,7 @@ pub(crate) struct Properties {
 
 /// Returns an operation's row.
 pub(crate) fn properties(action: ApiAction) -> Properties {
+    // `does` makes a row without any flag, and `writes` the row of an essential write.
     let does = |work| Properties {
         work,
         has_new_result: false,

@@ -3,6 +3,9 @@
 //! A case can take several runs of the command. The runner repeats it until the command reaches the call, and once more
 //! to confirm a failure. If the command is a client of a *service* that keeps running between the runs (`--port`), it
 //! also waits after each run until that service works again.
+//!
+//! A *verdict* is the result of a case, and a *baseline* is a run without faults. A case's *parent* is the case without
+//! whose fault the command does not make the call.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ const TIMEOUT_FACTOR: u32 = 3;
 /// because some clients choose a Region at random.
 const REACH_ATTEMPTS: usize = 6;
 
-/// Replaces [`TIMEOUT_BASE`] in a silence. Of the SDKs that have a default timeout, boto3's is 60 s.
+/// Replaces [`TIMEOUT_BASE`] if the call gets no response. Of the SDKs that have a default timeout, boto3's is 60 s.
 const SILENCE_TIMEOUT_BASE: Duration = Duration::from_secs(70);
 
 /// The pause between the runs that wait for a service to recover.
@@ -97,6 +100,7 @@ impl CaseRunner<'_> {
             let (mut verdict, mut causes) = self.rules.verdict(&run, case);
             let is_service_down = options.has_service() && !self.recovers(session).await?;
 
+            // Try again if the call was not reached. A service that stays down is harm, even if the run itself passed.
             match verdict {
                 Verdict::NotReached if is_optional => verdict = Verdict::NoEffect,
                 Verdict::NotReached if attempts < REACH_ATTEMPTS && !is_service_down => continue,
@@ -119,6 +123,7 @@ impl CaseRunner<'_> {
     /// Runs the command without faults until it succeeds, and returns whether it did so within the timeout.
     async fn recovers(&self, session: &mut ExploreSession) -> Result<bool, Failure> {
         let started_at = Instant::now();
+        // Any fault but `Silence` selects the ordinary timeout.
         let timeout = self.timeout(Fault::Burst);
         let settings = RunSettings { timeout: Some(timeout), ..RunSettings::default() };
         while !session.run(&self.rules.options.command, settings).await?.succeeded() {

@@ -1,6 +1,9 @@
 //! Reports the *selectors* of an exploration that match nothing: the patterns and faults in its flags, and the lines of
 //! its accept file. A misspelled Region or a changed call ID would otherwise switch a requirement off unnoticed. The
 //! `driver` calls [`report`] after the last case.
+//!
+//! A *case* is one fault at one call, and the *matrix* is the report's table of all cases. The *accept file*
+//! (`--accept`) lists the cases that may fail. A *lasting* fault, such as an outage, can outlast a client's retries.
 
 use std::collections::BTreeSet;
 

@@ -58,6 +58,7 @@ const JOB_VARIABLE: &str = "KEYRUM_EXPLORE_JOB";
 /// How to run a command. The default has no fault, no timeout and no check.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RunSettings<'a> {
+    /// The fault to inject, and the call at which to inject it.
     pub(crate) case: Option<&'a PlannedCase>,
     /// The limit for the command, and separately for the check.
     pub(crate) timeout: Option<Duration>,
@@ -150,6 +151,7 @@ struct InitialState {
     snapshot: Option<String>,
     /// The IDs of the keys that exist.
     keys: BTreeSet<String>,
+    /// The keys and aliases that the set-up command created.
     tracker: RunTracker,
     /// The calls of the set-up command, which name the grants that exist.
     history: Vec<Call>,
@@ -187,7 +189,7 @@ pub(crate) struct ExploreSession {
     world: World,
     cluster: ClusterAddress,
     environment: ClientEnvironment,
-    /// The file from which the client packages learn the endpoint and the Regions.
+    /// The file from which Keyrum's client libraries learn the endpoint and the Regions.
     ready_file: PathBuf,
     current: Arc<CurrentRun>,
     /// Serves the endpoint until the session is dropped.
@@ -289,11 +291,13 @@ impl ExploreSession {
             self.restore().await?;
         }
 
+        // Give the run its own recorder and interceptor.
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*self.world.entropy);
         let (resets, mut reset_requests) = mpsc::unbounded_channel();
         let interceptor = self.install_interceptor(&recorder, resets, settings.case);
 
+        // Run the command, and copy the observations before the check can change them.
         let mut running = self.start(command, &self.environment, &recorder, settings.echo_output)?;
         let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
         let duration = interceptor.started_at.elapsed();
@@ -301,11 +305,12 @@ impl ExploreSession {
         let output = running.finish().await?;
         interceptor.end();
 
-        // The check's calls are not recorded.
+        // Take the recording endpoint out of the path, so that the check's calls are not recorded.
         *lock(&self.current.handler) = Some(interceptor.clone());
         self.record_possible_orphans(&recorder).await?;
         self.overheads.push(started_at.elapsed().saturating_sub(duration));
 
+        // Undo the fault, and run the check with a new timeout.
         let mut failed_check = None;
         if let Some(check) = settings.check {
             interceptor.heal().await;
@@ -417,7 +422,8 @@ impl ExploreSession {
         Ok(())
     }
 
-    /// Runs the `left-behind` checker. Returns the orphans that it found, and the history including the set-up calls.
+    /// Runs the lab's `left-behind` checker on the history. Returns the orphans that it found, and the history
+    /// including the set-up calls.
     fn find_orphans(&self, recorder: &Recorder) -> (Vec<Orphan>, Vec<Call>) {
         let (clients, calls) = recorder.take();
         // Client numbers are per run, so give the set-up calls a number that this run does not use.

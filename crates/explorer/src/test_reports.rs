@@ -135,7 +135,8 @@ impl TestReports {
     }
 
     /// Returns whether a test may have detected harm, or has ended before it could state the invariants that it has in
-    /// the `usual` run without faults. An error status is acceptable once an invariant or a check defines harm.
+    /// the `usual` run without faults. An error status is acceptable once an invariant or the user's `--check` command
+    /// defines *harm*, which is damage beyond a mere failure.
     pub(crate) fn is_unclear(&self, usual: &Self, has_check: bool) -> bool {
         let is_unchecked = |test: &ReportedTest| {
             let same_name = usual.ended.iter().filter(|other| other.name == test.name);

@@ -10,6 +10,13 @@
 //!
 //! Evidence only adds up: each source of evidence contributes its own causes, and none of them looks at whether another
 //! source is in use. A stricter exploration therefore has all findings of a less strict one.
+//!
+//! - A *finding* is a failure that the report asks the user to fix. A call's *position* is its index in the run.
+//! - Calls have the same *shape* if their Region, operation, client and run-independent parameters agree.
+//! - A *test package* is one of Keyrum's client libraries. It reports each test's calls, failures and *invariants*,
+//!   which are conditions that must hold even when KMS fails.
+//! - A *burst* throttles a call until the SDK has run out of retries, and then heals.
+//! - A run's *tail* is the time from its last call to its end. A run without a `status` has exceeded the timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,6 +66,7 @@ impl VerdictRules<'_> {
         }
 
         let found = self.causes(run, case, faulted);
+        // Without a cause, the run is no finding. Choose among the other verdicts.
         let verdict = match found.first() {
             Some((verdict, _)) => *verdict,
             None if !observations.errors.is_empty() && self.is_unclear(run, case, faulted) => Verdict::Unclear,
@@ -139,6 +147,7 @@ impl VerdictRules<'_> {
         match (&case.call.parent, case.fault) {
             // Nothing has to survive two lasting faults. Two brief ones may exhaust the command's retries.
             (Some(_), fault) if fault.is_lasting() => false,
+            // A run that succeeded has a cause only if it left extra keys or grants.
             (Some(parent), _) => must_fail_over(parent) || (run.succeeded() && !is_in_outage(case)),
             (None, Fault::Burst) if matches!(cause, Cause::ExtraKey(_)) => true,
             // `error-after` already reports the duplicates of a write whose response is lost.
@@ -160,7 +169,8 @@ impl VerdictRules<'_> {
         let is_ignored = run.reports_success() && self.is_ignored(run, call, faulted);
         let has_not_recovered =
             case.fault == Fault::Burst && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
-        // The rest of a loop is missing, although the burst has healed.
+        // The rest of a loop is missing, although the burst has healed. Without faults, the call occurs `times` times
+        // within `span`, and the fault began at its `nth` occurrence.
         let has_stopped = has_not_recovered && call.times > call.nth + 1;
         let stayed_down = has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
         let kept_running = call.span >= KEPT_RUNNING && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);

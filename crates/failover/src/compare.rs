@@ -10,6 +10,12 @@
 //!
 //! Two shortcuts keep this fast. Operations that the same rules cover are decided once. Keys whose rules have the same
 //! effect for a principal share their result.
+//!
+//! - A *location* is a set of values for the conditions that depend on where the client runs, such as `aws:SourceVpce`.
+//! - A *recorded* call is a real one that has succeeded on the cluster.
+//! - An *unevaluated* policy is an AWS managed policy whose document Keyrum lacks.
+//! - An *undeclared* role is one that nobody has created. The authorizer assumes that its own policy allows everything.
+//! - A *standby* is the role or resource that takes over from another one in a failover.
 
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -58,7 +64,7 @@ pub(crate) struct Comparison<'s> {
     pub(crate) calls: Option<&'s Calls>,
 }
 
-/// The results of earlier comparisons, by the signatures of their sides.
+/// The results of earlier comparisons, by the *signatures* of their sides, which stand for the inputs of the decisions.
 #[derive(Default)]
 pub(crate) struct Cache {
     results: HashMap<Vec<usize>, Rc<[Use]>>,
@@ -71,6 +77,7 @@ pub(crate) struct Cache {
 struct RuleEffect {
     layer: Layer,
     is_deny: bool,
+    /// How the rule names the principal. From weakest to strongest: by its account, by its role, or directly.
     named: PrincipalMatch,
     conditions: Vec<Condition>,
 }
@@ -146,6 +153,7 @@ impl Comparison<'_> {
             return Vec::new();
         }
 
+        // `local` has the locations, and `portable` the requests to try from each of them.
         let Probes { portable, local, mut doubt } = probes(lost, &self.survivors, operation);
         if lost.actor.standing == Standing::Unresolved || lost.actor.unknown_boundary.is_some() {
             doubt = Some(Doubt::Principal);
@@ -172,6 +180,7 @@ impl Comparison<'_> {
             uses.push(Use { operations, probe: probe.clone(), is_for_any_name, doubt: None, decisions });
         }
 
+        // A doubt adds one use, which stands for whatever the probes have missed.
         if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
             doubt = Some(Doubt::SessionPolicy);
         }
@@ -261,7 +270,8 @@ impl Comparison<'_> {
         lost.id == side.actor.id && lost.standing == Standing::Known && side.actor.standing != Standing::Known
     }
 
-    /// Returns whether a real use of an undeclared role is allowed only because such a role may do everything.
+    /// Returns whether a real use of an undeclared role is allowed only because such a role may do everything. A use is
+    /// *real* if it was recorded, if the lost Region knows the principal, or if the lost key names it.
     fn assumes_policy(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe, is_recorded: bool) -> bool {
         if side.actor.standing != Standing::Undeclared {
             return false;

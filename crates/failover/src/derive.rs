@@ -9,7 +9,8 @@
 //! patterns, every possible request is decided like one of the probes. In every other case, the result has a [`Doubt`].
 //!
 //! A field is *local* if its value depends on where the client runs, as `aws:SourceVpce` does. All others are
-//! *portable*.
+//! *portable*. A *rule* is a statement or a grant, and its *witness* is a probe that is built to meet its conditions.
+//! The *lost* side is in the Region whose loss is checked, and the *survivors* are the other sides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,7 @@ use crate::values::{
 /// The most combinations that are tried for one principal, key and operation.
 const COMBINATIONS_MAX: usize = 4096;
 
-/// The reason why a use cannot be decided. A text is a lowercase condition key.
+/// The reason why the check cannot decide whether a request survives. A text is a lowercase condition key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Doubt {
     /// The value depends on where the client runs.
@@ -40,7 +41,7 @@ pub(crate) enum Doubt {
     Principal,
     /// An AWS managed policy may allow requests that the authorizer denies.
     ManagedPolicy(UnevaluatedPolicy),
-    /// The surviving Region allows the request for another AWS resource, which may be the standby.
+    /// The surviving Region allows the request for another AWS resource, which may be the one that takes over.
     Resource(String),
     /// A recorded call had session policies, which the record omits.
     SessionPolicy,
@@ -77,6 +78,7 @@ struct Derivation<'a> {
 /// Returns the probes for one operation.
 pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOperation) -> Probes {
     let sides = || [lost].into_iter().chain(survivors);
+    // Collect the accounts that an ARN with wildcards may stand for.
     let mut accounts = vec![lost.member.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
     let conditions = sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| &rule.conditions);
     for condition in conditions.filter(|condition| condition.key == "aws:sourceaccount") {
@@ -203,6 +205,8 @@ impl Derivation<'_> {
 
         let region = self.lost.member.region();
         let mut values = Vec::new();
+        // The values are *exact* if they represent all others. Ranges, `?` and partly overlapping patterns prevent
+        // that.
         let mut is_exact = !["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
         for written in &condition.values {
             let mut value = substitute(side, written);
@@ -221,6 +225,7 @@ impl Derivation<'_> {
                 }
             }
 
+            // Sample the value as the lost Region would write it, and also as it is written.
             values.extend(samples(condition, &in_lost_region, region, &self.accounts));
             if in_lost_region != value {
                 values.extend(samples(condition, &value, region, &self.accounts));
@@ -262,8 +267,9 @@ impl Derivation<'_> {
             (combine(vec![Probe::default()], &portable), combine(vec![Probe::default()], &local))
         } else {
             self.doubt = Some(Doubt::Combinations);
+            // Each witness still needs the fields that a request cannot omit.
             let required = Choices::from_iter(portable.into_iter().filter(|(_, values)| !values.contains(&None)));
-            // Without all locations, no denial is certain.
+            // Unless every combination of the local fields is tried, no denial is certain, so drop the witnesses.
             let witnesses = self.witnesses.into_iter().filter(|_| local.is_empty());
             (combine(witnesses.collect(), &required), vec![Probe::default()])
         };

@@ -4,6 +4,9 @@
 //! for each role, both with the same [`Diagnosis`]. They become one [`Finding`], which lists both roles and one fix.
 //!
 //! `keyrum failover check` also adds findings to a finished [`Report`], for what it could not load from a template.
+//!
+//! An *outage* is the result for one lost Region. A finding is *unchecked* if the check cannot decide whether its
+//! requests survive that loss, and *broken* if they do not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,9 @@ const EXAMPLES_MAX: usize = 3;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Diagnosis {
     pub(crate) cause: Cause,
+    /// The surviving Region that the cause concerns, if there is one.
     pub(crate) region: Option<Region>,
+    /// The resource or statement that `reason` is about.
     pub(crate) place: Option<Place>,
     /// What does not work. `None` lists the affected principals and operations.
     pub(crate) problem: Option<String>,
@@ -112,6 +117,8 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
     principals.sort_by_key(|name| name.ends_with(":root"));
     let actions = actions(&operations);
 
+    // The default reads like `role/orders cannot Decrypt in eu-west-1 (also Encrypt)`. The root user of `OTHER_ACCOUNT`
+    // stands for every account that no policy names.
     let problem = diagnosis.problem.unwrap_or_else(|| {
         let who = list(&principals).replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts");
         let region = diagnosis.region.as_ref().map_or("another Region", Region::as_str);

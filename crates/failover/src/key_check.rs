@@ -5,7 +5,9 @@
 //! finds, and two *attempts*: one by key ID, and one by alias. The key's replica is a *survivor*. If the replica allows
 //! the role to decrypt but lacks the alias, then only the second attempt fails, and the finding is the missing alias.
 //!
-//! A *member* is the key in one Region, and a *side* is one principal's access to one member.
+//! A *member* is the key in one Region, and a *side* is one principal's access to one member. A *probe* is a request
+//! without its principal, operation and key, and a *doubt* is a reason why a use cannot be decided. A *finding* reports
+//! all failed attempts with one cause. A *standby role* takes over from another role in a failover.
 //!
 //! A use that fails everywhere is diagnosed only in the Region that serves most uses of its key, so that applying the
 //! fixes makes the check pass.
@@ -59,7 +61,8 @@ impl OutageCheck<'_> {
         let mut cache = Cache::default();
         let mut keys = Vec::new();
         let declared_names = BTreeSet::from_iter(self.lost.state.principal_arns());
-        // The declared users and roles are the same for all keys, so they are looked up only for the first.
+        // The *declared* users and roles, which the Region's state defines, are the same for all keys, so they are
+        // looked up only for the first.
         let mut declared: Option<Vec<Rc<Actor>>> = None;
 
         for key in self.lost.state.all_keys().filter(|key| self.selection.has_key(key)) {
@@ -168,7 +171,8 @@ impl<'s> KeyCheck<'s> {
         Self { outage, lost, survivors, unreachable: outage.unreachable.iter().copied().find(has_member) }
     }
 
-    /// Returns the principals to check in addition to the declared users and roles.
+    /// Returns the principals to check in addition to the declared users and roles: those that the lost key's policy
+    /// and grants name, those that a survivor's Deny names, and recorded callers.
     fn named_principals(&self) -> BTreeSet<String> {
         let mut names = self.lost.principals(|_| true);
         names.extend(self.survivors.iter().flat_map(|survivor| survivor.member.principals(|rule| rule.is_deny)));
@@ -264,6 +268,7 @@ impl<'s> KeyCheck<'s> {
         let selection = self.outage.selection;
         let state = self.lost.site.state;
 
+        // Find the failed attempts, and the survivor that fails the fewest.
         let (failed, failure_counts) = self.failures(users);
         let with_counts = || self.survivors.iter().zip(&failure_counts);
         let best = with_counts()
@@ -275,6 +280,7 @@ impl<'s> KeyCheck<'s> {
             indexes.insert(findings.add_key(diagnosis, &self.lost.arn));
         }
 
+        // Describe the key as if it had no findings.
         let serving_all = with_counts().filter(|(_, count)| **count == 0 && !users.is_empty());
         let survivors = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
         let (status, summary) = self.verdict(users, &survivors, !failed.is_empty());
@@ -351,6 +357,7 @@ impl<'s> KeyCheck<'s> {
             }
         }
 
+        // Otherwise the attempt fails. `before` is its request to the lost Region, and `after` that to the survivor.
         let before = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
         let first_decision = best.and_then(|best| attempt.decisions(best).next());
         let (Some(best), Some((side, decision))) = (best, first_decision) else {

@@ -26,7 +26,7 @@ pub struct Probe {
     pub conditions: BTreeMap<String, String>,
 }
 
-/// One value of a probe.
+/// A part of a probe that holds one value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Field {
     Alias,

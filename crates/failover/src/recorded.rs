@@ -3,6 +3,9 @@
 //! `keyrum-control` adds the calls before a check. `compare` repeats each of them in the surviving Regions, as a
 //! [`Probe`]: a request without its principal, operation and key. `key_check` also learns of principals here that no
 //! policy names.
+//!
+//! A *declared* user or role is one that has been created in the cluster. A caller can also act as an *undeclared*
+//! role.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +31,7 @@ pub struct RecordedCalls {
     by_key: BTreeMap<String, BTreeMap<String, Calls>>,
     /// The ARNs of the callers that are not declared users or roles, by key ARN.
     others: BTreeMap<String, BTreeSet<String>>,
-    /// A sentence that says which calls are missing.
+    /// A sentence for the report that says which calls are missing, if the cluster's record is absent or incomplete.
     pub gap: Option<String>,
 }
 
@@ -84,7 +87,7 @@ impl RecordedCalls {
     }
 }
 
-/// Returns a principal's name without a path or a session.
+/// Returns a principal's name without a path or a session, such as `111122223333:role/orders`.
 fn short_name(principal: &str) -> String {
     match principal.parse() {
         Ok(PrincipalName::Session(role, _)) => PrincipalName::Role(role).to_string(),

@@ -2,7 +2,8 @@
 //!
 //! A [`Report`] has one [`Outage`] per lost Region, with a [`KeyResult`] for each key and a [`Finding`] for each cause.
 //! A *use* is a request that succeeds in the lost Region, and the *surviving* Regions are those that could serve it
-//! instead. `key_check` and `findings` fill in these types, and `text` adds the summaries.
+//! instead. A *template* is a CloudFormation template from which the keys were loaded. `key_check` and `findings` fill
+//! in these types, and `text` adds the summaries.
 
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ pub enum Status {
     Broken,
     /// No use is known to break, but some could not be decided.
     Unchecked,
-    /// Only uses that the request accepts are broken or unchecked.
+    /// Only uses that the user accepts, as with `--accept-key`, are broken or unchecked.
     Accepted,
     /// Every use works in a surviving Region.
     Ok,
@@ -83,7 +84,7 @@ pub struct KeyResult {
     pub survivors: Vec<Region>,
     /// Indexes into [`Outage::findings`].
     pub findings: Vec<usize>,
-    /// Whether the request accepts every finding about this key.
+    /// Whether the user accepts every finding about this key.
     #[serde(skip)]
     pub(crate) is_accepted: bool,
 }

@@ -74,7 +74,7 @@ impl Sub for Operations {
     }
 }
 
-/// Gives equal texts equal numbers.
+/// Gives equal texts equal numbers, which are cheaper to compare and to hash.
 #[derive(Default)]
 pub(crate) struct Interner(RefCell<HashMap<String, usize>>);
 
@@ -149,6 +149,7 @@ pub(crate) struct Rule {
     pub(crate) has_variable_resource: bool,
     /// Equal for rules that have the same effect on the principals and resources that they cover.
     pub(crate) effect_id: usize,
+    /// The resource that holds the rule, and for a statement its position in the policy.
     pub(crate) place: Place,
     /// The rule's name in a sentence, such as `statement 2 of the key policy in eu-west-1`.
     pub(crate) title: String,
@@ -184,6 +185,7 @@ impl Rule {
                 continue;
             }
 
+            // `effect` has all that decides the statement's effect, except its principals and resources.
             let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
             let is_deny = statement.is_deny();
             let condition_json = json["Condition"].to_string();
@@ -273,7 +275,8 @@ fn key_id_in(resource: &Value) -> Option<KeyId> {
 
 /// Returns the conditions in the JSON of a statement, which is null if it could not be read.
 fn conditions_of(statement: &Value) -> Vec<Condition> {
-    // The authorizer's parser accepts a few documents that `serde_json` rejects. An unknown key makes them unchecked.
+    // The authorizer's parser accepts a few documents that `serde_json` rejects. A range condition on an unknown key
+    // makes `derive` doubt its requests, so the report calls the result unchecked.
     if statement.is_null() {
         return vec![Condition::new("NumericEquals", "an unreadable condition", Vec::new())];
     }

@@ -3,6 +3,9 @@
 //! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`. `check` resolves
 //! them all into a [`Selection`] against the state of each Region (its *site*), and `key_check` consults the result. A
 //! selector that matches nothing is an error, so that a misspelled name cannot make the check pass.
+//!
+//! A *use* is a request that succeeds in the lost Region. A *standby role* takes over from another role in a failover.
+//! A *logical ID* is a resource's name in a CloudFormation template.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -127,6 +130,8 @@ impl Selection {
         let known = std::cell::LazyCell::new(|| known_principals(sites, calls));
         let principals = |selector: &str| select_principals(selector, &known, sites);
         let keys = |selector: &str| select_keys(selector, sites);
+        // A standby mapping needs exactly one role or user on each side. Only their ARNs have a slash, apart from those
+        // of sessions.
         let one_principal = |selector: &str| {
             let mut found = principals(selector)?;
             found.retain(|name| !name.contains(":assumed-role/"));
@@ -186,6 +191,7 @@ impl Selection {
         let standby = self.standby.get(name);
         // Without `--lose`, the primary key's Region may be where the role itself works.
         let stays = standby.is_none() || (has_primary && !self.has_direction);
+        // The roles for which `name` is the standby.
         let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name).map(|(role, _)| role);
         originals.chain(stays.then_some(name)).chain(standby)
     }
@@ -264,7 +270,8 @@ fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, Che
     Ok(found)
 }
 
-/// Returns the principals that a selector can match: the declared ones, those that a key names, and recorded callers.
+/// Returns the principals that a selector can match: the existing users and roles, those that a key names, and recorded
+/// callers.
 fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
     let mut known = BTreeSet::new();
     for site in sites {

@@ -12,6 +12,8 @@
 //! - A [`Member`] is a key in one Region: a primary key, a replica or a single-Region key.
 //! - A [`Side`] is one principal's access to one member. The *lost* side is in the Region whose loss is checked.
 //! - A *rule* is a policy statement or a grant. A *probe* is a request without its principal, operation and key.
+//! - A rule's *layer* is the key (its policy and grants), the identity policies or the permissions boundary.
+//! - An *actor* is a principal as one Region knows it, and a *site* is that Region's state.
 //!
 //! `key_check` builds the members and sides. `derive` reads their rules to choose probes, `compare` tries each probe on
 //! every side, and `diagnose` asks which rules applied.
@@ -150,7 +152,8 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// Returns how one of this member's rules names a principal: directly, by its role, by its account or not at all.
+    /// Returns how one of this member's rules names a principal: directly, by its role, by its account or not at all. A
+    /// more direct match compares as greater.
     pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
         match &rule.body {
             Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
@@ -271,7 +274,7 @@ impl<'s> Side<'s> {
         probe.moved(from.member.region(), self.member.region(), self.actor.is_service())
     }
 
-    /// Returns the caller of a probe, or `None` if the server would reject its claims.
+    /// Returns the caller of a probe, or `None` if the server would reject the service or source ARN that it claims.
     fn caller(&self, probe: &Probe) -> Option<Cow<'_, Caller>> {
         let call = ServiceCall {
             via: probe.via_service.as_deref(),

@@ -93,6 +93,7 @@ impl<'s> Site<'s> {
         let parsed = name.parse().unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
         let account = PrincipalName::split_account(name).map_or(account, |(account, _)| account);
 
+        // If the state cannot resolve a caller for the principal, use one that has only its name.
         let by_name = || Caller { arn: name.to_owned(), ..Caller::root(self.region(), account) };
         let mut caller = self
             .caller(name, &parsed, account)
@@ -100,6 +101,7 @@ impl<'s> Site<'s> {
             .unwrap_or_else(by_name);
         caller.details.at = Some(self.now);
 
+        // Ask the state how policies see that caller. It has no `requester` if it is unresolved.
         let resolved = self.state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
         let mut actor = Actor {
@@ -187,6 +189,7 @@ impl<'s> Site<'s> {
         self.add_boundary(actor, &owner, boundary.as_ref(), iam);
     }
 
+    /// Adds the rules of the permissions boundary, if it has a document. `owner` is the ARN of the user or role.
     fn add_boundary(&self, actor: &mut Actor, owner: &str, inline: Option<&StoredPolicy>, iam: &IamSettings) {
         let state = self.state;
         if let Some(Some(document)) = state.boundary_of(inline, iam) {

@@ -4,6 +4,9 @@
 //! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then a table
 //! with the keys' names on the left and their findings on the right. The other modules use [`list`], [`count`] and
 //! [`actions`] in their sentences.
+//!
+//! A *finding* is one cause for which keys break or are *unchecked*, which means that the check cannot decide. An
+//! *outage* is the result for one lost Region, and a *probe* holds the details of an example request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +30,7 @@ impl Report {
         let statuses = self.outages.iter().flat_map(|outage| &outage.findings).map(|finding| finding.status);
         self.result = statuses.chain(self.unreachable.iter().map(|_| Status::Unchecked)).min().unwrap_or(Status::Ok);
 
+        // The text's paragraphs: the unreachable Regions, each outage's summary and table, and the notes.
         let unreachable = self.unreachable.iter().map(|down| format!("{} is unreachable: {}", down.region, down.error));
         let mut paragraphs = vec![Vec::from_iter(unreachable)];
         for outage in &self.outages {
@@ -105,6 +109,7 @@ impl Outage {
             }
         }
 
+        // List the keys without findings, up to a limit.
         let mut quiet = self.keys.iter().filter(|key| key.findings.is_empty());
         rows.extend(quiet.by_ref().take(QUIET_KEYS_MAX).map(|key| (key.name.as_str(), key.summary.clone())));
         match quiet.count() {

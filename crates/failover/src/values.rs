@@ -3,6 +3,8 @@
 //! For example, the request chooses the encryption context, so the [`origin`] of `kms:encryptioncontext:tenant` is
 //! [`Origin::Context`]. If a `StringLike` condition compares that key with `shop-*`, [`samples`] returns
 //! `shop-any-other`. `derive` builds its requests from such values, and adds [`OTHER`] as a value that does not match.
+//!
+//! A *rule* is a policy statement or a grant. A *field* is a part of a request that its sender chooses.
 
 use keyrum_authz::matches_wildcards;
 use keyrum_types::{DataKeyPairSpec, GrantOperation, KeySpec, MessageType, Region};
@@ -13,7 +15,8 @@ use crate::rule::Condition;
 /// Stands for any text that no rule names.
 pub(crate) const OTHER: &str = "any-other";
 
-/// Replacements for [`OTHER`], which share no character with it or with each other.
+/// Replacements for [`OTHER`], which share no character with it or with each other. `derive` tries them in case
+/// [`OTHER`] matches a pattern such as `*-*` by accident.
 pub(crate) const OTHER_SPELLINGS: [&str; 3] = ["x", "q", "7"];
 
 /// Stands for any account that no rule names.
@@ -95,7 +98,8 @@ pub(crate) fn origin(key: &str) -> Origin {
     }
 }
 
-/// Returns the field that a condition reads, if AWS services name their resource in it (`aws:s3:arn`, `SecretARN`).
+/// Returns the field that a condition reads, if AWS services name their resource in it: the source ARN, or an
+/// encryption context pair such as `aws:s3:arn` or `SecretARN`.
 pub(crate) fn resource_field(condition: &Condition) -> Option<Field> {
     match origin(&condition.key) {
         Origin::SourceArn => Some(Field::SourceArn),

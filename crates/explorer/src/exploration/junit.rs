@@ -1,5 +1,8 @@
 //! Formats the result of `keyrum lab explore` as JUnit XML, for `--junit`. There is one test case for each pair of a
 //! call and a fault (a [`Case`]), and one for the exploration as a whole, which has an error if that is incomplete.
+//!
+//! A *finding* groups the failed cases that have one cause, and is numbered from 1. A case is *accepted* if it did not
+//! pass and the user's `--accept` file lists it.
 
 use std::fmt::Write as _;
 
@@ -10,6 +13,7 @@ use super::{Case, Exploration, Verdict};
 impl Exploration {
     /// Returns the exploration as a JUnit file. A case that tested nothing is skipped, never passed.
     pub(crate) fn junit(&self) -> String {
+        // The test case for the whole exploration. `reasons` say why it is incomplete.
         let errors = usize::from(!self.reasons.is_empty());
         let mut cases = String::from("<testcase classname=\"explore\" name=\"the exploration is complete\">");
         if let Some(reason) = self.reasons.first() {

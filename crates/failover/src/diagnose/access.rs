@@ -10,6 +10,8 @@
 //! - A *member* is the key in one Region, and a *side* is the principal's access to one member.
 //! - A *rule* is a statement or a grant. Its *layer* is the key, the identity policies or the permissions boundary.
 //! - A *model* is a rule that allows the request in the lost Region, and so shows what the surviving one lacks.
+//! - `named` says how a rule names the principal. In ascending order: not at all, by its account, by its role or
+//!   directly. The weaker that is, the more the principal's own policies must allow.
 
 use keyrum_authz::{PrincipalMatch, matches_wildcards};
 use keyrum_state::{Grant, GrantPrincipal};
@@ -46,6 +48,7 @@ impl Denial<'_> {
         let side = self.side;
         let model = |layer| self.lost.strongest_allow(layer, self.operation, self.before);
 
+        // Report each Deny that applies in the surviving Region.
         let denies = side.rules_for(self.operation).filter(|(rule, _)| rule.is_deny && side.applies(rule, self.after));
         let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
 
@@ -65,6 +68,7 @@ impl Denial<'_> {
             causes.extend(self.missing_on_principal(layer, model(layer).map(|(rule, _)| rule)));
         }
 
+        // No single rule explains the denial, so refer the user to the authorizer's own explanation.
         if causes.is_empty() {
             let name = &side.actor.name;
             let operation = self.operation;
@@ -193,12 +197,14 @@ impl Denial<'_> {
     fn missing_grant(&self, model: &Rule, grant: &Grant) -> Diagnosis {
         let member = self.side.member;
         let actor = &self.side.actor;
+        // A stored grant can name its principals by their unique IDs. Turn those back into ARNs.
         let terms = self.lost.member.site.state.unbind_grant(&grant.terms);
         let grantee = match &terms.grantee {
             GrantPrincipal::Aws(arn) if actor.id == self.lost.actor.id => arn,
             _ => &actor.name,
         };
 
+        // Word the constraints as the request to the surviving Region needs them.
         let stored = &terms.constraints;
         let mut constraints = String::new();
         for (name, context) in [("Equals", &stored.context_equals), ("Subset", &stored.context_subset)] {

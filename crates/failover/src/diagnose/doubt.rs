@@ -4,6 +4,8 @@
 //! failover. That is a [`Doubt::Location`]. Its diagnosis names the statement, and asks the user to confirm the value.
 //!
 //! A *side* is a principal's access to the key in one Region: `lost` in the lost Region, and `side` in a surviving one.
+//! A *use* is a request that succeeds in the lost Region, and a *rule* is a policy statement or a grant. The `key` of a
+//! doubt is a lowercase condition key.
 
 use keyrum_authz::PrincipalMatch;
 use keyrum_types::GrantOperation;
@@ -95,6 +97,7 @@ fn unknown_policy(
         return (reason, "Use a copy of that policy");
     }
 
+    // Keyrum lacks the principal's own policies. Point out if only the lost key allows the use without them.
     match (naming_rule(lost, operation), naming_rule(side, operation)) {
         (Some(rule), None) => (
             format!(

@@ -67,6 +67,7 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
     let key = member.key;
     let region = member.region();
 
+    // The member is usable if its state allows that, and it has every version of the lost key's material.
     let is_missing =
         |version: &MaterialVersion| !state.material(key, &version.id).is_some_and(MaterialVersion::has_bytes);
     let lacks_material = lost.key.materials.iter().any(is_missing);
@@ -74,6 +75,7 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
         return None;
     }
 
+    // Choose the fix by the key state. If that is not the obstacle, the material is.
     let key_state = state.effective_state(key);
     let for_material = match key.origin {
         Origin::External => "Import the same key material with ImportKeyMaterial",
