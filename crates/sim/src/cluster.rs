@@ -7,6 +7,8 @@
 //! - The *location* `NodeLocation { region: 1, node: 2 }`, inside the simulator.
 //! - The *host* `eu-west-1-2`, on the network and in the trace. In the first Region, it would be `node-2`.
 //! - The `NodeName` `eu-west-1/2`, in production code and in reports.
+//!
+//! The *deployment* is the cluster's configuration, and a *scenario* is the TOML file that describes a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -62,7 +62,8 @@ impl SimOptions {
         self
     }
 
-    /// Runs the simulation, and panics with its timeline unless it passes.
+    /// Runs the simulation, and returns its recorded history. Unless it passes, panics with its report, which lists the
+    /// script's lines, the faults and the elections in order of time.
     pub fn pass(self) -> Experiment {
         let (verdict, experiment) = record(self);
         assert!(verdict.passed(), "{verdict}");

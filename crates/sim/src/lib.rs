@@ -22,6 +22,11 @@
 //!
 //! `keyrum lab sim` fills in [`SimOptions`], calls [`run()`] and prints the [`Verdict`]. To read the code, start with
 //! the main loop in `run.rs`.
+//!
+//! A *scenario* is a TOML file that describes a run. Its *workloads* are groups of clients, and its *script* lists
+//! requests, faults and expectations. The *plan* is the list of a run's faults, which are numbered from 0. The *trace*
+//! is the log of all events. A *deployment* holds the cluster's Regions, settings, identities and *seed files*, which
+//! define keys and are unrelated to the seed.
 
 mod clock_and_entropy;
 mod cluster;
@@ -104,7 +109,8 @@ pub struct SimOptions {
     pub nodes: NodeId,
     /// The scenario that supplies the run's topology, faults and workloads, with its file name for the replay command.
     pub scenario: Option<(String, Scenario)>,
-    /// The choices from which the seed drew that scenario, in a [swarm run](Self::swarm).
+    /// The choices from which the seed drew that scenario, in a [swarm run](Self::swarm), whose whole scenario is
+    /// random.
     pub swarm: Option<BTreeMap<String, String>>,
     /// The deployment of a run without a scenario. If it names Regions, they replace `regions`.
     pub deployment: Deployment,
@@ -114,9 +120,10 @@ pub struct SimOptions {
     pub trace: Option<Box<dyn Write>>,
     /// The safety mechanisms to switch off, in addition to those of the scenario.
     pub without: BTreeSet<Mechanism>,
-    /// The mechanism for whose space-time diagram [`record`] collects details.
+    /// The mechanism for whose *space-time diagram*, a chart of the messages between nodes over time, [`record`]
+    /// collects details.
     pub space_time: Option<Mechanism>,
-    /// A planted bug to enable, in order to test that the run detects it.
+    /// A deliberate defect to enable, in order to test that the run detects it.
     pub planted_bug: Option<PlantedBug>,
     /// The numbers of the planned faults to inject, or `None` for all of them. A run with a subset of its plan skips
     /// the check that it exercised enough of the system.

@@ -57,7 +57,8 @@ pub(crate) struct SharedNetwork {
     rng: Mutex<SeededRng>,
     effects: EffectCounts,
     pub(crate) message_recorder: MessageRecorder,
-    /// Whether TLS encrypts the traffic between nodes. If so, frames are not duplicated, reordered or recorded.
+    /// Whether TLS encrypts the traffic between nodes. If so, its *frames*, which are whole RPCs and responses, are not
+    /// duplicated, reordered or recorded.
     pub(crate) uses_tls: AtomicBool,
     /// The hosts whose traffic has bytes that no seed controls. The checksum covers only the times of their segments.
     pub(crate) unseeded_hosts: Mutex<Vec<String>>,
@@ -401,6 +402,7 @@ impl AsyncRead for SimStream {
             }
 
             // Take the bytes that are due from `inbound`. Under a bandwidth limit, they must pass the throttle first.
+            // An error means that nothing is due, and holds the time at which delayed data will be, if there is any.
             let due_at = match this.inbound.read_due(buf.remaining(), Instant::now()) {
                 Ok(bytes) if !limits.is_empty() && !bytes.is_empty() => {
                     this.throttled = bytes;

@@ -9,6 +9,9 @@
 //!
 //! The *run* is the simulator's main loop, which advances time in *steps* of `STEP_MS`. The *domain key* is the
 //! versioned root key that encrypts a Region's secrets.
+//!
+//! The *trace* is the run's log of events. A fault's *number* is its index in the run's list of faults, and each fault
+//! counts its *effects*, the occasions on which it acted.
 
 mod blueprint;
 mod disk_scheduler;
@@ -85,6 +88,7 @@ pub(crate) struct ClusterContext {
     pub(crate) roster: Roster,
     /// The number of initial members of each Region.
     pub(crate) initial_nodes: NodeId,
+    /// The settings that the seed may vary, such as the snapshot interval.
     pub(crate) tuning: Tuning,
     pub(crate) timing: Timing,
     /// The scenario that supplies the nodes' other settings, if the run has one.
@@ -94,6 +98,7 @@ pub(crate) struct ClusterContext {
     pub(crate) network: Arc<SharedNetwork>,
     pub(crate) trace: Trace,
     pub(crate) effects: EffectCounts,
+    /// The safety mechanisms that the run has turned off, as with `--without pre-vote`.
     pub(crate) switched_off: Arc<SwitchedOff>,
     /// The mock backends of custom key stores, if the run uses any.
     pub(crate) key_stores: Option<MockKeyStores>,
@@ -144,13 +149,14 @@ pub(crate) enum AdminAction {
     AdvanceClock { by_ms: u64 },
     /// Rotates the domain key, or destroys a version, as `keyrum domain-key` does.
     TurnDomainKey,
-    /// Completes the rotations that no hold covers, and then drops the token.
+    /// Completes the key rotations that no `hold` fault keeps pending. Then drops the `Arc`, which tells the sender
+    /// that this node has finished.
     FinishRotations(Arc<()>),
     /// Takes a snapshot.
     Snapshot,
     /// Takes a snapshot and purges the log up to it.
     ForgetPast,
-    /// Proposes a command without a caller, for a planted bug.
+    /// Proposes a command that no request caused. Only a *planted bug*, a deliberate defect for a test, does so.
     Propose(Box<Command>),
 }
 

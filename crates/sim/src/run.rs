@@ -12,6 +12,11 @@
 //!
 //! A *finding* reports a violated check. The `Experiment` is the recorded history that the checkers and the HTML report
 //! read, and the `Verdict` is the run's result. A *family* is a multi-Region primary key together with its replicas.
+//!
+//! A *scenario* is a TOML file that describes a run, and its *script* lists requests, faults and expectations. The
+//! *trace* is the log of all events. A *mechanism* is a safety feature that `--without` turns off, and a *planted bug*
+//! is a deliberate defect that the checks must detect. A *disaster* is an optional loss of data after the last phase. A
+//! state's *digest* is its hash.
 
 mod clocks;
 mod disaster;
@@ -140,6 +145,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         return (verdict, Experiment::default());
     }
 
+    // Gather the run's inputs. `adopt` makes this thread use the deployment's Regions and account.
     let deployment = seeding::deployment_of(&options);
     keyrum_lab::names::adopt(&deployment);
     let setup = RunSetup {
@@ -162,6 +168,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         inspections: &options.inspections,
     };
 
+    // Simulate, check the recorded history, and complete the verdict.
     let mut experiment = simulate_catching_panics(&mut verdict, &setup);
     check_history(&mut experiment, std::mem::take(&mut verdict.findings), scenario);
     verdict.simulated_ms = time.ms();
@@ -576,6 +583,7 @@ impl Run {
             checked = checked.and(self.check_liveness());
         }
 
+        // Drive the membership changes, and measure the recovery from the last fault.
         self.poll_membership_changes();
         if self.time.ms().is_multiple_of(RECOVERY_EVERY_MS)
             && self.recovery.is_pending()

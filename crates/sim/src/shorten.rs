@@ -6,6 +6,9 @@
 //!
 //! This relies on the plan being derived from the seed before the run starts, so that omitting one fault does not
 //! change the others.
+//!
+//! The *plan* is the list of a run's faults, and a fault's *number* is its index there. A *verdict* is the result of
+//! one run, and a *finding* is a reason why it did not pass.
 
 use std::collections::BTreeSet;
 use std::future::Future;

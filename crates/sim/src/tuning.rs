@@ -4,6 +4,8 @@
 //! A search for bugs varies the settings by seed, because some bugs show only with frequent snapshots or under light
 //! traffic. For example, one seed takes a snapshot every 20 log entries, and another every 2,000. A run that *measures*
 //! (`--measure`) uses the settings of real nodes instead, so that its results predict theirs.
+//!
+//! A *scenario* is the TOML file that describes a run, and a *workload* is a group of its clients.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,8 @@ const LOG_CACHE_BYTES: usize = 16 << 10;
 pub(crate) struct Tuning {
     /// The number of log entries between two snapshots.
     pub(crate) snapshot_every: u64,
-    /// The factor by which the clients of `sessions` and `families` lengthen their pauses.
+    /// The factor by which clients lengthen their pauses between requests. It applies to the workloads `sessions`,
+    /// which uses keys and aliases, and `families`, which uses multi-Region keys.
     pub(crate) pause_factor: u32,
     /// The scenario's settings for the nodes' batches, caches and disks.
     pub(crate) limits: NodeLimits,
@@ -71,6 +74,7 @@ impl Tuning {
         let real = StoreConfig::default();
         let default_cache_bytes = if self.measures { real.recent_bytes_max } else { LOG_CACHE_BYTES };
         let cache_bytes = self.limits.log_cache_bytes.map_or(default_cache_bytes, usize::from);
+        // The size at which the log and the event history start a new file.
         let segment_bytes = self.limits.segment_bytes.map_or(u64::MAX, |bytes| bytes.get() as u64);
         StoreConfig {
             recent_bytes_max: cache_bytes.min(real.recent_bytes_max),

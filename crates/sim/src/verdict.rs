@@ -3,6 +3,10 @@
 //! `run.rs` fills in a [`Verdict`]. `keyrum lab sim` prints it, or passes it as JSON to the process that combines many
 //! runs. A *finding* is a reason why the run did not pass. A run is *inconclusive* if no check failed, but it did not
 //! test what it should have, for example because a fault never took effect.
+//!
+//! In the report, a *segment* is the data of one network write, and a *digest* is the hash of a node's state. A
+//! *trigger* is an event for which a fault waits. A *consistent cut* is one state of each Region at the same instant. A
+//! *domain key* is the root key that encrypts a Region's secrets. The *trace* is the run's log of events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

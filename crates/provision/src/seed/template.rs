@@ -324,6 +324,8 @@ fn evaluate_resource<'a>(
 fn state_with_identities(region: &Region, identities: &[(Position, Identity)]) -> Result<State> {
     let mut state = State::new(region.clone());
     let mut apply = |command| apply_command(&mut state, None, UnixMillis(0), &command);
+
+    // The feature level is the version of the state machine's rules. Use the latest, as the installation does.
     let level = FEATURE_LEVEL_SUPPORTED;
     apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }))
         .expect("a new Region accepts the latest feature level");

@@ -17,7 +17,7 @@ use keyrum_types::RpcTopic;
 use super::message_recorder::Direction;
 use crate::{API_PORT, cluster};
 
-/// The maximum number of arrows. A diagram of a later moment has none.
+/// The maximum number of arrows. Later messages are not recorded, so a diagram of a later moment has no arrows.
 const ARROWS_MAX: usize = 300_000;
 
 /// The kind of a frame that carries a successful response.
@@ -32,7 +32,8 @@ pub(super) struct Frame {
     pub(super) body: Vec<u8>,
 }
 
-/// Records arrows. The methods that add some return their numbers, for [`Self::record_arrival`].
+/// Records arrows. The methods that add some return their indexes, for [`Self::record_arrival`]. They take the sender
+/// and the receiver twice: by name in `hosts`, and by socket address in a `Direction`.
 pub(super) struct ArrowRecorder {
     topics: &'static [RpcTopic],
     arrows: Vec<Arrow>,

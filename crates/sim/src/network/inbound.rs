@@ -11,6 +11,8 @@
 //!
 //! AppendEntries RPCs may be duplicated but are never reordered. The handshake and snapshot frames are exempt from both
 //! faults, because they rely on a single connection.
+//!
+//! A fault's *number* is its index in the run's list of faults.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,8 +20,9 @@ use std::time::Duration;
 use keyrum_lab::seeded_rng::SeededRng;
 use tokio::time::Instant;
 
-/// The size of the length field. A frame between nodes begins with its length, followed by an 8-byte RPC number and a
-/// kind byte.
+/// The size of the length field. A frame between nodes begins with the big-endian number of bytes that follow this
+/// field. Then come an 8-byte RPC number, a kind byte and the body. The first frame, the handshake, has only a length
+/// and a body.
 const LENGTH_BYTES: usize = 4;
 const KIND_OFFSET: usize = LENGTH_BYTES + 8;
 

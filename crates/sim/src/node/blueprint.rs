@@ -4,6 +4,9 @@
 //!
 //! The `World` is the node's access to time, randomness and the network. The *roster* lists the current nodes of every
 //! Region, and takes the place of the files from which a real node learns its peers' addresses.
+//!
+//! The *deployment* holds the cluster's settings, and a *scenario* is the TOML file that describes a run. The *domain
+//! key* is the versioned root key that encrypts a Region's secrets.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

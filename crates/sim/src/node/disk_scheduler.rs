@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 /// The disk scheduler for one start of a node's process.
 #[derive(Debug)]
 pub(super) struct ProcessDiskScheduler {
+    /// The machine's disk latency, which a `slow-disk` fault raises.
     latency: &'static SimulatedDiskLatency,
     /// Wakes the writer when there is something to write.
     has_request: Arc<Notify>,
@@ -36,7 +37,7 @@ impl DiskScheduler for ProcessDiskScheduler {
                 let wait;
                 (wait, step) = blocking.run(move || (step(Instant::now().into_std()), step)).await;
 
-                // Sleep for as long as the step allows, or until there is a request.
+                // The step returns how long the writer may sleep, or `None` for no limit. A request ends the sleep.
                 match wait {
                     Some(Duration::ZERO) => {}
                     Some(wait) => timeout(wait, has_request.notified()).await.unwrap_or_default(),

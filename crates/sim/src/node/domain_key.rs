@@ -15,6 +15,7 @@ pub(crate) async fn destroy_or_rotate(service: &Service) -> Result<String, Strin
     if let Some(old) = status.versions.iter().find(|status| is_retired(status.stage))
         && service.domain_key().destroy_domain_key(old.version).await.is_ok()
     {
+        // A version is *withdrawn* until no node's log or snapshots need it, and only then destroyed.
         return Ok(format!("version {} is withdrawn", old.version));
     }
 

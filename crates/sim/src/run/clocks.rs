@@ -4,6 +4,9 @@
 //! A machine has two clocks. Offsets, jumps and drift change its *wall clock*, which dates keys and signatures. A rate
 //! changes its *monotonic clock*, which drives timeouts and leases. For example, at a rate of 1.25 the monotonic clock
 //! moves by 2 ms and 3 ms in turn, while every step takes 2 ms.
+//!
+//! A fault's *number* is its index in the run's list of faults. `Run::effects` counts how often each fault acted. A
+//! *Region's clock* is the time in its replicated state, which `AdminAction::AdvanceClock` moves ahead.
 
 use std::rc::Rc;
 

@@ -9,6 +9,8 @@
 //! A disaster loses acknowledged writes, so it happens only after the run's other checks. Its own checks are the
 //! guide's promises: the members (the primary and the replicas) of every multi-Region key agree, surviving key material
 //! is kept, and ciphertexts still decrypt.
+//!
+//! A `Finding` reports a violated check, and fails the run. Regions are identified by their indexes.
 
 mod load;
 
@@ -126,6 +128,7 @@ impl Run {
         let states = self.wait_for(SETTLE_LIMIT_MS, |run| {
             let states = run.leader_states(remaining)?;
             let members = families::members(states.iter().map(|state| &**state), account());
+            // Check the invariants that always hold, such as at most one primary, and then that the members agree.
             families::check_cut(&members).and_then(|()| families::check_quiescent(&members))?;
             Ok(states)
         })?;

@@ -10,6 +10,9 @@
 //! To protect acknowledged writes, these faults affect one node of a Region at a time, and only Regions with at least
 //! three nodes. Disks are restored or wiped only if a scenario requires it, because that can lose data in combination
 //! with another fault.
+//!
+//! A fault's *number* is its index in the run's plan. A *random* fault is drawn from the seed, and not written in a
+//! scenario. A `Finding` reports a violated check, and fails the run.
 
 use std::path::Path;
 

@@ -30,7 +30,8 @@ impl Run {
         Ok(())
     }
 
-    /// Adds a Region's retired and destroyed domain key versions to the metrics.
+    /// Adds a Region's retired and destroyed domain key versions to the metrics. A rotation *retires* the active
+    /// version.
     pub(crate) fn count_domain_keys(&mut self, state: &State) {
         for (_, record) in state.domain_key_versions() {
             match record.stage {

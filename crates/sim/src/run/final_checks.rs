@@ -7,6 +7,10 @@
 //! No single node need have a Region's whole history. For example, a node that was removed has the entries 1 to 80, and
 //! one that joined later may have only 60 to 200. Their histories must agree where they overlap, and are *merged* into
 //! one. The checks that need every entry read that merged history.
+//!
+//! The *verdict* is the run's result, and the *experiment* is its recorded history of calls and faults. A *family* is a
+//! multi-Region key with its replicas. A state's *digest* is its hash. The *plan* lists the run's faults, and a fault's
+//! *number* is its index there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -52,6 +56,7 @@ impl Run {
             };
 
             if is_complete {
+                // Check that no request was applied twice. The entries of the initial installation do not count.
                 let findings = self.recording.recorder.with_calls(|calls| {
                     never_twice::check(
                         calls.iter().filter(|call| call.region == state.region().as_str()),
@@ -202,6 +207,7 @@ impl Run {
         let has_random_triggers =
             scenario.random.as_ref().is_some_and(|random| !random.events(&scenario.topology).is_empty());
 
+        // A fault that waits for an event, its *trigger*, is a gap if it never fired.
         let mut findings = self.unfired_triggers(has_random_triggers);
         findings.extend(exercised::check_faults(&missed_faults, no_random_fault_took_effect));
         if self.script.is_none() {

@@ -14,6 +14,9 @@
 //!
 //! `check_liveness` runs the first three periodically. `leases` runs at each election, and `identity-order` whenever
 //! the state of one of several Regions has advanced.
+//!
+//! A *lease* lets a leader serve reads without asking its followers. An *allowance* is extra time that a check grants a
+//! cluster with long timeouts or slow links. `Run::instability` is set if the scenario's timing cannot keep a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,6 +90,8 @@ impl Run {
             healthy: leader.map(|leader| self.healthy_around(leader, statuses)).unwrap_or_default(),
         };
         elections.observe(now_ms, allowance_ms, &observation)?;
+
+        // The *stable quorum* is the nodes that have supported the leader for long enough that they must be ready.
         let quorum = elections.stable_quorum(now_ms, readiness::LIMIT_MS + allowance_ms, size).unwrap_or_default();
 
         // The `ready` check starts over for a node of this Region that is down, or whose clock runs at a wrong rate.

@@ -22,6 +22,9 @@
 //!   node's traffic while its timers keep running.
 //! - Applying an active network fault to a node that joins the cluster after the fault began.
 //! - Adding a Region during a run.
+//!
+//! The *plan* lists the run's faults, and the *script* is a scenario's sequence of requests and faults. A write is
+//! *torn* if a power loss leaves it partly corrupted.
 
 mod links;
 mod service;
@@ -195,6 +198,7 @@ impl Run {
         };
         let nodes: Vec<NodeName> = self.roster.all().into_iter().map(cluster::node_name).collect();
         let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
+        // Resolve the names in the fault against the identities and logical IDs that were installed before the run.
         if let Some((mut names, known)) = fault.names().zip(self.seeded.identities.as_ref()) {
             names.resolve_names(known)?;
             fault.set_names(names);

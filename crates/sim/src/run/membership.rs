@@ -8,6 +8,10 @@
 //! 1. The machine of node 4 is created, and the change waits until the node runs.
 //! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
 //! 3. Once an attempt has succeeded, the clients learn the new node's address.
+//!
+//! A node is *damaged* if a fault has corrupted or replaced its disk. The *roster* lists the current nodes of all
+//! Regions. The *domain key* is the versioned root key that encrypts a Region's secrets, and each node stores its own
+//! copy.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -16,6 +16,9 @@
 //!
 //! The standard plan times two of its partitions between Regions so that they interrupt an UpdatePrimaryRegion
 //! operation and a rotation. A run is inconclusive unless these partitions delayed both kinds of operation.
+//!
+//! A *finding* reports a violated check. An *armed* fault waits for an event, its *trigger*. The *standard plan* is the
+//! list of faults of a run without a scenario. A *planted bug* is a deliberate defect that the checks must detect.
 
 use std::sync::Arc;
 
@@ -142,6 +145,7 @@ impl Run {
 
     /// Checks the cut and fires the triggers of multi-Region events. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
+        // `check_order` compares with the previous cut, because no member may go back to older shared properties.
         let earlier = Vec::from_iter(self.monitors.iter_mut().filter_map(|monitor| monitor.last_checked.take()));
         let members = self.family_members();
         let checked = channels::check_cut(&self.consistent_cut())

@@ -170,7 +170,7 @@ impl Run {
         self.recording.record_members(current);
     }
 
-    /// Returns the experiment of a finished run.
+    /// Returns the experiment of a finished run. A fault's *effects* are the occasions on which it acted.
     pub(crate) fn take_experiment(&mut self) -> Experiment {
         let mut recording = std::mem::take(&mut self.recording);
         for (number, index) in &recording.fault_indexes {

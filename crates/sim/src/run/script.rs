@@ -7,6 +7,9 @@
 //! For example, the line `fault cut $old` arrives as `ControlRequest::Inject`. The fault is appended to the run's plan
 //! and injected, and the reply is its *number*, which is its index in the plan. A line that must wait, such as one that
 //! adds a node, leaves its reply channel in `ActiveScript` or with an operator's task until it is done.
+//!
+//! A *scenario* is the TOML file that describes a run. Its *script* has one request, fault or expectation on each line,
+//! and its *listed* faults are those of its `[[fault]]` tables.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -149,7 +152,8 @@ impl Run {
         Ok(Value::Null)
     }
 
-    /// Returns whether one of these faults is an active `hold --pending-rotations`.
+    /// Returns whether one of these faults is an active `hold --pending-rotations`, which keeps on-demand key rotations
+    /// from completing until it is cleared.
     fn keeps_rotations_pending(&self, numbers: &[usize]) -> bool {
         self.active_faults()
             .filter(|(number, _)| numbers.contains(number))
@@ -167,7 +171,8 @@ impl Run {
         Arc::downgrade(&token)
     }
 
-    /// Adds a script's fault to the plan, and injects or arms it. Returns the fault's number.
+    /// Adds a script's fault to the plan, and injects it, or *arms* it to wait for its event. Returns the fault's
+    /// number.
     fn inject_script_fault(&mut self, mut fault: FaultPlan) -> Result<usize, String> {
         let number = self.plan.len();
         fault.at = Duration::from_millis(self.time.ms());

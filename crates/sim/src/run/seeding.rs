@@ -201,7 +201,8 @@ impl Installation {
         Self { cluster, hosts, machines, operator: Operator::new(world) }
     }
 
-    /// Returns the service of each machine, once all of them have the latest feature level.
+    /// Returns the service of each machine, once all of them have the latest *feature level*, which is the version of
+    /// the state machine's rules.
     fn services(&self) -> Option<Vec<Service>> {
         let service = |machine: &Rc<Machine>| {
             let service = machine.process.borrow().running.as_ref()?.service.clone();

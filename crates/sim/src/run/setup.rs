@@ -14,6 +14,11 @@
 //!   first Region gets a slow disk or slow links, and the leader crashes and stays down for longer than the `served`
 //!   check allows. Random faults are too short and too frequent to leave one quorum connected for that long. Trade-off:
 //!   these seeds simulate 13 to 20 seconds more than `--minutes` specifies.
+//!
+//! A *scenario* is the TOML file that describes a run. Its *workloads* are groups of clients, and its *script* lists
+//! requests, faults and expectations. *Shrinking* searches for a small set of faults that still fails. The `served`
+//! check requires a connected quorum to commit entries. An *allowance* is extra time that a check grants a slow
+//! cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -394,6 +399,8 @@ impl RunSetup<'_> {
                 progress.push(client);
             }
         }
+
+        // The `left-behind` checker needs a client that finally lists what calls with unknown outcomes have created.
         let expected = self.scenario.map(Scenario::expected).unwrap_or_default();
         if expected.contains_key(LEFT_BEHIND) {
             let (task, client) = left_behind::inspector_client(&workload_context);

@@ -3,6 +3,9 @@
 //! A *logical ID* is a resource's name in its template. The translation fills in the [`Catalog`], and `install`
 //! compares the cluster with it. The ready file lists its stacks, and `keyrum failover` uses it to give the template
 //! line of each finding.
+//!
+//! The *ready file* (`--ready-file`) describes a running cluster to the user's scripts. Keyrum *loads* the resources of
+//! KMS and IAM, and *skips* all others.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

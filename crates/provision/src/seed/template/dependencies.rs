@@ -4,6 +4,9 @@
 //! For example, a key policy may name a role whose own policy names the key. Keyrum computes IDs before it creates
 //! anything, so it loads both. AWS cannot create either one first, so the warning shows `Key -> Role -> Key`.
 //! `template` calls [`check`] after the translation. Values that cannot be evaluated are ignored here.
+//!
+//! A `Scope` evaluates the values of one stack. A stack's *place* is its account and Region, and its *source* is the
+//! seed file (`--seed-file`) from which it comes. A value is *supplied* if `--seed-parameter` sets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +57,7 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
             let Some(found) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
                 continue;
             };
+            // Exporters in different seed files make the import ambiguous, unless the user supplies its value.
             let first = &stacks[found[0]];
             let in_other_file = found.iter().map(|&other| &stacks[other]).find(|other| other.source != first.source);
             if let Some(other) = in_other_file

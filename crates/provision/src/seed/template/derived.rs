@@ -31,7 +31,8 @@ fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
     let row = TABLE.lines().find_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))?;
     let (name_property, columns) = row.split_once(' ')?;
 
-    // Each column is `ATTRIBUTE,ATTRIBUTE=PATTERN`.
+    // A row is `TYPE NAME_PROPERTY COLUMN...`, with `-` if no property names the resource. Each column is
+    // `ATTRIBUTE,ATTRIBUTE=PATTERN`, as in `Athena::WorkGroup Name Ref={name}`.
     let attribute = if attribute.is_empty() { "Ref" } else { attribute };
     let (_, pattern) = columns
         .split(' ')

@@ -41,7 +41,7 @@ const REPARSE_WEIGHT: usize = 8;
 /// The number of irregular forms that are repaired in one file. Each repair parses the file again.
 const REPAIRS_MAX: usize = 250;
 
-/// Parses all files of one start, which share [`MEMORY_BYTES_MAX`].
+/// Parses all files that one start of Keyrum loads, which share [`MEMORY_BYTES_MAX`].
 #[derive(Default)]
 pub(super) struct Reader {
     /// The memory that the files have taken so far.
@@ -57,6 +57,7 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
         return false;
     }
 
+    // A marker must be at the top level. `AWS::` counts anywhere, because a syntax error ends the scan early.
     let mut has_marker = text.contains("AWS::");
     let mut depth = 0;
     let mut is_name = false;
@@ -68,7 +69,8 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
         match event {
             Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
             Event::MappingEnd | Event::SequenceEnd => depth -= 1,
-            // `keys` or `Keys` marks the other formats, whose files may contain a marker in any field or description.
+            // The seed formats other than templates have a top-level `keys` or `Keys`. Their files may contain a marker
+            // in any field or description.
             Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }

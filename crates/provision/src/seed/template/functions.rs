@@ -9,6 +9,10 @@
 //! values that the user would have to supply with `--seed-parameter`.
 //!
 //! Source: AWS CloudFormation Template Reference, "Intrinsic functions".
+//!
+//! An unknown text keeps a *pattern*, with `${NAME}` for each missing part, and a *prefix*, its known start. A need is
+//! *conditional* if another missing value may make it unnecessary. A text is *derived* if Keyrum computed part of it
+//! for a resource that it does not create, such as a queue's ARN. The *overrides* are the values of `--seed-parameter`.
 
 use std::cell::Cell;
 
@@ -23,7 +27,7 @@ use super::stacks::{Resource, Stack};
 
 /// How deeply values and references may nest, which also ends a circular reference.
 const DEPTH_MAX: usize = 50;
-/// The size of all intermediate results together, counted as for a file's anchors.
+/// The size of all intermediate results together. A value counts as its text plus [`VALUE_BYTES`].
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// The reason why the value of a `{{resolve:...}}` is missing.

@@ -7,6 +7,9 @@
 //!
 //! Deviation: a group is not created. Each of its members gets the group's policies instead, so the inline policy
 //! `extra` of the group `team` becomes each member's policy `team@extra`.
+//!
+//! An *identity* is a role, user or managed policy, and an `item` is a resource with its evaluated properties. The
+//! *catalog* records the template line of each policy statement, for later reports.
 
 use std::collections::BTreeMap;
 
@@ -305,7 +308,8 @@ impl Translation<'_> {
         let IamName { name, path, unique_id: id, arn } = item.scope.iam_name(item.resource)?;
         let Permissions { mut inline, mut iam, groups } = self.holders[&holder_name(item, kind, &name)].clone();
 
-        // Copy the policies of a user's groups. `GROUP@POLICY` is shortened for IAM's limit on a policy's name.
+        // Copy the policies of a user's groups. `POLICY` is cut to 63 characters in `GROUP@POLICY`, because IAM limits
+        // the length of a policy's name.
         for group in &groups {
             let permissions = &self.holders[group];
             iam.attached.extend(permissions.iam.attached.iter().cloned());

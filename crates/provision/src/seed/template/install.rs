@@ -13,6 +13,10 @@
 //! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
 //! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
 //! difference and the change that resolves it, so the notice and the update cannot disagree.
+//!
+//! A *start* is one launch of Keyrum. An *identity* is a role, user or managed policy, and a *key seed* describes a key
+//! to create, with its aliases and replicas. The *catalog* lists the loaded stacks and their resources. A resource's
+//! `root` is its top-level stack. A Region's *feature level* is the version of its state machine's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -76,8 +80,9 @@ pub(in crate::seed) struct Installation<'a> {
     missing: Vec<String>,
     identities_created: usize,
     notice: Notice,
+    /// The data directory's list of the file from which each stack was last loaded.
     files: &'a StackFiles,
-    /// The warnings about stacks that pass to another file.
+    /// The warnings about *takeovers*, in which a template file gets the existing stack of another file.
     takeovers: String,
 }
 
@@ -135,6 +140,7 @@ impl<'a> Installation<'a> {
         wait_for_feature_level(nodes).await;
         let regions = Regions::read(nodes).await?;
 
+        // Find the resources that the templates want, and those that earlier starts created.
         let catalog = &contents.catalog;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
         let wanted = regions.with_actual_arns(&ownership::of_templates(catalog, &seeds, &identities));
@@ -153,12 +159,14 @@ impl<'a> Installation<'a> {
             policy_arns::check(&regions, &identities, &recorded)?;
         }
 
-        // A new stack has its file even if this start fails. A takeover counts only once it is reported.
+        // Store each stack's file now, so that a new stack keeps it even if this start fails. After a takeover, leave
+        // that to `finish`, which also returns the warning.
         if takeovers.is_empty() {
             files.write()?;
         }
         regions.record(&recorded).await?;
 
+        // Note what is absent now, so that `finish` can report what this start has added.
         let missing = wanted
             .iter()
             .map(|resource| resource.arn.clone())
@@ -333,7 +341,8 @@ impl<'a> Installation<'a> {
         let state = &self.regions.states[region];
         let arn = key_arn(region, key.account, key.id);
         let Some(existing) = state.key(*key) else {
-            // A replica that is still on its way must not stay unfinished.
+            // The key is not in this Region. If a multi-Region key's `roster`, its list of Regions, includes this one,
+            // the replica is still on its way. Fail, because it would otherwise stay unfinished.
             let mut families = self.regions.states.values().filter_map(|state| state.family(*key));
             if families.any(|family| family.roster.contains_key(region)) {
                 return Err(format!("the replica has not arrived in {region} yet"));

@@ -5,6 +5,9 @@
 //! such value is a *need*. The survey runs only after a failure, so it never rejects a template that would load.
 //!
 //! [`unused_override`] finds the opposite mistake: a supplied value, or *override*, that no template mentions.
+//!
+//! A need is *conditional* if another missing value may make it unnecessary. A `Scope` evaluates the values of one
+//! stack, and a *skipped* resource is one that Keyrum does not create.
 
 use std::collections::BTreeSet;
 

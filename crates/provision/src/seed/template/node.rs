@@ -46,7 +46,8 @@ pub(in crate::seed) struct Problem {
 /// A value that only a deployment would know.
 #[derive(Debug, Clone)]
 pub(super) struct Missing {
-    /// The name of the first missing or derived part, after which a placeholder is named.
+    /// The name of the first missing or derived part. Where the value cannot affect a decision, a policy gets the
+    /// *placeholder* `arn:aws:placeholder:::NAME` instead.
     pub(super) name: String,
     /// The known start of the value, such as `arn:aws:s3:`.
     pub(super) prefix: String,

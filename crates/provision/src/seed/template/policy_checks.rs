@@ -55,7 +55,7 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
     for item in resources {
         let id = &item.resource.id;
         for PolicyProperty { node, kind, iam_rules } in policies_of(item) {
-            // The translation has already reported this document's placeholders.
+            // Discard the report, because the translation has already converted and reported this document.
             let Ok(document) = to_document(node, kind, &mut Report::default()) else {
                 continue;
             };
@@ -127,6 +127,7 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
     let key_arn = key.scope.key_arn(key.scope.key_id(key.resource).ok()?);
 
     let is_locked_out = |arn: &String| {
+        // The sixth field is the resource type, as in `arn:aws:iam::111122223333:user/alice`.
         let kind = match arn.split([':', '/']).nth(5) {
             Some("root") => PrincipalKind::Root,
             Some("user") => PrincipalKind::User,

@@ -7,6 +7,10 @@
 //! - If Keyrum *loads* `X`, as it does a key or a role, the ARN follows from the stack and the template.
 //! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
 //!   Otherwise it is *derived* from the table in `derived`, or else it is *missing*.
+//!
+//! A missing value is an error that carries the value's known *prefix*, a *pattern* with `${NAME}` for each unknown
+//! part, and its *needs*, which are the values to supply. A stack's *place* is its account and Region. `charge` counts
+//! work toward the evaluation's size limit.
 
 use std::fmt::Display;
 
@@ -147,6 +151,8 @@ impl<'a> Scope<'a> {
             (None, Some(default)) if self.supplied(name).is_none() => at.text(default.text()?),
             (None, _) => self.supplied_or_missing(name, "is a parameter without a default", at)?,
         };
+
+        // Split a list at its commas, and check each item against `AllowedValues`.
         let value = Node { at: at.clone(), ..value };
         let text = value.text()?;
         let items: Vec<_> = if is_list { text.split(',').map(str::trim).collect() } else { vec![text] };

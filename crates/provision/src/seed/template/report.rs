@@ -7,6 +7,10 @@
 //!     Key: arn:aws:kms:us-east-1:111122223333:key/...
 //!     skipped Bucket (AWS::S3::Bucket)
 //! ```
+//!
+//! Keyrum *loads* the resources of KMS and IAM, and *skips* all others. The *catalog* describes the loaded stacks to
+//! other code. A value is *missing* if only a deployment would know it, and *derived* if Keyrum computed it for a
+//! skipped resource. A *placeholder* is a dummy ARN that replaces either where it cannot change a decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 

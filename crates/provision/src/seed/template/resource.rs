@@ -2,6 +2,9 @@
 //!
 //! `template` makes an [`Evaluated`] of each KMS and IAM resource, which `keys` and `identities` then translate. The
 //! *attributes* of a resource are the fields beside its `Type`, such as `Properties` and `DependsOn`.
+//!
+//! A `Scope` evaluates the values of one stack. A value is *unknown* if only a deployment would know it. A resource
+//! with a `sam_owner` is a role that SAM generates, and shares the definition of its function or state machine.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +53,7 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
             "{id} is not loaded, and CloudFormation would reject its type {kind:?}; write a type such as AWS::KMS::Key"
         );
         report.warn(at, text.clone());
-        // It may have been meant as a policy.
+        // It may have been meant as a policy, so list it among the resources that could deny what Keyrum allows.
         report.catalog.unchecked.push((at.clone(), text));
     }
 

@@ -6,6 +6,8 @@
 //!
 //! Source: AWS SAM Developer Guide, "AWS::Serverless::Function", "AWS::Serverless::StateMachine" and
 //! "AWS SAM policy templates".
+//!
+//! A value is *unknown* if only a deployment would know it. It is passed on, and becomes an error when it is read.
 
 use keyrum_state::aws_policies;
 
@@ -15,7 +17,7 @@ use super::report::Report;
 use super::resource::{Evaluated, check_attributes};
 use super::stacks::{Resource, SamOwner};
 
-/// The policy templates that have no action of KMS, STS or IAM.
+/// The names of the policy templates that have no action of KMS, STS or IAM, separated by whitespace.
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
 
 /// The properties of an `AWS::Serverless::Function`.
@@ -128,6 +130,7 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
         }
     }
 
+    // Name the inline policies by position, as in `WorkerRolePolicy0`.
     let inline = documents.into_iter().enumerate().map(|(index, document)| {
         let at = document.at.clone();
         let name = at.text(format!("{:.100}Policy{index}", resource.id));

@@ -45,7 +45,7 @@ pub(super) struct Claim<'a> {
 #[derive(Serialize, Deserialize)]
 struct StackFile {
     stack: String,
-    /// The account and Region.
+    /// The account and Region, as in `111122223333/us-east-1`.
     place: String,
     /// The absolute path.
     file: PathBuf,
@@ -54,7 +54,7 @@ struct StackFile {
     /// The checksum of the file's text.
     #[serde(default)]
     checksum: String,
-    /// The checksum of the seed parameters.
+    /// The checksum of the seed parameters, which are the values of `--seed-parameter`.
     #[serde(default)]
     parameters: String,
 }
@@ -65,7 +65,8 @@ pub(super) struct Guess {
     pub(super) target: Target,
     /// The file from which a stack of this name was last loaded, if that is known.
     pub(super) earlier_file: Option<PathBuf>,
-    /// Whether any change counts as an edit, because the file has moved with the data directory, or is a pipe.
+    /// Whether the file has moved with the data directory, or is a pipe. Resources that differ from the stack's then
+    /// count as an edit, and not as a sign of another service.
     pub(super) is_in_place: bool,
     /// The other names under which the file may have been loaded before.
     pub(super) other_names: Vec<String>,

@@ -47,7 +47,7 @@ pub(super) struct Target {
 /// A parsed template with its target.
 pub(super) struct Stack {
     pub(super) target: Target,
-    /// The index of the seed file from which the stack comes.
+    /// The index of the seed file, which is one `--seed-file` argument, from which the stack comes.
     pub(super) source: usize,
     /// All sections except `Resources`.
     pub(super) template: Node,

@@ -4,6 +4,9 @@
 //! `keyrum-lab` describes a change as a `Link`: one node, and a *scope* that selects the far ends. The network needs
 //! pairs of hosts. For example, a `Link` of `node-1` with the scope `Nodes` in a cluster of three nodes becomes two
 //! `FaultedLink`s, to `node-2` and to `node-3`.
+//!
+//! A fault's *number* is its index in the run's list of faults. A *hold* delays a link's *segments*, the data of single
+//! writes, until the fault ends. `Origin::Random` marks a fault that was drawn from the seed.
 
 use keyrum_lab::scenario::effect::{Effect, Link, LinkChange};
 use keyrum_lab::scenario::{Direction, Origin};

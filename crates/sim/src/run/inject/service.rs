@@ -3,6 +3,9 @@
 //!
 //! The nodes of a Region share one table of these faults, which outlives their processes. A fault thus covers nodes
 //! that restart or join, as a fault rule does in a real cluster.
+//!
+//! A `lag` hides new writes from readers, and a `hold` keeps back the messages between Regions. Such a fault may
+//! *capture* the Region's state at its injection: a `lag` serves reads from that state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,6 +7,9 @@
 //! The cluster's record of a resource has *parts*, which name the tags and policies that templates have set, such as
 //! `inline policy audit`. An identity's parts also name its *companions*, the stacks that were loaded with it, such as
 //! `stack extras@us-east-1`. An update removes none of its policies while a companion is absent.
+//!
+//! A *start* is one launch of Keyrum. An *identity* is a role, user or managed policy. A resource's `root` is the name,
+//! Region and account of its top-level stack.
 
 use std::collections::BTreeSet;
 

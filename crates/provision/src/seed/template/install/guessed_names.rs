@@ -124,6 +124,8 @@ pub(super) fn check(
         guess.earlier_file.as_ref().map_or("a file that was not recorded".into(), |file| file.to_string_lossy());
     let situation = format!("the data directory has the stack {name} from {source}");
     let advice = format!("if it belongs to another service, use {}", flag("OTHER-NAME"));
+
+    // `is_in_place` means that the file has moved with the data directory or is a pipe, so a mismatch is only an edit.
     if has_keys
         && !guess.is_in_place
         && let Some(Mismatch { old, new }) = find_mismatch(&earlier, &stacks)

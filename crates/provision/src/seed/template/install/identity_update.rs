@@ -19,8 +19,8 @@ pub(super) const ATTACHED: &str = "attached policy";
 
 /// Returns the ARN of an identity that a template has created. A caller that ignores the `partition` passes `""`.
 ///
-/// Such an identity's unique ID is hexadecimal, whereas all others are in base 32. One in 17 million of those looks the
-/// same.
+/// After its four-letter prefix, such as `AROA`, such an identity's unique ID is hexadecimal. All others are in base
+/// 32, and one in 17 million of those has only hexadecimal digits too.
 pub(super) fn arn_if_from_template(identity: &Identity, partition: &str) -> Option<String> {
     let (id, arn) = match identity {
         Identity::Role(role) => (&role.id, role.arn(partition)),
@@ -97,7 +97,8 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
         *document = StoredPolicy::new(ids.apply(document.text()));
     }
 
-    // The sessions and grants of a deleted identity must not work for its successor.
+    // The sessions and grants of a deleted identity must not work for its successor. The ID's last 9 digits therefore
+    // become the revision number of the deletion.
     if let Some(revision) = deletion {
         *id = format!("{id:.12}{revision:09X}");
     }
@@ -113,6 +114,8 @@ pub(super) fn update(
 ) -> (Identity, Differences) {
     let mut updated = existing.clone();
     let mut found = Differences::default();
+    // `boundary` is a permissions boundary in the form of a document. A template can only name a managed policy as the
+    // boundary, which `update_settings` compares.
     match (&mut updated, wanted) {
         (Identity::Role(role), Identity::Role(wanted)) => {
             found.set("name", &mut role.name, &wanted.name);

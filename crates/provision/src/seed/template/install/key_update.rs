@@ -3,6 +3,10 @@
 //! For example, if a template adds the tag `team` to a key, the [`KeyUpdate`] has the difference "the tag team is only
 //! in the template" and a TagResource command. `install` prints the differences, and executes the commands for a new
 //! key or with `--update-stacks`. No command here deletes a key or its material.
+//!
+//! A key's *seed* describes the key as the template would create it. It `is_assumed` if the templates define only
+//! replicas of the key. A key is *finished* once it has a stored policy, and until then every start executes its
+//! commands.
 
 use std::collections::BTreeSet;
 

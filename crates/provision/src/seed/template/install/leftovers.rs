@@ -5,6 +5,9 @@
 //! removed key. Keyrum only disables it, so that an edit can never make a ciphertext unreadable.
 //!
 //! The *notice* tells the user about each leftover: as a *change* if an update acts on it, and otherwise as a *remark*.
+//!
+//! `Stacks` is the cluster's record of the resources that templates have created, and the `Catalog` lists the stacks
+//! that are loaded now.
 
 use keyrum_state::{Identity, StackResource, Stacks, command};
 use keyrum_types::{KeyState, key_arn};

@@ -6,6 +6,8 @@
 //!
 //! Suppose that an edit removes a key's tag `team`, and a role. [`of_templates`] then returns neither. [`combine`] adds
 //! both from the earlier record: the tag as a part of the key, and the role as a *leftover*, which an update deletes.
+//!
+//! An *identity* is a role, user or managed policy. A *seed* describes a key to create, with its aliases and replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -135,7 +137,8 @@ fn fate_of<'s>(
             Some(new) => of_identity(wanted, new).map_or(Fate::Forgotten, Fate::Continues),
             None => Fate::Leftover,
         },
-        // A plain seed file may define the key or alias now. A replica's assumed primary is no definition.
+        // A seed file that is not a template may define the key or alias now. A seed that `is_assumed` does not count:
+        // it only stands in for the primary key of a replica.
         Some(Existing::Key(region, key)) => {
             let is_defined = seeds
                 .iter()

@@ -4,6 +4,9 @@
 //! that the templates define. A role to which the policy was attached through the API would keep an ARN that no longer
 //! exists. `install` therefore calls [`check`] before an update changes anything. A *holder* of a policy is an identity
 //! that has it attached, or as its permissions boundary.
+//!
+//! The *record* lists the resources that templates have created. A resource's `parts` name the tags and policies that a
+//! template has set, and it `is_leftover` if no template defines it any more.
 
 use keyrum_state::{IamSettings, Identity, Stacks};
 

@@ -3,6 +3,8 @@
 //! `install` and its modules reach the cluster through [`Regions`], which finds a resource by its ARN in the states
 //! that it last read. Keys and aliases belong to one Region, whereas all identities are changed in the *home* Region.
 //! Every Region stores the *record*, which lists the resources of all stacks.
+//!
+//! An *identity* is a role, user or managed policy.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

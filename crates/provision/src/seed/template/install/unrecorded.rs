@@ -67,11 +67,13 @@ fn undated_id(identity: &Identity) -> Option<&str> {
 }
 
 impl Seeded {
-    /// Reads the history up to the feature level that records stacks. Returns whether none of it was missing.
+    /// Reads the history until the Region's *feature level*, the version of its rules, begins to record stacks. Returns
+    /// whether none of that history was missing.
     async fn read(&mut self, node: &Service) -> Result<bool, String> {
         let mut from = 1;
         let mut is_complete = true;
         loop {
+            // A page covers the log indexes up to `through`. The node has no history before `begins`.
             let page = node.group().history_part(from).await.map_err(|error| error.to_string())?;
             if page.through < from {
                 return Ok(is_complete);
@@ -93,7 +95,8 @@ impl Seeded {
 
     /// Notes the resource that an event creates, unless an API request caused the event.
     fn add(&mut self, region: &Region, entry: &HistoryEntry, event: &Event) {
-        // The first keys may be created before the Region has reached the level that stores origins.
+        // An entry's *origin* names the node and the request that caused it. The first keys may have none, because a
+        // new Region stores origins only from a later feature level.
         let origin = entry.origin.as_ref();
         let has_request_id = origin.is_some_and(|origin| origin.details.request != [0; 16]);
         if has_request_id {
