@@ -60,7 +60,8 @@ impl SimTime {
 pub(crate) struct SimClock {
     time: SimTime,
     offset_ms: Arc<AtomicI64>,
-    /// The number of times that the clock was read while it had an offset.
+    /// The number of times that the clock was read while it had an offset. A clock fault takes effect only through
+    /// such reads.
     skewed_reads: Arc<AtomicU64>,
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Operator {
 
 type Task = LocalBoxFuture<'static, ()>;
 
-/// Returns a client of a node's admin API.
+/// Returns a client of a node's admin API. In the simulation, the cluster's ID is also the admin token.
 pub(crate) fn admin(world: &World, node: NodeLocation) -> AdminClient {
     AdminClient::with_token(world, format!("{}:{ADMIN_PORT}", node.host()), CLUSTER.to_owned())
 }

@@ -11,7 +11,7 @@
 //!
 //! The simulator writes its own lines with `Trace::line`. The nodes log through `tracing`, whose subscriber must be
 //! thread-safe and so cannot hold the `Trace`. `TraceSubscriber` therefore collects their messages in a `LogBuffer`,
-//! and they are written with the source `says`, before the next line or at the end of the step.
+//! and they are written with the source `says`, before the next line or at the end of the main loop's step.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};

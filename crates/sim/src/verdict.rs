@@ -4,9 +4,20 @@
 //! runs. A *finding* is a reason why the run did not pass. A run is *inconclusive* if no check failed, but it did not
 //! test what it should have, for example because a fault never took effect.
 //!
-//! In the report, a *segment* is the data of one network write, and a *digest* is the hash of a node's state. A
-//! *trigger* is an event for which a fault waits. A *consistent cut* is one state of each Region at the same instant. A
-//! *domain key* is the root key that encrypts a Region's secrets. The *trace* is the run's log of events.
+//! A run's setup comes from one of three sources: a *scenario*, which is a TOML file whose *script* lists requests,
+//! faults and expectations; a scenario that the seed draws, in a *swarm* run; or command-line options alone. The *plan*
+//! lists the run's faults, which are injected during the *fault phase*. The cluster must recover afterwards.
+//!
+//! The report uses these terms:
+//!
+//! - A *segment* is the data of one network write. It is *held* if a link keeps it back for a while.
+//! - A disk write is *torn* if a power loss leaves it incomplete or corrupt.
+//! - A *trigger* is an event for which a fault waits. It is *armed* when the wait begins, and *fires* on the event.
+//! - A *digest* is the hash of a node's state. The line `replicas:` is about Raft nodes, not about replica keys.
+//! - A *primary move* changes a multi-Region key's primary Region. It is *undone* if the target Region rejects it.
+//! - A *consistent cut* is one state of each Region at the same instant.
+//! - A *domain key* is the root key that encrypts a Region's secrets.
+//! - The *trace* is the run's log of events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,14 +56,14 @@ pub struct Verdict {
     /// The `NAME=VALUE` settings that overrode those of the scenario file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
-    /// The flags of the deployment, if the run had no scenario.
+    /// The command-line flags that configured the cluster, such as `--enforce-iam`, if the run had no scenario.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deployment: Vec<String>,
     /// A description of each planned fault. A fault's number is its index in this list.
     pub plan: Vec<String>,
-    /// The numbers of the faults that were selected, or `None` for all of them.
+    /// The numbers of the faults that were selected, as with `--faults`, or `None` for all of them.
     pub faults: Option<BTreeSet<usize>>,
-    /// The disaster that ended the run.
+    /// The deliberate loss of a Region or of its acknowledged writes that ended the run, if one was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disaster: Option<Disaster>,
     /// The safety mechanisms that were switched off, each with the number of times that it would have acted.
@@ -157,7 +168,7 @@ pub fn format_fault_numbers(faults: &BTreeSet<usize>) -> String {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The result.
+        // The timeline, if there is one, and the result.
         for row in &self.timeline {
             writeln!(f, "{row}")?;
         }
@@ -181,6 +192,7 @@ impl fmt::Display for Verdict {
         }
         write_unchecked(&self.unchecked, f)?;
 
+        // How the run ended.
         let healed = match self.healed_after_ms {
             Some(ms) => format!("recovered after {ms} ms"),
             None => "not recovered".to_owned(),

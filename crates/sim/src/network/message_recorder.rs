@@ -85,7 +85,8 @@ struct UnreadMessage {
 }
 
 impl MessageRecorder {
-    /// Starts the recording. With `topics`, also records the arrows of a space-time diagram.
+    /// Starts the recording. With `topics`, also records the arrows of a space-time diagram, for the clients' requests
+    /// and for the RPCs whose purpose is one of these topics.
     pub(crate) fn enable(&self, topics: Option<&'static [RpcTopic]>) {
         *lock(&self.0) = Some(RecordedTraffic {
             sample_every: 1,
@@ -112,6 +113,7 @@ impl MessageRecorder {
     /// Records one write to a connection as a message.
     pub(crate) fn record_write(&self, at_ms: u64, [from, to]: [&str; 2], direction: Direction, bytes: &[u8]) {
         self.if_enabled(|traffic| {
+            // Classify the message.
             let in_flight = traffic.connections.entry(direction).or_default();
             let is_from_node = cluster::region_of(from).is_some();
             let is_to_node = cluster::region_of(to).is_some();
@@ -124,6 +126,7 @@ impl MessageRecorder {
                 MessageKind::Response
             };
 
+            // Record its arrows. Between nodes, they come from the frames that `classify` has just completed.
             let frames = std::mem::take(&mut in_flight.frames.complete);
             let arrows = match &mut traffic.arrows {
                 None => 0..0,
@@ -131,6 +134,7 @@ impl MessageRecorder {
                 Some(arrows) => arrows.record_http(at_ms, [from, to], direction, bytes),
             };
 
+            // Remember where the message ends, so that `record_read` can tell when it has arrived.
             in_flight.sent_bytes += bytes.len() as u64;
             in_flight.unread.push_back(UnreadMessage { end: in_flight.sent_bytes, number: traffic.sent, arrows });
             traffic.add_message(at_ms, from, to, kind);
@@ -263,6 +267,8 @@ struct FrameParser {
 impl FrameParser {
     /// Returns the kind of the first RPC or response whose header is completed by these bytes. If there is none,
     /// returns the kind of the previous write. The handshake counts as `OtherRequest`.
+    ///
+    /// Also adds the frames that these bytes finish to `complete`.
     fn classify(&mut self, mut bytes: &[u8]) -> MessageKind {
         let mut first_kind = None;
         while !bytes.is_empty() {

@@ -9,7 +9,12 @@
 //!
 //! To protect acknowledged writes, these faults affect one node of a Region at a time, and only Regions with at least
 //! three nodes. Disks are restored or wiped only if a scenario requires it, because that can lose data in combination
-//! with another fault.
+//! with another fault. Such a combination is *beyond the fault model*: Raft does not promise to tolerate it. When a
+//! node restarts, `record_undetectable_loss` looks for it, so that a resulting violation makes the run inconclusive
+//! instead of failed.
+//!
+//! Two things can be *replaced*. A fault replaces a *disk* with an empty one or an old copy (`is_disk_replaced`). The
+//! operator replaces a *node* that has exited on any kind of damage (`is_being_replaced`).
 //!
 //! A fault's *number* is its index in the run's plan. A *random* fault is drawn from the seed, and not written in a
 //! scenario. A `Finding` reports a violated check, and fails the run.
@@ -29,7 +34,8 @@ use crate::node::ExitReason;
 pub(crate) struct DiskDamage {
     /// The number of the fault that caused the damage.
     fault: usize,
-    /// The location of the flipped bit, as the disk describes it, or the text that the node's error must contain.
+    /// What the node's error must name. For a flipped bit, this is its row or file, followed by ` byte ` and the
+    /// offset. For a replaced disk, it is a phrase of the expected error: `no data` or `is older than the node`.
     description: String,
     /// Whether the whole disk was replaced by an empty disk or an old copy.
     is_disk_replaced: bool,
@@ -60,8 +66,8 @@ impl DiskDamage {
 }
 
 impl Run {
-    /// Flips one bit in the stored data of a node that is down. A random fault does so only if it was the fault that
-    /// brought the node down.
+    /// Flips one bit in the stored data of a node that is down. `fault` is the fault's number. A random fault flips the
+    /// bit only if it was the fault that brought the node down.
     pub(crate) fn flip_bit(&mut self, location: NodeLocation, fault: usize) {
         let is_random = self.plan[fault].origin == Origin::Random;
         let has_stopped_node = self.down.get(&location) == Some(&fault);
@@ -109,6 +115,7 @@ impl Run {
         self.trace.line(&location.host(), format_args!("gets a disk that {expected_error}"));
         let machine = self.machine(location);
         machine.replace_disk(disk);
+        // An initial member must not take an empty disk for its first start, and create the Region again.
         machine.may_bootstrap.set(false);
         let is_disk_replaced = true;
         self.record_damage(location, fault, expected_error.to_owned(), is_disk_replaced);
@@ -132,6 +139,7 @@ impl Run {
     /// Checks that each node that exited on a damaged disk named the damage in its error, and requests the replacement
     /// of that node.
     pub(crate) fn check_damaged_nodes(&mut self) -> Result<(), Finding> {
+        // Check the nodes that have been started since their damage, and are not being replaced yet.
         let mut to_replace = Vec::new();
         for (&location, damage) in &mut self.damaged_disks {
             let Some(machine) = self.machines.iter().find(|machine| machine.location == location) else {
@@ -148,6 +156,7 @@ impl Run {
                 self.effects.add(damage.fault, 1);
             }
 
+            // A node that failed to start or stopped itself must name the damage.
             if let Some(ExitReason::Refused(reason) | ExitReason::Stopped(reason)) = &process.exit {
                 // A node whose disk is also failing may have exited for that reason instead.
                 if self.failing_disks.contains_key(&location) {
@@ -165,6 +174,7 @@ impl Run {
             }
         }
 
+        // Replace each node that named its damage: add a new node, and then remove the damaged one.
         for location in to_replace {
             let Some(damage) = self.damaged_disks.get_mut(&location) else {
                 continue;

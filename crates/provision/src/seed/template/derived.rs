@@ -1,11 +1,13 @@
 //! Derives the names, IDs and ARNs of common resources that Keyrum skips, from the table in `derived_values.txt`.
 //!
-//! Keyrum creates no queue, but a key policy may name one with `!GetAtt Queue.Arn`. `references` then looks here. The
-//! table's row for `SQS::Queue` says that the property `QueueName` names a queue, and gives the *pattern*
+//! Keyrum creates no queue, but a key policy may name one with `!GetAtt Queue.Arn`. `references.rs` then calls
+//! [`derive()`]. The table's row for `SQS::Queue` says that `QueueName` holds a queue's name, and gives the *pattern*
 //! `Arn={arn:sqs}{name}`. With `QueueName: jobs`, that yields an ARN such as `arn:aws:sqs:us-east-1:111122223333:jobs`.
 //!
-//! A resource that the template names has the ARN that it would have on AWS. The parts that AWS generates are hashes,
-//! so they are the same at every start. Source: AWS CloudFormation Template Reference, "Return values" of each type.
+//! If the template sets a resource's name, the resource has the ARN that it would have on AWS. Where AWS would generate
+//! a random name or ID, Keyrum uses a hash, which is the same at every start.
+//!
+//! Source: AWS CloudFormation Template Reference, "Return values" of each type.
 //!
 //! | Variable in a pattern | Value |
 //! |---|---|
@@ -13,8 +15,9 @@
 //! | `{function}`, `{layer}` | The name, which the template may give as an ARN. A layer's default is its logical ID. |
 //! | `{.PROPERTY}` | A property, without which nothing is derived |
 //! | `{arn:SERVICE}` | A regional ARN up to its resource |
-//! | `{partition}`, `{region}`, `{account}`, `{domain}` | Those of the stack |
-//! | `{hexN}`, `{HEXN}`, `{uuid}` | A generated ID |
+//! | `{partition}`, `{region}`, `{account}` | Those of the stack |
+//! | `{domain}` | The stack's `AWS::URLSuffix`, such as `amazonaws.com` |
+//! | `{hexN}`, `{HEXN}`, `{uuid}` | A generated ID: N hexadecimal digits in lowercase or uppercase, or a UUID |
 //! | `{path}` | The IAM path |
 //! | `{busSEPARATOR}` | A rule's event bus and the separator, unless it is the default bus |
 
@@ -91,6 +94,7 @@ pub(super) fn derive(
             "region" => region.to_string(),
             "account" => account.to_string(),
             "domain" => target.url_suffix().to_owned(),
+            // No key is involved: `KeyId` only formats the hash as a UUID.
             "uuid" => KeyId::single_region(hash.to_be_bytes()).to_string(),
             "path" => property("Path")?.unwrap_or_else(|| "/".to_owned()),
             _ if let Some(name) = variable.strip_prefix('.') => match property(name)? {

@@ -9,7 +9,9 @@
 //! `extra` of the group `team` becomes each member's policy `team@extra`.
 //!
 //! An *identity* is a role, user or managed policy, and an `item` is a resource with its evaluated properties. The
-//! *catalog* records the template line of each policy statement, for later reports.
+//! *catalog* records the template line of each policy statement, for later reports. An item's *scope*
+//! evaluates names and values within its stack. The `Report` holds the catalog, and tells the user which resources were
+//! loaded or skipped.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +33,7 @@ use super::stacks::{GROUP, MANAGED_POLICY, ROLE, USER};
 const HOLDERS: [(&str, &str, &str); 3] =
     [(ROLE, "RoleName", "Roles"), (USER, "UserName", "Users"), (GROUP, "GroupName", "Groups")];
 
-/// The creation time of an identity that `install` has not created yet.
+/// The placeholder for the creation time of an identity that `install.rs` has not created in the cluster yet.
 const UNSET: UnixMillis = UnixMillis(0);
 
 /// Identifies a role, user or group.
@@ -75,13 +77,14 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
     let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
     let mut translation = Translation { report, holders: BTreeMap::new(), policies: BTreeMap::new() };
 
+    // Read the managed policies first, because holders refer to them by ARN.
     for item in of_kind(MANAGED_POLICY) {
         let name = item.scope.iam_name(item.resource)?;
         translation.report.define(item.resource, &name.arn);
         translation.add_managed_policy(item, name, item.properties.require("PolicyDocument")?)?;
     }
 
-    // A user's groups must be known before the user.
+    // Read the holders. A user's groups must be known before the user.
     for kind in [GROUP, USER, ROLE] {
         of_kind(kind).try_for_each(|item| translation.add_holder(item, kind))?;
     }
@@ -95,6 +98,7 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
         }
     }
 
+    // Build the users and roles, whose policies are now complete.
     let mut principals = Vec::new();
     for item in of_kind(USER).chain(of_kind(ROLE)) {
         principals.push((item.resource.node.at.clone(), translation.build_principal(item)?));
@@ -190,6 +194,7 @@ impl Translation<'_> {
         let properties = &item.properties;
         let name = item.scope.iam_name(item.resource)?;
 
+        // Collect the holder's policies and groups.
         let mut permissions = Permissions::default();
         for policy in properties.items_of("Policies")? {
             policy.check_fields("PolicyName PolicyDocument")?;
@@ -206,6 +211,7 @@ impl Translation<'_> {
             permissions.groups.push(self.require_group(item, group)?);
         }
 
+        // Report what was loaded.
         if properties.get("LoginProfile")?.is_some() {
             self.report.note_skipped(item.resource, "only the LoginProfile");
         }
@@ -325,6 +331,7 @@ impl Translation<'_> {
             policies.insert(name, policy);
         }
 
+        // `boundary` stays `None` below. It holds a document, and a template's boundary is the ARN in `iam`.
         let account = item.scope.stack.target.account;
         let tags = item.tags()?;
         if kind == USER {

@@ -4,7 +4,8 @@
 //! `run_disaster` starts the clients with `Load::run`, stops them during the recovery, and then calls `decrypt_all`.
 //!
 //! The disaster may destroy key material that only the affected Region had, so a ciphertext is saved only if it comes
-//! from a *durable* Region. At first, those are the other Regions. A Region that is rebuilt becomes durable too.
+//! from a *durable* Region. At first, those are the other Regions. If the affected Region survives the loss, it
+//! becomes durable too once it has a leader again.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,9 +34,10 @@ const RECENT_KEYS: usize = 10;
 /// The shared state of the clients.
 pub(super) struct Load {
     seed: u64,
+    /// The current nodes of each Region, not the roster of a multi-Region key.
     roster: Roster,
     host: Rc<ClientHost>,
-    /// The Regions whose material will survive, so that their ciphertexts must still decrypt.
+    /// The indexes of the Regions whose material will survive, so that their ciphertexts must still decrypt.
     durable: RefCell<BTreeSet<usize>>,
     /// The IDs of the keys that the clients have created, oldest first.
     keys: RefCell<Vec<String>>,
@@ -154,7 +156,8 @@ impl Load {
         self.call(api, primary, operation, input).await.map(drop)
     }
 
-    /// Decrypts every ciphertext in every Region that has its key, and returns the number of decryptions.
+    /// Decrypts every ciphertext in every Region that has its key, and returns the number of decryptions. Fails if
+    /// a decryption fails, if no Region has a ciphertext's key, or if no ciphertext was saved.
     pub(super) async fn decrypt_all(self: Rc<Self>, regions: Vec<usize>) -> Result<u64, String> {
         let mut api = self.new_client();
         let mut total = 0;
