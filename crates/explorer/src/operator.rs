@@ -1,4 +1,5 @@
-//! Makes the changes that operators and AWS make to a key while an application is running. The `interceptor` calls it
+//! Makes the changes that operators and AWS make to a key while an application is running, so that `keyrum lab explore`
+//! can see how the application copes. The `interceptor`, the proxy between the application and the cluster, calls it
 //! for the faults `alias-moved`, `key-rotated`, `primary-moved` and `key-disabled`.
 //!
 //! The changes are real KMS calls by the root user of the key's account, so the application meets the cluster's real
@@ -27,7 +28,7 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    /// Makes the change that a fault stands for, and waits until it has propagated.
+    /// Makes the change that a fault stands for, and waits until it has reached every node and Region.
     pub(crate) async fn change(&self, fault: Fault) -> Result<(), ClientError> {
         let described = self.call_on_key("DescribeKey").await?;
         let key = &described["KeyMetadata"];

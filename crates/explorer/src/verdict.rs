@@ -1,12 +1,16 @@
-//! Decides whether a run with a fault passed, failed safely or did harm. The `runner` calls [`VerdictRules::verdict`].
+//! Decides whether a run with a fault passed, failed safely or did harm. An *exploration* (`keyrum lab explore`) runs
+//! the user's *command*, a program that calls KMS, many times, and injects a fault into one call of each *run*. The
+//! `runner` then calls [`VerdictRules::verdict`].
 //!
 //! For example, an operator disables the key before an Encrypt call. A command that then exits with an error has failed
 //! safely. One that reports success without ever having encrypted has ignored the failure, which is harm.
 //!
 //! A command must survive a fault that a retry or a wait cures. Under a *lasting* fault, such as an outage, it may
 //! fail, but must do no harm. The user's `--check` command, the invariants of a test and the calls themselves can each
-//! show harm. A *case* is one fault at one call, and its *parent* is the case without which that call is not made.
-//! `faulted` is always the position of the call that got the case's fault.
+//! show harm.
+//!
+//! A *case* is one fault at one call, and `faulted` is always the position of that call. If the command makes the call
+//! only because of an earlier fault, such as a cleanup after an error, that fault's case is the *parent*.
 //!
 //! Evidence only adds up: each source of evidence contributes its own causes, and none of them looks at whether another
 //! source is in use. A stricter exploration therefore has all findings of a less strict one.
@@ -55,7 +59,8 @@ pub(crate) struct VerdictRules<'o> {
 }
 
 impl VerdictRules<'_> {
-    /// Returns the verdict on a run, and its causes if the run is a finding. The first cause determines the verdict.
+    /// Returns the verdict on a run and, if the run is a finding, its *causes*: the things that the command did wrong.
+    /// The first cause determines the verdict.
     pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
         let observations = &run.observations;
         let (Some(faulted), None) = (observations.faulted_call, &observations.injection_error) else {
@@ -263,7 +268,7 @@ fn is_needed(run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
         return true;
     }
 
-    // A lookup or a label is optional if the command reports the failure, or does its work without it.
+    // Any other call, such as a lookup, is optional if the command reports the failure, or goes on to use a key.
     let is_key_use = |call: &ObservedCall| call.exchange.succeeded && properties(call.summary.operation).uses_key();
     !mentions_failure(run) && !calls[faulted..].iter().any(is_key_use)
 }

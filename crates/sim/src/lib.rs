@@ -14,8 +14,8 @@
 //! - A node that is paused while time passes.
 //!
 //! A run has these phases: the nodes start; clients send requests while faults are injected and cleared; all faults are
-//! cleared and the clients finish; every Raft group must heal and every multi-Region key must converge; the final
-//! checks run. A [`Disaster`] may follow.
+//! cleared and the clients finish; every Raft group must recover fully (*heal*), and every multi-Region key must agree
+//! with its replicas; the final checks run. A [`Disaster`], which loses data and tests the recovery, may follow.
 //!
 //! The scenarios, fault plans, clients and scripts come from `keyrum-lab`. A Rust test runs a script with
 //! [`SimOptions::scenario`], and can [inspect](SimOptions::inspect) the nodes between the script's lines.
@@ -109,8 +109,7 @@ pub struct SimOptions {
     pub nodes: NodeId,
     /// The scenario that supplies the run's topology, faults and workloads, with its file name for the replay command.
     pub scenario: Option<(String, Scenario)>,
-    /// The choices from which the seed drew that scenario, in a [swarm run](Self::swarm), whose whole scenario is
-    /// random.
+    /// Set only in a [swarm run](Self::swarm), whose whole scenario is drawn from the seed: the choices that were made.
     pub swarm: Option<BTreeMap<String, String>>,
     /// The deployment of a run without a scenario. If it names Regions, they replace `regions`.
     pub deployment: Deployment,

@@ -147,10 +147,10 @@ pub(crate) struct NodeHandle {
 pub(crate) enum AdminAction {
     /// Moves the Region's clock ahead in one jump.
     AdvanceClock { by_ms: u64 },
-    /// Rotates the domain key, or destroys a version, as `keyrum domain-key` does.
+    /// Destroys a retired version of the domain key, or else rotates the key, as `keyrum domain-key` does.
     TurnDomainKey,
-    /// Completes the key rotations that no `hold` fault keeps pending. Then drops the `Arc`, which tells the sender
-    /// that this node has finished.
+    /// Completes the pending rotations of KMS keys, except those that a `hold` fault keeps in progress on purpose. Then
+    /// drops the `Arc`, which tells the sender that this node has finished.
     FinishRotations(Arc<()>),
     /// Takes a snapshot.
     Snapshot,
@@ -233,6 +233,7 @@ impl Machine {
 
         // `started` owns the node, and lives until this function returns.
         let started = self.start(boot).await;
+        // If the node has started, give the run its handle, and perform the run's actions until the node stops.
         let exit = match &started {
             Err(reason) => ExitReason::Refused(reason.clone()),
             Ok(node) => {
@@ -261,6 +262,7 @@ impl Machine {
             }
         };
 
+        // Report the exit. A node that waits for disk space never returns, so that its connections stay open.
         self.cluster.trace.line(&self.location.host(), format_args!("{exit:?}"));
         self.process.borrow_mut().exit = Some(exit);
         if self.awaits_disk_space() {

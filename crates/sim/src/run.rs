@@ -4,19 +4,24 @@
 //! advances simulated time in *steps* of 2 ms, and checks the nodes' invariants after each step. The submodules add the
 //! methods for setup, fault injection and each group of checks.
 //!
-//! A run has three phases:
+//! A run may follow a *scenario*, a TOML file whose optional *script* lists requests, faults and expectations. Without
+//! one, the seed draws the faults. Either way, the *plan* is the list of faults, and the run has three phases:
 //!
 //! 1. In the *fault phase*, clients send requests while the faults of the *plan* are injected and cleared.
 //! 2. All faults are cleared, and the cluster must *heal*, which means recover fully.
 //! 3. In the *final reads*, the clients read back their data. The checks of the final state follow.
 //!
-//! A *finding* reports a violated check. The `Experiment` is the recorded history that the checkers and the HTML report
-//! read, and the `Verdict` is the run's result. A *family* is a multi-Region primary key together with its replicas.
+//! A *finding* reports a violated check. A run produces the `Experiment`, its record of requests and faults, which the
+//! *checkers* examine afterwards and the HTML report shows. It also produces the *trace*, a log of everything that
+//! happened, and the `Verdict`, its result.
 //!
-//! A *scenario* is a TOML file that describes a run, and its *script* lists requests, faults and expectations. The
-//! *trace* is the log of all events. A *mechanism* is a safety feature that `--without` turns off, and a *planted bug*
-//! is a deliberate defect that the checks must detect. A *disaster* is an optional loss of data after the last phase. A
-//! state's *digest* is its hash.
+//! Other terms:
+//!
+//! - A *mechanism* is a safety feature that `--without` turns off.
+//! - A *planted bug* is a deliberate defect that the checks must detect.
+//! - A *disaster* is an optional loss of data after the last phase.
+//! - A *family* is a multi-Region primary key together with its replicas.
+//! - A state's *digest* is its hash.
 
 mod clocks;
 mod disaster;
@@ -276,8 +281,8 @@ fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: 
     results.push(CheckResult::from_findings(INVARIANTS, findings));
     results.extend(scenario.and_then(Scenario::check_faults_are_reachable));
 
-    // Drop the expectation that a live check passes. Those checks ran during the simulation, and the `INVARIANTS`
-    // result already covers them.
+    // `LIVE_CHECKS` need a running cluster, so the history cannot show that they passed. Drop that expectation: the
+    // `INVARIANTS` result already covers the checks made during the simulation.
     let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
     expected.retain(|name, outcome| {
         let is_covered = *outcome == CheckVerdict::True && history_checks::LIVE_CHECKS.contains(&name.as_str());
@@ -422,15 +427,17 @@ pub(crate) struct Run {
     // The checks and their results.
     /// Each Region's checkers and latest state.
     pub(crate) monitors: Vec<RegionMonitor>,
-    /// `None` during a disaster, whose faults are not in the plan, and whose recovery may lose changes.
+    /// The checks of elections, readiness, leases and delivery between Regions. `None` during a disaster, whose faults
+    /// are not in the plan, and whose recovery may lose changes.
     health: Option<HealthChecks>,
     /// Extra time to heal for a cluster with long timeouts or slow links.
     pub(crate) settling_allowance_ms: u64,
     /// For each Region, the event histories of its removed nodes.
     pub(crate) archived_histories: Vec<Vec<NodeHistory>>,
-    /// Records the nodes' changes, if a space-time diagram needs them.
+    /// Records the nodes' changes, if the report charts their messages over time in a *space-time diagram*.
     node_observer: Option<NodeObserver>,
-    /// Measures how long the Regions take to recover from the last fault.
+    /// Measures how long after the last fault every node runs, follows its leader and has caught up. Unlike healing,
+    /// this does not wait for the clients.
     pub(crate) recovery: Recovery,
     pub(crate) recording: Recording,
     pub(crate) metrics: RunMetrics,

@@ -1,11 +1,13 @@
-//! Explains a use that the check cannot decide, which `key_check` then reports as unchecked.
+//! Writes the reason and the fix for a use of a key that `keyrum failover check` cannot decide. That command asks
+//! whether each *use*, a request that succeeds in one Region, would succeed in another if the first Region were *lost*.
+//! A [`Doubt`] says why the answer is unknown, and `key_check` reports the use as unchecked.
 //!
 //! For example, a replica's policy allows only one VPC endpoint, and nobody knows from where clients will call after a
 //! failover. That is a [`Doubt::Location`]. Its diagnosis names the statement, and asks the user to confirm the value.
 //!
-//! A *side* is a principal's access to the key in one Region: `lost` in the lost Region, and `side` in a surviving one.
-//! A *use* is a request that succeeds in the lost Region, and a *rule* is a policy statement or a grant. The `key` of a
-//! doubt is a lowercase condition key.
+//! A `Side` is one principal's access to the key in one Region. The parameter `lost` is that of the lost Region, and
+//! `side` that of a surviving one. A *rule* is a policy statement or a grant. A variable named `key` holds a lowercase
+//! condition key, such as `aws:sourcevpce`, and not a KMS key.
 
 use keyrum_authz::PrincipalMatch;
 use keyrum_types::GrantOperation;
@@ -50,7 +52,8 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
         }
     };
 
-    // A change removes the doubt. A confirmation does not, so the user must then accept the principal too.
+    // A fix that changes a policy removes the doubt. One that only asks for a confirmation does not, so the user must
+    // then also pass `--accept-principal`, which accepts that the principal's uses cannot be checked.
     let (cause, conjunction) = match doubt {
         Doubt::Location(_) | Doubt::Resource(_) => (Cause::Condition, "and then"),
         Doubt::Values(_) | Doubt::Combinations => (Cause::Condition, "or"),

@@ -1,12 +1,12 @@
-//! TLS certificates that expire while nodes run.
+//! Issues the TLS certificates for the fault that makes a Region's certificates expire while its simulated nodes run.
 //!
-//! Injecting the fault does nothing, because the run's setup has issued certificates that end at its planned time. For
+//! Injecting that fault does nothing, because the certificates are issued in advance to end at its planned time. For
 //! example, if a Region's certificates are to expire after 10 s and again after 40 s, the first ones last until 10 s.
 //! Clearing the first fault renews them until 40 s, and clearing the second one renews them for the default period.
 //!
 //! Only a run with such a fault uses TLS between its nodes, because the seed cannot control the random numbers of TLS.
-//! The trace omits what depends on them. A signature's length varies too, which can change a run with a bandwidth
-//! limit.
+//! The *trace*, the run's log, omits what depends on them, so that one seed still gives one trace. A signature's length
+//! varies too, which can change a run with a bandwidth limit.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

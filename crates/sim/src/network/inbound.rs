@@ -1,5 +1,6 @@
-//! The receiving end of a connection, which applies packet loss, duplication and reordering. A stream of `network.rs`
-//! passes the bytes that TCP delivers to `Inbound::receive`, and takes its reader's bytes from `Inbound::read_due`.
+//! The receiving end of a simulated connection, which applies packet loss, duplication and reordering. The connection's
+//! stream in `network.rs` passes the bytes that TCP delivers to `Inbound::receive`. When the node or client reads from
+//! the stream, it gets its bytes from `Inbound::read_due`.
 //!
 //! A *segment* is the data of one write, and a *frame* is one RPC or response between nodes. For example, frames 1 and
 //! 2 arrive together, and a reordering fault picks frame 1. The reader then gets frame 2 at once, and frame 1 between 5
@@ -31,7 +32,8 @@ const APPEND: u8 = 1;
 /// The frame kinds of a snapshot transfer, which are neither duplicated nor reordered.
 const SNAPSHOT: std::ops::RangeInclusive<u8> = 5..=7;
 
-/// The frame kind that delivers messages about multi-Region keys from another Region.
+/// The frame kind that delivers messages about multi-Region keys from another Region. Its duplicates may arrive much
+/// later than those of other kinds.
 const DELIVER: u8 = 13;
 
 /// TCP's initial retransmission timeout, which doubles with each further loss.

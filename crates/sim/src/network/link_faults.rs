@@ -1,5 +1,6 @@
-//! Computes the state of every network link from the active faults, which can overlap. A *link* is the path between two
-//! hosts. Fault injection keeps the table up to date, and the liveness checks read it to learn who can reach whom.
+//! Computes the state of every simulated network link from the active faults, which can overlap. A *link* is the path
+//! between two hosts. The run adds each fault to the `LinkFaultTable` and later removes it, and the checks that the
+//! cluster makes progress read the table to learn who can reach whom.
 //!
 //! For example, one fault delays the link between two nodes by 50 ms, and a second one drops its traffic. The link then
 //! carries nothing. Once the second fault is cleared, the link is slow again, and not healthy. That is why every change
@@ -119,7 +120,9 @@ impl LinkFaultTable {
         self.faults.values().flatten().filter(move |link| link.connects(a, b)).map(|link| link.fault)
     }
 
-    /// Recomputes every link's state from the active faults, and applies the changes to the network.
+    /// Recomputes every link's state from the active faults, and applies it to both layers of the network. TCP gets a
+    /// `Route` per direction, which cuts, holds or delays traffic. The streams on top of TCP get each fault with its
+    /// number, and apply loss, duplication, reordering and rate limits.
     fn update_network(&mut self, network: &SharedNetwork) {
         let mut routes = BTreeMap::<_, Route>::new();
         let mut effects = Vec::new();

@@ -1,8 +1,9 @@
 //! Runs the writer of a node's store as a task of the node's process, and times the disk's operations.
 //!
-//! The *writer* appends to the log and syncs it. On a real node it is a thread, which a seed could not control. The
-//! blueprint of a simulated node therefore gives its disk this `DiskScheduler`, and the store hands over the writer as
-//! a function that does one step of work. As a task, the writer follows simulated time, and dies in a crash.
+//! The *writer* appends to the log and syncs it. On a real node it is a thread, whose timing the simulation's seed
+//! could not control. A simulated node's disk therefore has this `DiskScheduler`, to which the store hands the writer
+//! as a function, `step`, that does one round of work per call. A task calls it in a loop, so the writer follows
+//! simulated time, and dies in a crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl DiskScheduler for ProcessDiskScheduler {
                 let wait;
                 (wait, step) = blocking.run(move || (step(Instant::now().into_std()), step)).await;
 
-                // The step returns how long the writer may sleep, or `None` for no limit. A request ends the sleep.
+                // `step` returns how long the writer may sleep, or `None` for no limit. `wake_writer` ends the sleep.
                 match wait {
                     Some(Duration::ZERO) => {}
                     Some(wait) => timeout(wait, has_request.notified()).await.unwrap_or_default(),

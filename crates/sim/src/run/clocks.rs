@@ -2,8 +2,8 @@
 //! `skew_clocks` after each step, and clearing a fault calls `correct_clock`.
 //!
 //! A machine has two clocks. Offsets, jumps and drift change its *wall clock*, which dates keys and signatures. A rate
-//! changes its *monotonic clock*, which drives timeouts and leases. For example, at a rate of 1.25 the monotonic clock
-//! moves by 2 ms and 3 ms in turn, while every step takes 2 ms.
+//! changes the speed of its *monotonic clock*, which drives timeouts and leases. For example, a step is 2 ms of
+//! simulated time. At a rate of 1.25 it should be 2.5 ms on the node, so that clock moves by 2 ms and 3 ms in turn.
 //!
 //! A fault's *number* is its index in the run's list of faults. `Run::effects` counts how often each fault acted. A
 //! *Region's clock* is the time in its replicated state, which `AdminAction::AdvanceClock` moves ahead.
@@ -19,7 +19,7 @@ use crate::cluster::{NodeLocation, location_of};
 use crate::node::{AdminAction, Machine};
 
 /// How long before the end of an `away` fault the Regions' clocks are advanced. That fault partitions one Region from
-/// the others while days pass.
+/// the others, and the jump of the clocks makes the partition appear to have lasted for days.
 const AWAY_ADVANCE_LEAD_MS: u64 = 500;
 
 /// How often a jumping clock gets a new offset.

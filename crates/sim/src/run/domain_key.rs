@@ -1,9 +1,10 @@
-//! Checks at the end of a run that every rotation and destruction of a domain key has completed on every node. The main
-//! loop does not consider the cluster healed until `check_domain_keys_settled` passes.
+//! Checks that every rotation and destruction of a domain key has completed on every node. Once a run's faults are
+//! cleared, the main loop waits for `check_domain_keys_settled` to pass, and fails the run if it does not in time.
 //!
-//! The domain key is the versioned root key under which a Region's secrets are encrypted (*sealed*). A new version is
-//! `Announced` until all nodes have stored it, and an old version is `Withdrawn` until no node's log or snapshots need
-//! it. No version may remain in either stage.
+//! The domain key is the versioned root key under which a Region's secrets are encrypted (*sealed*). A version is
+//! `Announced` until all nodes have stored it, then `Active`, and `Retired` after the next rotation. If it is to be
+//! destroyed, it is `Withdrawn` until no node's log or snapshots need it, and then `Destroyed`. No version may remain
+//! `Announced` or `Withdrawn`.
 
 use keyrum_crypto::DomainKeyStore as _;
 use keyrum_lab::formatting::list;

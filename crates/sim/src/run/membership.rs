@@ -9,9 +9,9 @@
 //! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
 //! 3. Once an attempt has succeeded, the clients learn the new node's address.
 //!
-//! A node is *damaged* if a fault has corrupted or replaced its disk. The *roster* lists the current nodes of all
-//! Regions. The *domain key* is the versioned root key that encrypts a Region's secrets, and each node stores its own
-//! copy.
+//! A node is *damaged* if a fault has corrupted or replaced its disk. The *operator's machine* is a simulated host that
+//! calls the nodes' admin APIs. Unlike in the glossary, the *roster* lists the current nodes of all Regions. The
+//! *domain key* is the versioned root key that encrypts a Region's secrets, and each node stores its own copy.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -113,6 +113,7 @@ impl Run {
     /// finished.
     fn poll_change(&mut self, region: usize, change: &mut PendingChange) -> bool {
         let now_ms = self.time.ms();
+        // Collect the result of the attempt in progress. After a failure, wait before the next one.
         if let Some(attempt) = &mut change.attempt {
             let result = match attempt.try_recv() {
                 Ok(result) => result,

@@ -3,10 +3,12 @@
 //!
 //! For example, a key policy may name a role whose own policy names the key. Keyrum computes IDs before it creates
 //! anything, so it loads both. AWS cannot create either one first, so the warning shows `Key -> Role -> Key`.
-//! `template` calls [`check`] after the translation. Values that cannot be evaluated are ignored here.
+//! `template` calls [`check`] once it has translated the templates into keys and identities. Values that cannot be
+//! evaluated are ignored here.
 //!
-//! A `Scope` evaluates the values of one stack. A stack's *place* is its account and Region, and its *source* is the
-//! seed file (`--seed-file`) from which it comes. A value is *supplied* if `--seed-parameter` sets it.
+//! A `Node` is a value in a template, and not a Raft node. A `Scope` evaluates the values of one stack. A stack's
+//! *place* is its account and Region, and its *source* is the seed file (`--seed-file`) from which it comes. A value is
+//! *supplied* if `--seed-parameter` sets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -183,8 +185,9 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
     }
 }
 
-/// Returns whether a property stays with this resource once SAM has split a definition into several resources. A
-/// generated role shares the definition of its function or state machine.
+/// Returns whether a property stays with this resource once SAM has split a definition into several resources. For
+/// example, a function's `Policies` move to its generated role, so the role depends on what they name. Such a role has
+/// a `sam_owner`, and shares the definition of that function or state machine.
 fn keeps_property(resource: &Resource, name: &str) -> bool {
     if resource.sam_owner.is_some() {
         return is_listed(ROLE_PROPERTIES, name);

@@ -1,6 +1,7 @@
-//! Warns about policies that Keyrum loads, but that would make a deployment fail.
+//! Warns about policies in CloudFormation templates that Keyrum loads, but that would make a deployment on AWS fail.
 //!
-//! `template` calls [`check`] after the translation, which looks for three mistakes:
+//! `template` calls [`check`] once it has translated the resources into keys and identities. An `Evaluated` is such a
+//! resource, with its intrinsic functions replaced by their results. [`check`] looks for three mistakes:
 //!
 //! - An identity or trust policy breaks a rule of IAM.
 //! - A policy names a user or role that no template defines.
@@ -60,6 +61,7 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
                 continue;
             };
 
+            // Look for the three mistakes: a broken IAM rule, an undefined principal, and a lockout.
             if let Some(rules) = iam_rules
                 && let Err(error) = check_for_iam(&document.text, rules)
             {
@@ -89,7 +91,8 @@ fn account_of(arn: &str) -> Option<AccountId> {
     arn.split(':').nth(4)?.parse().ok()
 }
 
-/// Notes each principal in the stacks' accounts that no template defines. Those of other accounts cannot be checked.
+/// Adds to the report each principal in the stacks' accounts that no template defines. Those of other accounts cannot
+/// be checked.
 fn note_unknown_principals(
     statement: &Json,
     at: &Position,

@@ -1,7 +1,7 @@
-//! Repairs forms that YAML 1.2 forbids, but that the AWS CLI and SAM accept.
+//! Repairs syntax in a CloudFormation template that YAML 1.2 forbids, but that the AWS CLI and SAM accept.
 //!
-//! For example, `!Join [-, [a, b]]` becomes `!Join ['-', [a, b]]`. `document` calls [`repair`] with a syntax error, and
-//! parses the result again. No repair changes a value or a line number.
+//! For example, `!Join [-, [a, b]]` becomes `!Join ['-', [a, b]]`. When the `document` module meets a syntax error, it
+//! calls [`repair`] and parses the result again. No repair changes a value or a line number.
 
 use serde_saphyr::granit_parser::{ErrorKind, Parser, ScanError};
 
