@@ -1,11 +1,13 @@
 //! The result of `keyrum lab explore` as data. The terminal output, HTML, JUnit, JSON and exit code all derive from it.
 //!
 //! The result is a matrix with one row for each distinct call of the explored command, and one column for each fault.
-//! Each cell is a [`Case`] with a [`Verdict`]. Failed cases that have the same cause form one [`Finding`]. The `driver`
-//! fills in the [`Exploration`] as the cases finish.
+//! The *command* is the user's program, and a *distinct call* stands for all repetitions of one of its calls. Each cell
+//! is a [`Case`] with a [`Verdict`]. Failed cases that have the same cause form one [`Finding`]. The `driver` fills in
+//! the [`Exploration`] as the cases finish.
 //!
-//! The *check* is the user's `--check` command, which looks for harm after each run. A *confirming run* repeats a
-//! failed case, to tell a real failure from a flaky one.
+//! The *check* is the user's `--check` command, which looks for harm after each run. An *invariant* is a condition that
+//! a test requires even when KMS fails. A case is *accepted* if the user's `--accept` file lists it as a known failure.
+//! A *confirming run* repeats a failed case, to tell a real failure from a flaky one.
 
 pub(crate) mod html;
 mod junit;
@@ -31,7 +33,8 @@ pub(crate) enum Verdict {
     Hung,
     /// The command left a duplicate key or grant, and also failed in a confirming run.
     Duplicate,
-    /// The check failed, or the calls show harm. A confirming run failed too.
+    /// The check failed, or an invariant did, or the command ignored a failure or did not recover. A confirming run
+    /// failed too.
     Harm,
     /// The command failed under a fault that it need not survive, and did no harm.
     FailedSafely,
@@ -45,7 +48,8 @@ pub(crate) enum Verdict {
     NotReached,
     /// The command never met the fault's effect, such as a transient state.
     NoEffect,
-    /// The command counts the call or injects its own fault into it, so the case was not run.
+    /// The case was not run, because a fault would disturb the command: it looks for the call in the cluster's call
+    /// log, or injects its own fault into it.
     Skipped,
     /// The time budget ran out, or the explorer was interrupted.
     NotRun,
@@ -113,7 +117,7 @@ pub(crate) struct Case {
     pub(crate) verdict: Verdict,
     /// Whether the case did not pass and the `--accept` file lists it.
     pub(crate) accepted: bool,
-    /// The number of the finding that gave the case its verdict.
+    /// The first of `findings`, which gave the case its verdict.
     pub(crate) finding: Option<usize>,
     /// The numbers of all findings that the case belongs to.
     pub(crate) findings: Vec<usize>,
@@ -153,7 +157,8 @@ pub(crate) struct ExploredCall {
 }
 
 /// A group of failed cases that have the same cause. Its *first case* is the one that the report describes: of those
-/// with the finding's own cause, the one whose fault comes first in [`Fault::ALL`].
+/// with exactly the cause that opened the finding, the one with the simplest fault, which comes first in
+/// [`Fault::ALL`].
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Finding {
     /// The finding's number, counted from 1.

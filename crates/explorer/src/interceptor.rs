@@ -1,12 +1,14 @@
-//! The endpoint that a user's command calls under `keyrum lab explore`. It forwards the requests of one run to the
-//! cluster, and injects faults into the calls that the run's `observations` select. `session` creates one per run.
+//! The endpoint that a user's command calls under `keyrum lab explore`. A *run* is one execution of that command, and
+//! `session` creates an interceptor for each. It forwards the run's requests to the cluster, and reports each call to
+//! [`RunObservations`], which decides whether the call gets a fault.
 //!
 //! For example, with the fault `error-after` at CreateKey, [`Interceptor::handle_call`] records the call, learns that
 //! the fault is due, lets the cluster create the key, and responds with status 500. The SDK's retry passes unchanged.
 //!
 //! The interceptor produces errors, delays, connection resets and short pages itself. It implements a stale read with
 //! the cluster's `lag` fault, which hides new writes from reads. It implements a slow transition with the cluster's
-//! `hold` fault, which keeps a resource in a transient state such as `Creating`. The `operator` changes keys.
+//! `hold` fault, which keeps a resource in a transient state such as `Creating`. For a fault such as `key-disabled`, an
+//! [`Operator`] changes the key with real KMS calls, as an administrator would.
 //!
 //! A *set-up call* only prepares a test, and gets no fault. The *check* is the user's `--check` command, which runs
 //! afterwards. A *test package* is one of Keyrum's client libraries, which report on tests under `/_keyrum/explore/`. A
@@ -72,14 +74,14 @@ pub(crate) struct Interceptor {
     pub(crate) cluster: ClusterAddress,
     /// The Region of unsigned calls.
     pub(crate) first_region: String,
-    /// Records the run's history, and redacts the secrets in requests.
+    /// Records the run's calls for the lab's checkers, and redacts the secrets in requests.
     pub(crate) recorder: Recorder,
     /// The account of each declared access key.
     pub(crate) accounts: BTreeMap<String, String>,
     /// The start of the run, from which the observations measure time.
     pub(crate) started_at: Instant,
-    /// Passes the command's reset requests to the session, which checks for duplicates, restores the initial state, and
-    /// then responds on the enclosed channel.
+    /// Passes the command's reset requests to the session, which checks for duplicate keys and grants, restores the
+    /// initial state, and then responds on the enclosed channel.
     pub(crate) resets: mpsc::UnboundedSender<oneshot::Sender<()>>,
     pub(crate) observations: Mutex<RunObservations>,
     pub(crate) effects: Effects,
@@ -146,6 +148,7 @@ type HttpResponse = Response<Full<Bytes>>;
 impl Interceptor {
     /// Handles a call to KMS, or one that assumes a role: records it, forwards it, and injects a fault if one is due.
     async fn handle_call(&self, operation: ApiAction, request: &ApiRequest<'_>) -> HttpResponse {
+        // Describe the call, and decide whether it gets a fault.
         let body = parameters_of(operation, request);
         let input = self.recorder.redact(&body);
         let mut observed = self.observe(operation, request, &input);
@@ -157,13 +160,15 @@ impl Interceptor {
             self.clear_fault().await;
         }
 
-        // Log the call before it runs. A silenced call has no response that could name its fault later.
+        // Log the call before it runs. The log learns a call's fault from its response, but a call with the `silence`
+        // fault gets none.
         let region = observed.summary.region.parse().ok();
         let ticket = self.effects.log.begin(request, region.as_ref());
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
             self.effects.log.set_fault(ticket, request, FAULT_NUMBER);
         }
 
+        // Execute it. `HideWrite` marks the write that a later stale read must miss.
         let mut call =
             ApiCall { interceptor: self, request, is_exempt_from_lag, input, observed, position, has_response: false };
         let response = match action {
@@ -219,7 +224,8 @@ impl Interceptor {
         observed.agent = user_agent(request);
 
         let invocation = request.parts.headers.get("amz-sdk-invocation-id").and_then(|id| id.to_str().ok());
-        // The request IDs of one connection share their first half. The AWS CLI starts a process for each call.
+        // The connection tells clients apart, and the request IDs of one connection share their first half. This does
+        // not work for the AWS CLI, which starts a process for each call.
         let connection = request.id.bytes().first_chunk().copied().map(u64::from_be_bytes);
         let keeps_connection = invocation.is_some() && !observed.agent.contains("aws-cli/");
         observed.exchange.connection = connection.filter(|_| keeps_connection);
@@ -233,7 +239,7 @@ impl Interceptor {
     async fn execute(&self, call: &ApiCall<'_>) -> HttpResponse {
         let operation = call.observed.summary.operation;
 
-        // The cluster does not know the marker of a short page.
+        // Serve the page after a short page from the saved response, because the cluster does not know its marker.
         let complete_page = lock(&self.effects.complete_page).clone();
         if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
             lock(&self.observations).has_unread_page = false;
@@ -368,6 +374,7 @@ impl Interceptor {
         // The account is the fifth part of an ARN.
         let account = key.split(':').nth(4).or(self.accounts.get(&summary.access_key).map(String::as_str));
         let alias = summary.alias.as_deref().filter(|_| fault == Fault::AliasMoved);
+        // Make the change as the root user of that account.
         let operator = Operator {
             world: self.world.clone(),
             cluster: self.cluster.clone(),
@@ -463,7 +470,8 @@ impl Interceptor {
         hook_response(respond(added.map(|()| json!({ "status": "ok" }))))
     }
 
-    /// Handles a request that never gets a fault. An arm that does not return also forwards its request to the cluster.
+    /// Handles any request that is not explored, such as one under `/_keyrum/`. An arm that does not return also
+    /// forwards its request to the cluster.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
         let path = request.parts.uri.path();
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));

@@ -1,13 +1,15 @@
-//! The explorer (`keyrum lab explore`). It reruns a user's command once for each of its KMS calls and each fault that
-//! can affect that call. Each such pair of a call and a fault is a *case*. See `docs/guides/explore.md`.
+//! The explorer (`keyrum lab explore`). It reruns a user's *command*, such as a test suite (not a state machine
+//! command), once for each of its KMS calls and each fault that can affect that call. Each such pair of a call and a
+//! fault is a *case*. See `docs/guides/explore.md`.
 //!
 //! For example, a script calls CreateKey once. In one case, the explorer executes that call but responds with status
 //! 500. The SDK retries, and the script succeeds, but two keys now exist. The explorer reports that as a *finding*.
 //!
 //! The `session` module runs the command against a private `keyrum dev` cluster, and restores one snapshot before each
-//! run. The command's endpoint is the `interceptor`, which recognizes calls by their `identity` and injects the run's
-//! fault. The lab's recorder and its `left-behind` checker find duplicate keys and grants. The `driver` decides which
-//! cases to run, and groups the failures by `cause` into an `Exploration`.
+//! run. The command's endpoint is the `interceptor`, which injects the run's fault. The `identity` module, which is
+//! unrelated to IAM, recognizes the same call in different runs. The lab's recorder and its `left-behind` checker find
+//! duplicate keys and grants. The `driver` decides which cases to run, and groups the failures by `cause` into an
+//! `Exploration`.
 //!
 //! Each run has one fault, and a second one only at a call that the first has caused. The number of runs then grows
 //! linearly with the number of distinct calls. Trade-off: the explorer misses bugs that need two independent faults.
@@ -70,7 +72,7 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
     let files = [("--output", &options.report), ("--junit", &options.junit), ("--json-file", &options.json)];
     check_writable(&files)?;
 
-    // Each job has its own cluster.
+    // Start one cluster for each *job*, a worker that runs cases in parallel with the others.
     let mut interrupted = std::pin::pin!(interrupted);
     let world = World::real();
     let arguments = options.dev_arguments();
@@ -80,6 +82,7 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
         () = &mut interrupted => return Ok(ExitCode::from(INTERRUPTED)),
     };
 
+    // Run the cases until all are done, the time budget runs out, or the user interrupts.
     let budget_ends = async {
         match options.budget {
             Some(budget) => sleep(budget.saturating_sub(started_at.elapsed())).await,
@@ -91,8 +94,8 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
         let mut sessions = try_join_all(sessions).await?;
         let mut explorer = Explorer::new(options, accepted.unwrap_or_default());
 
-        // `overheads` has one entry per completed run. An error before the first run is fatal, and a later error leaves
-        // a partial result.
+        // An error before the first completed run is fatal, and a later error leaves a partial result. `overheads`, the
+        // time that the explorer added to each run, is empty until a run completes.
         let (stop_reason, is_interrupted) = tokio::select! {
             result = explorer.explore(&mut sessions) => match result {
                 Ok(()) => (None, false),

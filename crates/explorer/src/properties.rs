@@ -1,11 +1,11 @@
-//! The properties of each operation that choose its faults and its verdicts. For example, ReplicateKey starts a
-//! transition, so `plan` gives it the `slow-transition` fault. It is also an essential write, so `verdict` reports a
-//! command that ignores its failure.
+//! A table of what the explorer must know about each API operation, to choose faults for its calls and to judge the
+//! results. For example, ReplicateKey starts a transition, so the `plan` module gives it the `slow-transition` fault.
+//! It is also an *essential write*, so the `verdict` module reports a command that ignores its failure.
 //!
 //! The table has no wildcard, so a new operation of KMS or STS does not compile until it has a row.
 //!
-//! A *transition* is a temporary state, such as `Creating`. A *verdict* says whether the user's command coped with a
-//! fault.
+//! A *transition* is a temporary state, such as `Creating`. The *command* is the user's program under test, and a *row*
+//! is one operation's [`Properties`]. Both differ from the glossary.
 
 use keyrum_server::ApiAction::{self, Iam, Kms, Sts};
 use keyrum_server::sts::StsAction::*;
@@ -117,7 +117,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         ) => writes(Change::State),
         Kms(CreateGrant | RetireGrant | RevokeGrant) => writes(Change::Grants),
         Kms(PutKeyPolicy) => writes(Change::Policy),
-        // Setting a label is optional, but removing a tag may take away a permission.
+        // Setting a description or a tag is not essential, but removing a tag may take away a permission.
         Kms(UpdateKeyDescription) => does(Work::Writes(Change::Description)),
         Kms(TagResource) => does(Work::Writes(Change::Tags)),
         Kms(UntagResource) => writes(Change::Tags),
@@ -169,7 +169,7 @@ impl Properties {
 mod tests {
     use super::*;
 
-    /// Catches a row that contradicts the operation's descriptor.
+    /// Catches a row that contradicts what `keyrum-types` says about the operation.
     #[test]
     fn rows_agree_with_the_descriptors() {
         for operation in keyrum_types::Operation::ALL {

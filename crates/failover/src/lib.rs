@@ -6,8 +6,8 @@
 //! suggests the missing grant.
 //!
 //! A *use* is a request that succeeds in the lost Region: a principal, an operation, a key ID or alias, and the values
-//! of condition keys. It *survives* if the same request succeeds in one other Region. [`check`] reads a copy of each
-//! Region's state, and does no I/O. For each key and each principal, it takes these steps:
+//! of IAM condition keys. It *survives* if the same request succeeds in one other Region. [`check`] reads a copy of
+//! each Region's state, and does no I/O. For each key and each principal, it takes these steps:
 //!
 //! 1. `side` collects the *rules*, which are the statements and grants that concern both, in each Region with the key.
 //! 2. `derive` builds requests, the *probes*, from the values that those rules name.
@@ -64,8 +64,9 @@ pub struct Cluster {
     pub now: UnixMillis,
 }
 
-/// Checks the loss of each Region that `request` selects.
+/// Checks the loss of each Region that `request` selects. The report has one [`Outage`] for each of them.
 pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError> {
+    // Resolve what to check. A *site* is one Region's state, prepared for looking up principals.
     let lost_regions = request.lost_regions(&cluster.regions)?;
     let interner = rule::Interner::default();
     let sites = Vec::from_iter(cluster.states.iter().map(|state| Site::new(state, cluster.now, &interner)));
@@ -78,12 +79,14 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     // The Regions that the check needed, but could not use.
     let mut missed = BTreeSet::new();
     for lost in lost_regions {
+        // Without the lost Region's state, its uses are unknown.
         let Some(site) = site_of(lost) else {
             missed.insert(lost);
             outages.push(findings::unreadable_outage(lost));
             continue;
         };
 
+        // Check its uses in the *targets*, the Regions that may take over: `request.to`, or else all the others.
         let is_target = |region: &&Region| *region != lost && request.to.as_ref().is_none_or(|to| to == *region);
         let is_down = |region: &&Region| cluster.unreachable.iter().any(|down| down.region == **region);
         let (down, up): (Vec<_>, Vec<_>) = cluster.regions.iter().filter(is_target).partition(is_down);
@@ -100,6 +103,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         outages.push(outage.run(&mut notes));
     }
 
+    // Reject a check that has looked at nothing, unless a missed Region may be the reason. Then build the report.
     if missed.is_empty() {
         request.require_results(&outages)?;
     }

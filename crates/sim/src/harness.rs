@@ -1,7 +1,7 @@
 //! Runs a scripted scenario from a Rust test, which can also inspect the nodes.
 //!
 //! A *scenario* is the TOML text that describes a run, and its *script* lists requests, faults and expectations, one on
-//! each line. If the script has the line `inspect elected`, this test calls its function when that line runs:
+//! each line. For example, the closure below is called when the script reaches the line `inspect elected`:
 //!
 //! ```text
 //! SimOptions::scenario(seed, text)
@@ -62,8 +62,8 @@ impl SimOptions {
         self
     }
 
-    /// Runs the simulation, and returns its recorded history. Unless it passes, panics with its report, which lists the
-    /// script's lines, the faults and the elections in order of time.
+    /// Runs the simulation, and returns the record of its calls and faults. If the run does not pass, panics with its
+    /// report, which lists the script's lines, the faults and the elections in order of time.
     pub fn pass(self) -> Experiment {
         let (verdict, experiment) = record(self);
         assert!(verdict.passed(), "{verdict}");

@@ -3,9 +3,10 @@
 //! `SimOptions::planted_bug`. For example, with `lying-disks` a power loss takes acknowledged writes with it, so that
 //! run must fail, while the same run without the bug must pass.
 //!
-//! The defects in production code are compiled into every build in which `keyrum-types` has debug assertions, so the
-//! simulator's tests reuse the crates that were built for the other tests. A Cargo feature would compile every crate
-//! twice, and `cargo test --workspace` would also enable it in the `keyrum` binary that the other tests run.
+//! The simulator itself produces three of the bugs. The others are defects in production code, and are compiled into
+//! every build in which `keyrum-types` has debug assertions, so the simulator's tests reuse the crates that were built
+//! for the other tests. A Cargo feature would compile every crate twice, and `cargo test --workspace` would also enable
+//! it in the `keyrum` binary that the other tests run.
 //!
 //! In a debug build, each defect has a thread-local switch that is off by default. `xtask/tidy/planted_bugs.rs`
 //! verifies that only the simulator sets these switches. In a release build, the condition that guards each defect is
@@ -95,8 +96,8 @@ impl PlantedBug {
         }
     }
 
-    /// Returns what to plant in a control run, which differs from a run with this bug only in lacking the bug. This is
-    /// `None`, unless the bug needs another planted fault to show.
+    /// Returns what to plant in the *control run*: the same run without this bug, which must pass. That is usually
+    /// nothing. `digest-skipped` shows only if snapshots are damaged, so its control run still damages them.
     pub fn control(self) -> Option<Self> {
         match self {
             Self::InCode(Bug::DigestSkipped) => Some(in_code(Bug::DamagedSnapshots)),

@@ -1,13 +1,13 @@
 //! TCP between simulated machines: connections, and the links that carry their segments. The streams of `network.rs`
-//! send and read through it, and the main loop calls `Tcp::deliver` at the beginning of every step.
+//! send and read through it, and the main loop calls `Tcp::deliver` at the beginning of every step of simulated time.
 //!
 //! Each write is one *segment* with its own latency, and the receiver restores their order. For example, a client
 //! writes `a` and then `b`, and the seed gives them latencies of 7 ms and 1 ms. `b` arrives first and waits in the
 //! server's socket, so the server reads nothing until `a` has arrived too.
 //!
-//! A *route* is one direction of the link between two hosts. A segment that a partition drops is never retransmitted,
-//! so its connection stalls until one end closes it. A connection attempt that is dropped fails as refused. Buffers
-//! have no limit.
+//! A *route* is one direction of the link between two hosts. A *hold* on a route keeps its segments until the hold
+//! ends, and a *cut*, or partition, drops them. A dropped segment is never retransmitted, so its connection stalls
+//! until one end closes it. A connection attempt that is dropped fails as refused. Buffers have no limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};

@@ -8,9 +8,10 @@
 //! one that joined later may have only 60 to 200. Their histories must agree where they overlap, and are *merged* into
 //! one. The checks that need every entry read that merged history.
 //!
-//! The *verdict* is the run's result, and the *experiment* is its recorded history of calls and faults. A *family* is a
+//! The *verdict* is the run's result, and the *experiment* is its record of calls and faults. A *family* is a
 //! multi-Region key with its replicas. A state's *digest* is its hash. The *plan* lists the run's faults, and a fault's
-//! *number* is its index there.
+//! *number* is its index there. A *scenario* is the TOML file that describes a run, and may have a *script* of requests
+//! and faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -70,6 +71,7 @@ impl Run {
                 self.trace.line(&trace_source, "a part of the history went with the nodes that had it");
             }
 
+            // Update the metrics and the trace.
             self.count_domain_keys(&state);
             if self.has_families() {
                 count_multi_region_events(&merged, self.seeded.first_own_index(region), &mut self.metrics);
@@ -89,8 +91,8 @@ impl Run {
         }
     }
 
-    /// Checks that no node has written an audit record twice, although it resumes from its history after a crash. A run
-    /// without any audit record would pass trivially, so that is a finding too.
+    /// Checks that no node has written an audit record twice, even though a restarted node resumes its records from its
+    /// event history. A run without any audit record would pass trivially, so that is a finding too.
     fn check_audit_trails(&mut self) {
         let mut total = 0;
         for machine in &self.machines {
@@ -131,7 +133,8 @@ impl Run {
                 continue;
             };
 
-            // Both the maintained digest and one computed from scratch must match those of the other nodes.
+            // A state updates its digest with each change. Both that digest and one computed from scratch must match
+            // those of the other nodes at the same log index.
             let state = running.group.state();
             let index = *running.applied.borrow();
             for digest in [state.digest(), state.recompute_digest()] {
@@ -139,6 +142,7 @@ impl Run {
                 findings.extend(digests.observe(node, index, digest).err());
             }
 
+            // Collect the node's history. Those of removed nodes were archived earlier.
             let damage = self.damaged_disks.get(&machine.location);
             match read_history(node, running) {
                 Ok(node_history) => histories.push(node_history),
@@ -180,6 +184,7 @@ impl Run {
 
     /// Returns the faults and operations that the run should have exercised but did not.
     fn not_exercised(&self, nodes: NodeId) -> Vec<Finding> {
+        // Without a scenario, the metrics alone show whether the run did enough.
         let Some(scenario) = &self.scenario else {
             let mut findings = exercised::check(&self.metrics, nodes);
             if self.has_families() {
@@ -254,13 +259,15 @@ impl Run {
 
     /// Adds everything that the run failed to test to the experiment's gaps.
     fn add_gaps(&mut self, verdict: &Verdict, experiment: &mut Experiment) {
-        // If the scenario's timing cannot keep a stable leader, a failure to heal is only a gap.
+        // If the scenario's timing cannot keep a stable leader, a failure to heal is only a gap. The `healed` check
+        // requires the cluster to recover once the faults have ended.
         if let Some(instability) = self.instability() {
             let unhealed = self.findings.extract_if(.., |finding| finding.check == "healed");
             experiment.gaps.extend(unhealed.map(|finding| format!("{instability}: {}", finding.message)));
         }
 
-        // A run that failed for another reason may have ended before its faults were injected.
+        // A run that failed for another reason may have ended before its faults were injected, and one with `--faults`
+        // omits some on purpose. Neither has to exercise everything.
         let script_has_failed = self.script.as_ref().is_some_and(|script| script.run.has_failed());
         if self.findings.is_empty() && verdict.faults.is_none() && !script_has_failed {
             let untested = self.scenario.as_ref().map(|scenario| untested_settings(scenario, experiment));
@@ -268,6 +275,7 @@ impl Run {
             experiment.gaps.extend(self.not_exercised(verdict.nodes).into_iter().map(|gap| gap.message));
         }
 
+        // Report the options that had no effect. `without` counts how often each disabled mechanism would have acted.
         experiment.gaps.extend(unplanned_faults(verdict));
         let unexercised = experiment.without.iter().filter(|(_, skips)| **skips == 0);
         experiment.gaps.extend(unexercised.map(|(mechanism, _)| {

@@ -1,11 +1,14 @@
-//! Faults that wait for an event, their *trigger*, instead of beginning at a fixed time.
+//! Faults that wait for an event, their *trigger*, instead of beginning at a fixed time. Here, an *event* is something
+//! that the simulator observes, such as an election, and not a change to the state as in the glossary.
 //!
 //! For example, a `crash` with `at = "1s"` and `when = "vote-won"` is *armed* after one second. It *fires* when a node
-//! next wins an election, and crashes that node. A fault begins at the end of the step in which its event happens,
-//! before any message sent in that step arrives. A script's line can wait for the same events.
+//! next wins an election, and crashes that node. A fault begins at the end of the *step*, the 2 ms of simulated time,
+//! in which its event happens, before any message sent in that step arrives. A script's line can wait for the same
+//! events.
 //!
 //! The main loop polls the nodes for Raft events after each step, and `multi_region.rs` reports the events of
-//! multi-Region keys, so production code needs no callbacks. A fault's *number* is its index in the run's plan.
+//! multi-Region keys, so production code needs no callbacks. A fault's *number* is its index in the run's *plan*, the
+//! list of its faults. The *fault phase* is the part of the run in which faults may be active.
 
 use std::fmt;
 
@@ -35,8 +38,9 @@ impl Occurrence {
         self.event == awaited.event && awaited.region.is_none_or(|region| region == self.region)
     }
 
-    /// Returns whether this occurrence triggers `fault`. An event in the Region of the far end does not, because the
-    /// fault would partition that Region from itself.
+    /// Returns whether this occurrence triggers `fault`. A fault between Regions separates the event's Region from a
+    /// fixed other one. An event in that other Region does not trigger it, because the fault would partition the Region
+    /// from itself.
     fn triggers(&self, fault: &FaultPlan) -> bool {
         let is_here = |name: &str| name == cluster::region(self.region).as_str();
         fault.when == Some(self.event)
@@ -63,8 +67,8 @@ impl Run {
         self.armed.push(number);
     }
 
-    /// Traces the Raft events of the last step, checks the leases at each election, and begins the faults that wait for
-    /// the events.
+    /// Traces the Raft events of the last step, checks that no other node holds a read lease when one is elected, and
+    /// begins the faults that wait for the events.
     pub(crate) fn poll_raft_events(&mut self) -> Result<(), Finding> {
         let mut occurred = Vec::new();
         for machine in self.machines.iter().filter(|machine| machine.has_run.get()) {
@@ -114,11 +118,12 @@ impl Run {
                 continue;
             };
 
+            // Aim the fault at the event's Region and node, and begin it.
             let mut fault = planned.clone();
             fault.targets.follow_event(&cluster::region(cause.region), cause.node);
 
             self.trace.line("fault", format_args!("#{number} is triggered by {cause}"));
-            // A fault that was armed again counts only once.
+            // `multi_region.rs` arms a partition again if it delayed nothing. Such a fault counts only once.
             if !self.recording.has_fault(number) {
                 *self.metrics.triggers_fired.entry(cause.event.name().into()).or_default() += 1;
             }
@@ -133,7 +138,7 @@ impl Run {
     }
 
     /// Returns a finding for each trigger of the scenario that never fired. With `expects_random`, adds one if no
-    /// random trigger fired.
+    /// trigger fired among the faults that the seed chose.
     pub(crate) fn unfired_triggers(&self, expects_random: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut random_fired = false;

@@ -7,7 +7,10 @@
 //! Source: AWS SAM Developer Guide, "AWS::Serverless::Function", "AWS::Serverless::StateMachine" and
 //! "AWS SAM policy templates".
 //!
-//! A value is *unknown* if only a deployment would know it. It is passed on, and becomes an error when it is read.
+//! A [`Node`] is a value in a template, not a Raft node. Its `at` is its file and line, and `at.text(..)` or
+//! `at.map(..)` builds a new value whose errors point to that line. A [`Scope`] evaluates functions such as `!Ref`
+//! within one stack. A value is *unknown* if only a deployment would know it. It is passed on, and becomes an error
+//! when it is read.
 
 use keyrum_state::aws_policies;
 
@@ -38,7 +41,8 @@ const STATE_MACHINE_PROPERTIES: &str = "AutoPublishAlias Definition DefinitionSu
 const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["SERVICE.amazonaws.com"]}}]}"#;
 
-/// Returns the tags of a generated role: SAM's own `sam_tag`, the global ones, and those of the role's owner.
+/// Returns the tags of a generated role: SAM's own `sam_tag`, those in the template's `Globals` section, and those of
+/// the role's owner.
 fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Result<Vec<Node>> {
     // SAM writes tags as a mapping, and IAM as a list of `{Key, Value}`.
     let to_tag = |(name, value): (&String, &Node)| {
@@ -84,6 +88,7 @@ pub(super) fn role<'a>(
         }
     }
 
+    // Translate the owner's properties into those of a role.
     let tags = role_tags(scope, resource, sam_tag)?;
     let path = scope.property(resource, "RolePath")?;
     let (inline, attached) = policies(scope, resource)?;

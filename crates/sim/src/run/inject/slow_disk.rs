@@ -1,5 +1,6 @@
-//! Slows down a node's disk. If such faults overlap, the newest active one sets the latency, and each of them counts
-//! the delayed operations, as on a real node. `inject.rs` calls this module when a `slow-disk` fault begins or ends.
+//! Slows down a node's disk, and counts the delayed operations, which show that the fault took effect. If such faults
+//! overlap, the newest active one sets the latency, and a delayed operation counts for each of them, as on a real node.
+//! `inject.rs` calls this module when a `slow-disk` fault begins or ends.
 //!
 //! For example, fault 1 adds 50 ms to a disk, and fault 2 then adds 200 ms. The latency is 200 ms until fault 2 ends,
 //! and then 50 ms again. The disk has only one counter of delayed operations, so every change of the latency first
@@ -24,14 +25,16 @@ impl Run {
         self.set_disk_latency(node, ms, &self.other_slowdowns(node, fault_number));
     }
 
-    /// Ends one fault, and returns the number of delayed operations that it has not yet counted.
+    /// Ends one fault, and returns the number of delayed operations since the latency last changed. The caller credits
+    /// them to this fault.
     pub(super) fn end_slow_disk(&self, node: NodeLocation, fault_number: usize) -> u64 {
         let others = self.other_slowdowns(node, fault_number);
         let remaining_ms = others.last().map_or(0, |newest| newest.latency_ms);
         self.set_disk_latency(node, remaining_ms, &others)
     }
 
-    /// Changes the latency. Counts the operations that the previous one delayed for `others`, and returns their number.
+    /// Changes the latency. Returns the number of operations that the previous latency delayed, and credits that number
+    /// to each fault in `others`.
     fn set_disk_latency(&self, node: NodeLocation, ms: u64, others: &[Slowdown]) -> u64 {
         let latency = self.machine(node).disk_latency;
         latency.ms.store(ms, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! Collects the ways in which a cluster differs from its templates, and renders the *notice* that lists them.
+//! Collects the ways in which a cluster differs from its CloudFormation templates, and renders the *notice* that lists
+//! them.
 //!
 //! The comparisons in `key_update`, `identity_update` and `leftovers` fill in a resource's [`Differences`], and
 //! `install` gathers those in one [`Notice`]. An *update* is a start with `--update-stacks`. A *change* is a difference
@@ -40,6 +41,9 @@ impl Differences {
 
     /// Returns the template's tags or policies, together with the current ones that no template has set, and notes each
     /// difference. `parts` names those that a template has set, now or earlier.
+    ///
+    /// For example, a template once set the tag `old` and now sets `team`, and a user has added `owner`. The result has
+    /// `team` and `owner`.
     pub(super) fn merge<V: PartialEq + Clone>(
         &mut self,
         kind: &str,
@@ -67,7 +71,7 @@ impl Differences {
     }
 }
 
-/// Returns the name of a resource in a notice.
+/// Returns the name of a resource in a notice. That is only its ARN if it has no *logical ID*, a name in a template.
 pub(super) fn label(resource: &StackResource) -> String {
     if resource.logical_id.is_empty() {
         resource.arn.clone()

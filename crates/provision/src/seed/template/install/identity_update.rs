@@ -1,8 +1,10 @@
-//! Compares roles, users and managed policies with their templates, and returns the identities to store.
+//! Compares roles, users and managed policies with their CloudFormation templates, and returns the identities to store.
+//! Here, an *identity* is one of those three kinds, which is narrower than in the glossary.
 //!
 //! `install` passes each of the templates' identities to [`prepare`], and then to [`update`] if it exists already. An
 //! update keeps an identity's unique ID, creation date, access keys and groups. An identity's *parts* are its tags and
-//! policies, with names such as `tag team` and `inline policy audit`. Only those that a template has set are removed.
+//! policies, with names such as `tag team` and `inline policy audit`. An update removes a part only if a template once
+//! set it, so a tag that was added with TagRole stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +49,8 @@ pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
 
 /// The identities whose unique ID is not the one that the templates assume, as after a deletion and a new creation.
 ///
-/// Templates are evaluated without the cluster, so a policy with `!GetAtt Role.RoleId` has an ID that is a hash.
+/// Templates are evaluated without the cluster, so `!GetAtt Role.RoleId` yields an *assumed* ID, computed from the
+/// role's ARN. If the stored role has another ID, policies and stack outputs must use that one.
 pub(super) struct ChangedIds(Vec<ChangedId>);
 
 struct ChangedId {
@@ -82,6 +85,7 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
         role.trust = StoredPolicy::new(state.bind_policy(&ids.apply(role.trust.text())));
     }
 
+    // Set the creation date, and put the actual IDs into the other policies.
     let (id, created, documents) = match &mut identity {
         Identity::Role(Role { id, created, policies, .. }) | Identity::User(User { id, created, policies, .. }) => {
             (id, created, Vec::from_iter(policies.values_mut()))
@@ -98,7 +102,7 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
     }
 
     // The sessions and grants of a deleted identity must not work for its successor. The ID's last 9 digits therefore
-    // become the revision number of the deletion.
+    // become the deletion's *revision*, its number among the changes to identities.
     if let Some(revision) = deletion {
         *id = format!("{id:.12}{revision:09X}");
     }
@@ -114,8 +118,8 @@ pub(super) fn update(
 ) -> (Identity, Differences) {
     let mut updated = existing.clone();
     let mut found = Differences::default();
-    // `boundary` is a permissions boundary in the form of a document. A template can only name a managed policy as the
-    // boundary, which `update_settings` compares.
+    // A permissions boundary is either a document (`boundary`) or a managed policy (`boundary_arn`). A template can
+    // only set the latter, so `boundary` is cleared here, and `update_settings` compares the ARN.
     match (&mut updated, wanted) {
         (Identity::Role(role), Identity::Role(wanted)) => {
             found.set("name", &mut role.name, &wanted.name);
