@@ -1,5 +1,7 @@
-//! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user. `verdict`
-//! collects the causes of a run, and the `driver` words them.
+//! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user.
+//!
+//! [`Cause::diagnose`] finds the causes that follow from the command's exit and from the keys and grants that it left.
+//! The `verdict` module adds the others, such as a failed check. The `driver` then puts their text into the report.
 //!
 //! For example, the response to CreateAlias is lost, the SDK retries, and the command fails on AlreadyExistsException.
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
@@ -43,7 +45,8 @@ pub(crate) enum Cause {
     FailoverRejected(ApiAction, String),
     /// The command exceeded the timeout after a fault in this operation.
     Hang(ApiAction),
-    /// This task did not fail over, whichever lasting fault or Region failed it. See [`task`].
+    /// A lasting fault stopped this task, and the command did not fail over. The task is an operation's name, or
+    /// `encryption` for all that encrypt (see [`task`]).
     NoFailover(&'static str),
     /// The command failed after this change by an operator, or after an empty, truncated page that it followed.
     Change(Fault),
@@ -193,7 +196,8 @@ impl Cause {
     pub(crate) fn explanation(&self, run: &CommandRun, call: &PlannedCall, fault: Fault) -> String {
         let fault_description = describe_fault(call, fault);
 
-        // The faults declared before `StaleRead` are themselves errors, which their description already names.
+        // Name the last error, unless it is the injected one. The faults declared before `StaleRead` are themselves
+        // errors, which their description already names. A `position` is an index into the run's calls.
         let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault < Fault::StaleRead;
         let other_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
         let last_error = other_error.map(|(position, error)| {
@@ -207,6 +211,7 @@ impl Cause {
             Some(status) => format!("The command failed ({status})."),
             None => format!("The command was still running after {:.0} s (--timeout).", run.duration.as_secs_f64()),
         };
+        // A call has a `parent` if the command makes it only after an earlier fault, as in a failover.
         let parent = call
             .parent
             .as_ref()

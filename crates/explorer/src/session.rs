@@ -1,15 +1,17 @@
-//! Runs the user's command repeatedly for `keyrum lab explore`. Each parallel *job* has one [`ExploreSession`], on
-//! which the `driver` and the `runner` call [`ExploreSession::run`].
+//! Runs the user's command repeatedly for `keyrum lab explore`, which tests it with a fault at each of its KMS calls.
+//! Each parallel *job* has one [`ExploreSession`], on which the `driver` and the `runner` call [`ExploreSession::run`].
 //!
-//! Every run starts from the same snapshot of the cluster, and uses the same endpoint URL. An optional *set-up command*
-//! runs once, before that snapshot is taken, and an optional *check* after each run. A request takes this path:
+//! Every run starts from the same *snapshot*, a saved state of the whole cluster and not a Raft snapshot. An optional
+//! *set-up command* runs once, before that snapshot is taken. After a run, an optional *check*, the user's `--check`
+//! command, looks for harm. A request takes this path:
 //!
 //! ```text
 //! command -> CurrentRun -> RecordingEndpoint -> Interceptor -> cluster
 //! ```
 //!
-//! The middle two are new in each run: the first records its history, and the second injects its fault. The history
-//! reveals *orphans*, which are keys and grants that were created without the command receiving their IDs.
+//! The middle two are new in each run: the first records its calls, and the second injects its fault. Here, unlike in
+//! the glossary, the *history* is that list of calls. It reveals *orphans*, which are keys and grants that were created
+//! without the command receiving their IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -172,7 +174,7 @@ impl Handler for CurrentRun {
         let is_reset = request.parts.uri.path() == LOCALSTACK_RESET;
         Box::pin(async move {
             match run {
-                // The run restores its cluster itself, so the cluster does not pass this request on.
+                // The session serves a reset itself, so the cluster never sees it and cannot pass it upstream.
                 Some(run) if is_reset && let Some(upstream) = &self.upstream => {
                     upstream.follow_reset(run.handle(request).await).await
                 }
@@ -210,7 +212,7 @@ impl ExploreSession {
         options: &ExploreOptions,
         job: usize,
     ) -> Result<Self, Failure> {
-        // With enforcement, IAM requests must go through the cluster.
+        // Start the endpoint's server. If IAM policies are enforced, IAM requests must go through the cluster.
         let enforces_iam = options.dev_arguments().contains(&"--enforce-iam".into()) || localstack_enforces_iam();
         let upstream = |url| Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(enforces_iam));
         let current =
@@ -224,7 +226,7 @@ impl ExploreSession {
             .await
             .map_err(|error| format!("cannot listen on {address}: {error}; choose another --port or --bind"))?;
 
-        // A client cannot connect to an unspecified address.
+        // Describe the endpoint for clients, which cannot connect to an unspecified address such as 0.0.0.0.
         let mut address: SocketAddr = server.local_addr().to_string().parse()?;
         match bind {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
@@ -370,7 +372,8 @@ impl ExploreSession {
         Ok(GuardedCommand::start(prepared, recorder, echo_output)?)
     }
 
-    /// Waits for a command, and serves its resets. Returns `None` if it exceeds the timeout.
+    /// Waits for a command, and restores the saved state whenever the command requests a reset of the cluster. Returns
+    /// `None` if it exceeds the timeout.
     async fn wait(
         &self,
         running: &mut GuardedCommand,

@@ -1,5 +1,8 @@
-//! Says which uses of a key an AWS managed policy may allow, if the authorizer does not have its document. `site` looks
-//! up each such policy of a principal, so that `compare` can report the uses that it cannot decide.
+//! Says which KMS operations an AWS managed policy may allow, if Keyrum does not have the policy's document.
+//!
+//! `keyrum failover check` looks for *uses*, requests that succeed in one Region, that would fail in the others. It
+//! cannot decide a use that depends on such a policy. The `site` module therefore looks up a principal's policies here,
+//! so that the `compare` module can report those uses as unchecked.
 //!
 //! Each line of `managed_policies.txt` has a policy's name and the operations that it covers, as in
 //! `AIDevOpsAgentAccessPolicy GetPublicKey`. It ends with `regional` if the policy can tell a key from its replicas,
@@ -22,7 +25,8 @@ pub(crate) struct UnevaluatedPolicy {
 }
 
 impl UnevaluatedPolicy {
-    /// Returns the policy with an ARN, or `None` if it is known to allow no use.
+    /// Returns the policy with an ARN, or `None` if it is known to cover no operation. A policy that is not listed
+    /// counts as regional and as covering every operation.
     pub(crate) fn find(arn: &str) -> Option<Self> {
         // The rest of each line, by policy name.
         static SUMMARIES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {

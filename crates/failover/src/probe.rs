@@ -1,8 +1,11 @@
 //! The parts of a request that its sender chooses, and how they change in a failover.
 //!
-//! A [`Probe`] is a request without its principal, operation and key, such as "by `alias/orders`, through S3, with the
-//! encryption context `tenant=a`". `derive` builds probes one [`Field`] at a time, and `recorded` takes them from real
-//! calls. `side` passes them to the authorizer, which reads them as [`RequestConditions`].
+//! `keyrum failover check` asks whether a request that succeeds in one Region would also succeed in another. It sends
+//! no requests, but evaluates them against each Region's policies and grants.
+//!
+//! A [`Probe`] is such a request without its principal, operation and key, such as "by `alias/orders`, through S3, with
+//! the encryption context `tenant=a`". The `derive` module builds probes one [`Field`] at a time, and `recorded` takes
+//! them from real calls. `side` passes them to the authorizer, which reads them as [`RequestConditions`].
 
 use std::collections::BTreeMap;
 
@@ -52,7 +55,8 @@ impl Probe {
         };
     }
 
-    /// Returns whether some request has these values. A source account can be chosen only for an ARN without one.
+    /// Returns whether a real request could have these values. No value of the encryption context may be empty. The
+    /// probe may set `aws:SourceAccount` only if its source ARN has no account, as with an S3 bucket.
     pub(crate) fn is_possible(&self) -> bool {
         let account_in_arn = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
         let has_valid_source = account_in_arn == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT);

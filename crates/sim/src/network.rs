@@ -1,17 +1,19 @@
-//! Implements the production `Network` trait on top of the simulated TCP. Every node, client and operator listens and
-//! connects through a `SimNetwork` of its own, and all of those use the run's one `SharedNetwork`.
+//! The simulator's network, which implements the production `Network` trait on top of a simulated TCP. Each *host* (the
+//! machine of a node, of clients or of the operator) has a `SimNetwork`, and all of those use the run's one
+//! `SharedNetwork`.
 //!
 //! The bytes of one write pass through these stages:
 //!
-//! 1. The sender's `SimStream` counts them, and adds them to the traffic checksum of the trace.
+//! 1. The sender's `SimStream` counts them, and adds them to a checksum, which must be equal for equal runs.
 //! 2. `tcp` carries them to the receiver after the link's latency, unless a partition drops or holds them.
 //! 3. At the receiver, `inbound` applies packet loss, duplication and reordering.
 //! 4. The receiver's `SimStream` enforces bandwidth limits, with the same code as `keyrum fault bandwidth`.
 //!
-//! `link_faults` configures the stages from the active faults. The streams count how often each fault takes effect.
+//! `link_faults` configures the stages with a `LinkEffect` for each active fault. `EffectCounts` is something else: it
+//! counts how often each fault has acted on traffic, because a fault that never did has tested nothing.
 //!
-//! A *link* is the path between two hosts, and a *segment* is the data of one write. A fault is identified by its
-//! *number*, which is its index in the run's fault plan.
+//! A *link* is the path between two hosts, a *segment* is the data of one write, and a *frame* is a whole RPC or
+//! response between nodes. A fault is identified by its *number*, which is its index in the run's list of faults.
 
 mod arrow_recorder;
 pub(crate) mod certificates;
@@ -57,8 +59,7 @@ pub(crate) struct SharedNetwork {
     rng: Mutex<SeededRng>,
     effects: EffectCounts,
     pub(crate) message_recorder: MessageRecorder,
-    /// Whether TLS encrypts the traffic between nodes. If so, its *frames*, which are whole RPCs and responses, are not
-    /// duplicated, reordered or recorded.
+    /// Whether TLS encrypts the traffic between nodes. If so, its frames are not duplicated, reordered or recorded.
     pub(crate) uses_tls: AtomicBool,
     /// The hosts whose traffic has bytes that no seed controls. The checksum covers only the times of their segments.
     pub(crate) unseeded_hosts: Mutex<Vec<String>>,

@@ -1,5 +1,8 @@
-//! Formats the result of `keyrum lab explore` as JUnit XML, for `--junit`. There is one test case for each pair of a
-//! call and a fault (a [`Case`]), and one for the exploration as a whole, which has an error if that is incomplete.
+//! Formats the result of `keyrum lab explore` as JUnit XML, for `--junit`.
+//!
+//! The explorer runs a user's command once for each pair of a KMS call and a fault. Each such [`Case`] becomes a test
+//! case, with the call as its class and the fault as its name. One more test case stands for the exploration as a
+//! whole, and has an error if that is incomplete.
 //!
 //! A *finding* groups the failed cases that have one cause, and is numbered from 1. A case is *accepted* if it did not
 //! pass and the user's `--accept` file lists it.
@@ -11,9 +14,11 @@ use keyrum_lab::report::Html;
 use super::{Case, Exploration, Verdict};
 
 impl Exploration {
-    /// Returns the exploration as a JUnit file. A case that tested nothing is skipped, never passed.
+    /// Returns the exploration as a JUnit file. A case that neither passed nor has a finding is reported as skipped,
+    /// for example if its fault was never injected.
     pub(crate) fn junit(&self) -> String {
-        // The test case for the whole exploration. `reasons` say why it is incomplete.
+        // The test case for the whole exploration. `reasons` say why it is incomplete, and `baseline_output` is what
+        // the command last printed if it failed even without faults.
         let errors = usize::from(!self.reasons.is_empty());
         let mut cases = String::from("<testcase classname=\"explore\" name=\"the exploration is complete\">");
         if let Some(reason) = self.reasons.first() {
@@ -22,6 +27,7 @@ impl Exploration {
         }
         cases += "</testcase>\n";
 
+        // One test case for each case. Of a case's `findings`, `finding` is the one that decided its verdict.
         let mut failures = 0;
         let mut skipped = 0;
         for (call, fault, case) in self.cases() {

@@ -1,12 +1,15 @@
-//! Injects and clears the faults of the plan and of the script.
+//! Injects and clears the faults of a simulated run. They come from the *plan*, the run's list of faults, or from the
+//! *script*, a scenario file's sequence of requests and faults.
 //!
-//! The main loop, the script and the triggers call `inject_fault` and `clear_fault`. `keyrum-lab` translates a fault
-//! into `Effect`s, which this module executes and later undoes. For example, a `crash` of the leader for 2 s is
-//! resolved to the node that leads at that moment, and becomes an `Effect::Stop` of that node. The node goes down, an
-//! entry in the run's schedule clears the fault 2 s later, and the node starts again.
+//! The main loop, the script and the *triggers*, which wait for an event such as an election, call `inject_fault` and
+//! `clear_fault`. `keyrum-lab` translates a fault into `Effect`s, which this module executes and later undoes. For
+//! example, a `crash` of the leader for 2 s is resolved to the node that leads at that moment, and becomes an
+//! `Effect::Stop` of that node. The node goes down, and starts again when the run's schedule clears the fault 2 s
+//! later.
 //!
-//! A fault's *number* is its index in the run's plan. `Run::effects` counts how often each fault *took effect*, for
-//! example by stopping a node, because a fault that never did has tested nothing.
+//! A fault's *number* is its index in the plan. `Run::effects` holds no `Effect`s: it counts how often each fault *took
+//! effect*, for example by stopping a node, because a fault that never did has tested nothing. `Run::roster` lists the
+//! current nodes, unlike the glossary's roster. A write is *torn* if a power loss leaves it partly corrupted.
 //!
 //! Some faults need a closer description:
 //!
@@ -22,9 +25,6 @@
 //!   node's traffic while its timers keep running.
 //! - Applying an active network fault to a node that joins the cluster after the fault began.
 //! - Adding a Region during a run.
-//!
-//! The *plan* lists the run's faults, and the *script* is a scenario's sequence of requests and faults. A write is
-//! *torn* if a power loss leaves it partly corrupted.
 
 mod links;
 mod service;
@@ -161,6 +161,7 @@ impl Run {
             self.recording.record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
 
+        // Record the fault's start. Its `window` is the period that the run's report shows for it.
         let fault = injected.fault.clone();
         let region = injected.region;
         self.trace.line("fault", format_args!("#{fault_number} {fault}"));
@@ -406,6 +407,7 @@ impl Run {
                 if_still_member(node).map_or(0, |node| self.end_slow_disk(node, number))
             }
             Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => self.correct_clock(location_of(node)),
+            // A drift also moves the next node's clock, in the opposite direction.
             Effect::Clock(node, ClockChange::Drift(_)) => {
                 let node = location_of(node);
                 self.correct_clock(node) + self.correct_clock(self.roster.next_after(node))
@@ -468,6 +470,7 @@ impl Run {
             Crash::Power { is_torn: true } | Crash::DiskError => CrashMode::Seeded(self.rng.number()),
         };
 
+        // Mark the node as down.
         self.down.insert(node, fault_number);
         self.metrics.crashes += 1;
         self.trace.line(&host, format_args!("crashes, unsynced writes: {crash_mode:?}"));

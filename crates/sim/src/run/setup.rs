@@ -1,8 +1,13 @@
-//! Creates the machines, the clients and the fault plan of a run. `run.rs` fills in a `RunSetup` from the run's
-//! options, and passes it to `Run::new`.
+//! Creates the machines, the clients and the fault plan of a *run*, which is one simulation with one seed. `run.rs`
+//! fills in a `RunSetup` from the run's options, and passes it to `Run::new`.
 //!
-//! The *plan* is the list of the run's faults, and a fault's *number* is its index there. Shrinking and `--faults`
-//! *select* some of the numbers, and only those faults are injected.
+//! A *scenario* is an optional TOML file that describes the run. Its *workloads* are groups of clients, and its
+//! *script* lists requests, faults and expectations. A *machine* is a simulated host, which outlives the crashes of its
+//! node.
+//!
+//! The *plan* is the list of the run's faults, and a fault's *number* is its index there. `--faults` *selects* some of
+//! the numbers, as does the search for a small set of faults that still fails. Only the selected faults are injected,
+//! during the *fault phase*, after which the cluster heals.
 //!
 //! The complete plan is derived from the seed before the run starts, and omitting one fault does not change the others.
 //! The times of a scenario's faults count from the start of the nodes and clients, or from the start of the script.
@@ -15,10 +20,8 @@
 //!   check allows. Random faults are too short and too frequent to leave one quorum connected for that long. Trade-off:
 //!   these seeds simulate 13 to 20 seconds more than `--minutes` specifies.
 //!
-//! A *scenario* is the TOML file that describes a run. Its *workloads* are groups of clients, and its *script* lists
-//! requests, faults and expectations. *Shrinking* searches for a small set of faults that still fails. The `served`
-//! check requires a connected quorum to commit entries. An *allowance* is extra time that a check grants a slow
-//! cluster.
+//! The `served` check requires a connected quorum to commit entries. An *allowance* is extra time that a check gives a
+//! slow cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,7 +105,7 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) workloads: &'r [Workload],
     /// Whether network messages are recorded for the report's animation.
     pub(crate) records_messages: bool,
-    /// Whether the run measures, and so uses the settings of real nodes.
+    /// Whether the run takes measurements, and so uses the settings of real nodes.
     pub(crate) measures: bool,
     pub(crate) inspections: &'r BTreeMap<String, Inspection>,
 }

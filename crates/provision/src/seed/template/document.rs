@@ -1,12 +1,14 @@
-//! Parses a template in YAML or JSON into a tree of [`Node`]s, each with its line.
+//! Parses a CloudFormation template in YAML or JSON into a tree of values, the [`Node`]s, each with its line.
 //!
-//! A short form becomes its long form: `!Ref Key` becomes `{Ref: Key}`, and `!GetAtt Key.Arn` becomes
-//! `{"Fn::GetAtt": "Key.Arn"}`. Nothing is evaluated yet. `stacks` parses every template and manifest with a
-//! [`Reader`], and `sources` asks [`is_template`] which format a seed file has.
+//! A short form becomes its long form: `!Ref Key` becomes `{Ref: Key}`, and `!GetAtt Key.Arn` becomes `{"Fn::GetAtt":
+//! "Key.Arn"}`. Nothing is evaluated yet. `stacks` uses a [`Reader`] for every template, and for CDK's *manifests*,
+//! which list stacks. `sources` asks [`is_template`] whether a *seed file*, a file of resources that Keyrum creates
+//! when it starts, is a template or has another format.
 //!
-//! The YAML parser, which also reads JSON, yields *events*, such as "a mapping starts", "a scalar" and "the mapping
-//! ends". An *anchor* (`&name`) labels a value, which `*name` repeats. That lets a small file expand enormously, so
-//! sizes are limited. An *irregular form* is invalid YAML that AWS's tools accept, and which `repairs` corrects.
+//! The YAML parser, which also reads JSON, yields *events*, such as "a mapping starts" and "a scalar". They are
+//! unrelated to the glossary's events. An *anchor* (`&name`) labels a value, which `*name` repeats. That lets a small
+//! file expand enormously, so sizes are limited. An *irregular form* is invalid YAML that AWS's tools accept, such as
+//! the unquoted `-` in `!Join [-, [a, b]]`. `repairs` corrects those.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Resolves references to parameters, resources and other stacks.
+//! Resolves a CloudFormation template's references to parameters, resources and other stacks.
 //!
 //! `functions` calls these methods of [`Scope`], the evaluator of one stack, for `Ref`, `Fn::GetAtt`, imports and
 //! `{{resolve:...}}`. `keys` and `identities` take their IDs and ARNs from the same methods, so that a reference always
@@ -8,9 +8,13 @@
 //! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
 //!   Otherwise it is *derived* from the table in `derived`, or else it is *missing*.
 //!
-//! A missing value is an error that carries the value's known *prefix*, a *pattern* with `${NAME}` for each unknown
-//! part, and its *needs*, which are the values to supply. A stack's *place* is its account and Region. `charge` counts
-//! work toward the evaluation's size limit.
+//! A missing value is an error that names its *needs*, the values to supply. It also has a known *prefix*, and a
+//! *pattern* with `${NAME}` for each unknown part. For a missing `X.Arn` of an EC2 resource, these are `arn:aws:ec2:`
+//! and `${X.Arn}`. A derived value names its reference in `derived_from`.
+//!
+//! A [`Node`] is a value in a template, not a Raft node, and `at` is the line to which a result or error points. A
+//! stack's *target* has its name and its *place*, which is its account and Region. SAM, the Serverless Application
+//! Model, generates roles for functions and state machines, and such a role's `sam_owner` says for which of the two.
 
 use std::fmt::Display;
 
@@ -158,6 +162,7 @@ impl<'a> Scope<'a> {
         let items: Vec<_> = if is_list { text.split(',').map(str::trim).collect() } else { vec![text] };
 
         let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text).collect::<Result<Vec<_>>>()?;
+        // Count the comparisons toward the evaluation's size limit.
         self.charge(at, items.len() * allowed.len())?;
         let is_restricted = !is_stored && !allowed.is_empty();
         if is_restricted && !items.iter().all(|item| allowed.contains(item)) {
@@ -241,6 +246,7 @@ impl<'a> Scope<'a> {
             }
         }
 
+        // Derive the value from the resource's properties, or report it as missing.
         let missing = self.missing_attribute(resource, attribute, name, at);
         match derive(&self.stack.target, resource, attribute, |name| self.text_property(resource, name)) {
             Ok(Some(text)) => Ok(Node { derived_from: Some(name.into()), ..at.text(text) }),

@@ -1,9 +1,9 @@
 //! Applies a fault's effects to the links of the simulated network. `inject.rs` calls it for each fault that it
 //! injects.
 //!
-//! `keyrum-lab` describes a change as a `Link`: one node, and a *scope* that selects the far ends. The network needs
-//! pairs of hosts. For example, a `Link` of `node-1` with the scope `Nodes` in a cluster of three nodes becomes two
-//! `FaultedLink`s, to `node-2` and to `node-3`.
+//! `keyrum-lab` describes a change as a `Link`: one node, the *near* end, and a *scope* that selects the *far* ends.
+//! The network needs pairs of hosts. For example, the scope `Nodes` selects all other nodes. In a cluster of three, a
+//! `Link` of `node-1` with that scope becomes two `FaultedLink`s, to `node-2` and to `node-3`.
 //!
 //! A fault's *number* is its index in the run's list of faults. A *hold* delays a link's *segments*, the data of single
 //! writes, until the fault ends. `Origin::Random` marks a fault that was drawn from the seed.
@@ -64,7 +64,8 @@ impl Run {
     }
 }
 
-/// Returns the change that `effects` make, if they affect only links to other Regions, and those of all of `members`.
+/// Returns the change that `effects` make if they separate or disturb a whole Region, whose nodes are `members`. Each
+/// effect must then be on links to other Regions, and each member must be affected.
 pub(super) fn change_between_regions(effects: &[Effect], members: &[NodeLocation]) -> Option<LinkChange> {
     let mut links = Vec::new();
     for effect in effects {
@@ -82,8 +83,8 @@ pub(super) fn change_between_regions(effects: &[Effect], members: &[NodeLocation
 /// Returns how the simulated network makes a change.
 fn link_fault(link: &Link, origin: Origin) -> LinkFault {
     match link.change {
-        // As on real nodes, TCP delivers the traffic once the partition ends. Random partitions and one-way ones lose
-        // it, so that connections must time out.
+        // A one-way or random partition drops traffic, so that connections must time out. Any other partition holds it,
+        // because between real nodes TCP delivers the traffic once the partition ends.
         LinkChange::Cut if link.direction != Direction::Both || origin == Origin::Random => LinkFault::Drop,
         LinkChange::Cut | LinkChange::Hold => LinkFault::Hold,
         LinkChange::Delay { by_ms, jitter_ms } => LinkFault::Slow { by_ms, jitter_ms },

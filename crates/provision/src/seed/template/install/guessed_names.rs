@@ -1,14 +1,17 @@
-//! Checks the stack names that were guessed against the resources that exist.
+//! Keeps a CloudFormation template from getting the wrong keys when Keyrum has to guess the name of its stack.
+//!
+//! A key's ID is a hash of its stack's name and its logical ID, so the name decides which keys a template gets. If
+//! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path.
 //!
 //! Suppose that `orders/template.yaml` created the stack `template`, with the resource `Key` and `alias/orders`. That
-//! file is now gone, and `other/orders/template.yaml` is loaded. `stack_names` *guesses* that the file has moved, and
-//! gives it the same stack name. A key's ID is a hash of the stack name and the logical ID, so its `Key` would be the
+//! file is now gone, and `other/orders/template.yaml` is loaded. It gets the same stack name, so its `Key` would be the
 //! existing key. If the new file also has `alias/orders`, it *takes over* the stack, with a warning. If it has
-//! `alias/billing` instead, it seems to be another service, and the start fails.
+//! `alias/billing` instead, it seems to belong to another service, and Keyrum refuses to start.
 //!
 //! A wrong guess either gives a template another service's keys, or replaces its own with new ones. `install` calls
-//! [`check`] for each guess before it changes anything, and a start fails if the resources suggest either. Otherwise it
-//! only warns, because an upgrade or a moved checkout must start. With `--update-stacks`, every takeover fails.
+//! [`check`] for each guess before it changes anything, and Keyrum refuses to start if the existing resources suggest
+//! either. Any other takeover only causes a warning, because Keyrum must start after an upgrade or in a moved checkout.
+//! With `--update-stacks`, which changes existing resources, every takeover fails.
 
 use std::collections::BTreeMap;
 
@@ -85,8 +88,10 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
     Some(Mismatch { old: only_earlier?, new: &only_new.resource.arn })
 }
 
-/// Fails if the guess seems wrong, or returns a warning if it takes over an existing stack. `earlier` has the resources
-/// of earlier starts, and `update` is whether `--update-stacks` is set.
+/// Fails if the guess seems wrong, or returns a warning if it takes over an existing stack.
+///
+/// `regions` has the cluster's state, `catalog` the stacks that are being loaded, and `earlier` the resources that
+/// stacks had when Keyrum last ran. `update` is whether `--update-stacks` is set.
 pub(super) fn check(
     guess: &Guess,
     regions: &Regions<'_>,
@@ -99,13 +104,13 @@ pub(super) fn check(
     let path = guess.file.display();
     let flag = |name: &str| format!("--seed-file {name}@{region}={path}");
 
-    // Consider only the guessed stack and its nested stacks.
+    // Consider only the guessed stack and its nested stacks, whose `root` identifies the top-level stack.
     let root = (name.clone(), region.clone(), account);
     let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root == root));
     let earlier = Vec::from_iter(earlier.iter().filter(|resource| resource.root.as_ref() == Some(&root)));
     let has_keys = has_keys_as(name, &stacks, regions);
 
-    // The file would get new keys, although its keys may exist under another stack name.
+    // Fail if the file would get new keys, although they exist under a name that it may have had before.
     if !has_keys && let Some(other) = guess.other_names.iter().find(|other| has_keys_as(other, &stacks, regions)) {
         return Err(format!(
             "the data directory has the stack {other}, which may come from {path} or another file of that name; load the \

@@ -1,12 +1,13 @@
-//! Rejects an update that would change a managed policy's ARN while an identity still needs the old one.
+//! Rejects an update of CloudFormation stacks that would change a managed policy's ARN while a role or user still needs
+//! the old one.
 //!
 //! Suppose that a template moves `policy/audit` to `policy/team/audit`. `--update-stacks` also rewrites the attachments
 //! that the templates define. A role to which the policy was attached through the API would keep an ARN that no longer
 //! exists. `install` therefore calls [`check`] before an update changes anything. A *holder* of a policy is an identity
 //! that has it attached, or as its permissions boundary.
 //!
-//! The *record* lists the resources that templates have created. A resource's `parts` name the tags and policies that a
-//! template has set, and it `is_leftover` if no template defines it any more.
+//! `recorded` has one *record* for each resource that a template has created. A record's `parts` name the tags and
+//! policies that the template has set, and it `is_leftover` if no template defines the resource any more.
 
 use keyrum_state::{IamSettings, Identity, Stacks};
 
@@ -15,7 +16,8 @@ use super::identity_update::ATTACHED;
 use super::ownership::of_identity;
 use super::regions::{Existing, Regions};
 
-/// Checks the templates' `identities` against those that exist. The stacks' record, `recorded`, has their present ARNs.
+/// Fails if one of the templates' `identities` is a policy that gets a new ARN, and a holder would keep the old one.
+/// `regions` has the identities that exist, and `recorded` their present ARNs.
 pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &Stacks) -> Result<(), String> {
     for identity in identities {
         if let Identity::Policy(new) = identity
@@ -23,7 +25,8 @@ pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &
             && let Some(Existing::Identity(Identity::Policy(old))) = regions.find(&record.arn)
             && (old.path != new.path || old.name != new.name)
         {
-            // A name that differs in case needs the deletion of the old policy, which any holder prevents.
+            // `of_identity` matches by name, ignoring path and case, so the names can differ only in case. Such a
+            // change deletes the old policy, which any holder prevents.
             let is_renamed = old.name != new.name;
             let blocks_update = |holder: &&Identity| {
                 let Some(iam) = holder.iam_settings() else {

@@ -1,12 +1,15 @@
-//! Finds the resources that templates created under version 1.4, which recorded no stacks.
+//! Works out which CloudFormation stack each resource belongs to, for data that Keyrum 1.4 wrote. Later versions store
+//! that in the *record of stacks*, which `--update-stacks` needs to find what a template no longer defines.
 //!
 //! Suppose that version 1.4 loaded a template with the keys `A` and `B`, and that today's template has only `A`. The
-//! event history shows that one start of a node created both. One start loaded one template, so `B` belongs to the same
-//! stack as `A`, and `--update-stacks` may disable it. A resource without such a link gets no stack, and is therefore
-//! never removed. `install` calls [`find`] if the cluster has no record of stacks, or a resource in it has no stack.
+//! event history shows that one *start*, a launch of a node, created both. Each start loaded one template, so `B`
+//! belongs to the same stack as `A`, and `--update-stacks` may disable it. A resource without such a link gets no
+//! stack, and is therefore never removed. `install` calls [`find`] if the record is missing, or a resource in it has no
+//! stack.
 //!
-//! An identity of those templates has no creation date. Their keys are recognized in the history, because only a
-//! template sets a key policy without an API request ID. A *root* is the name, Region and account of a top-level stack.
+//! Templates are one format of *seed file*, a file of resources to create at a start. Two marks show that a template
+//! created a resource under version 1.4: an identity has no creation date, and a key's policy was set without an API
+//! request ID. A resource's *root* is the name, Region and account of its top-level stack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,7 +112,7 @@ impl Seeded {
                 let parts = key.tags.keys().map(|name| part(TAG, name)).collect();
                 (key_arn(region, key.account, key.id), Creation { key: Some(key.reference()), start, parts })
             }
-            // This reveals a template's key, and the start that finished it.
+            // Only a template sets a key policy without an API request. The start that did so replaces the key's own.
             Event::KeyPolicyPut { key, .. } if start.is_some() => {
                 self.template_keys.insert(*key);
                 if let Some(creation) = self.creations.get_mut(&key_arn(region, key.account, key.id)) {
@@ -154,7 +157,9 @@ impl Seeded {
     }
 }
 
-/// Returns the resources, and the Regions in which some may have been missed because the history is incomplete.
+/// Returns the resources that version 1.4 created from templates, each with its root if that can be found. Also returns
+/// the Regions in which some may have been missed because the history is incomplete. `catalog` has the stacks of
+/// today's templates, and `wanted` their resources.
 pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stacks) -> (Stacks, Vec<Region>) {
     let mut found = Stacks::default();
 
