@@ -49,7 +49,9 @@ build() {
 }
 
 build_everything() {
-  build --tests "${extended_targets[@]}"
+  # Beside `--tests`, Cargo would ignore the targets that are selected by name.
+  build --tests
+  build "${extended_targets[@]}"
   "$cargo" build "${selection[@]}" --lib --examples
 }
 
