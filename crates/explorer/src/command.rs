@@ -1,7 +1,9 @@
-//! Runs the user's command once, for `session`. None of its processes outlives the run, even if the explorer is killed.
+//! Runs the command that the user gave to `keyrum lab explore`, and cleans up its processes. The `session` module
+//! starts one [`GuardedCommand`] for each run.
 //!
-//! A small shell, the *guard*, leads the command's process group and reads a pipe from the explorer. The pipe closes
-//! when the run or the explorer ends, and the guard then kills the group.
+//! The processes must end with the run, even if the explorer is killed. A small shell, the *guard*, therefore leads the
+//! command's process group and reads a pipe from the explorer. The pipe closes when the run or the explorer ends, and
+//! the guard then kills the group.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};

@@ -1,9 +1,11 @@
-//! Drives an exploration (`keyrum lab explore`). `explore` in the crate's root creates the [`Explorer`].
+//! Drives `keyrum lab explore`, which tests how a user's command, such as a test suite, copes with failing KMS calls.
+//! `explore` in the crate's root creates the [`Explorer`].
 //!
 //! It runs the user's command twice without faults (the *baseline*), then once for each *case*, which is one fault
 //! injected at one KMS call. It then does the same for the calls that appeared only under a fault, such as a Decrypt in
 //! a second Region during an outage of the first. The case that leads to such a call is its *parent*. Each parallel
-//! *job* has its own session, and takes the next case from a shared queue.
+//! *job* has its own *session*, a KMS endpoint with a saved state from which each run starts, and takes the next case
+//! from a shared queue.
 //!
 //! The results form a *matrix* of calls and faults. Failed cases with the same cause form one *finding*, unless the
 //! user has listed them in the `--accept` file.
@@ -69,6 +71,7 @@ impl<'o> Explorer<'o> {
             return Ok(());
         };
 
+        // Plan which faults to inject at which calls of the baseline.
         let options = self.options;
         let mut planner = Planner::new([&first.observations.calls, &second.observations.calls], options);
         let calls = planner.baseline_calls();
@@ -84,7 +87,8 @@ impl<'o> Explorer<'o> {
             return Ok(());
         }
 
-        // Explore the calls of the baseline.
+        // Explore the calls of the baseline. Each case is judged against what the command does without faults: the keys
+        // and grants that it leaves behind, its calls, its tests, and its *tail*, the time after its last call.
         let runner = CaseRunner {
             rules: VerdictRules {
                 options,
@@ -127,7 +131,8 @@ impl<'o> Explorer<'o> {
         Ok(())
     }
 
-    /// Adds calls to the matrix, and runs their cases. Returns the cases that can lead to further calls.
+    /// Adds calls to the matrix, and runs their cases. Skips the *self-managed* calls, which the command counts or
+    /// injects its own faults into. Returns the cases that can lead to further calls.
     async fn run_cases(
         &mut self,
         sessions: &mut [ExploreSession],
@@ -195,6 +200,8 @@ impl<'o> Explorer<'o> {
     /// explore.
     async fn run_baselines(&mut self, sessions: &mut [ExploreSession]) -> Result<Option<[CommandRun; 2]>, Failure> {
         let options = self.options;
+
+        // Prepare and save each session's starting state.
         for session in &mut *sessions {
             let mut setup = None;
             if let Some(script) = &options.setup {
@@ -318,7 +325,7 @@ impl<'o> Explorer<'o> {
             self.result.notes.push(note);
         }
 
-        // Add a failed case to one finding for each of its causes.
+        // For each cause of a failed case, add the case to that cause's finding.
         let findings_before = self.result.findings.len();
         let mut findings = Vec::new();
         if outcome.verdict.status() == Status::Failed && !outcome.accepted {

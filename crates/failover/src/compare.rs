@@ -1,4 +1,5 @@
-//! Asks the authorizer which requests a principal may make in the lost Region, and which of those in each other one.
+//! Finds a principal's *uses* of a key, and asks the authorizer whether each would still work after a failover. A use
+//! is a request that is allowed in the *lost* Region, whose outage is being checked. The other Regions *survive*.
 //!
 //! For example, a role may decrypt in the lost Region with the encryption context `tenant=a` or `tenant=b`, but in the
 //! one surviving Region only with the first. [`Comparison::uses`] then returns two [`Use`]s, whose decisions are
@@ -8,8 +9,10 @@
 //! concern both. A *probe* is a request to try, without its principal, operation and key. A *doubt* is a reason why the
 //! probes may not show everything.
 //!
-//! Two shortcuts keep this fast. Operations that the same rules cover are decided once. Keys whose rules have the same
-//! effect for a principal share their result.
+//! Two shortcuts keep this fast. Operations that the same rules cover form a *class*, and are decided once. Keys whose
+//! rules have the same effect for a principal share their result.
+//!
+//! The code also uses these terms:
 //!
 //! - A *location* is a set of values for the conditions that depend on where the client runs, such as `aws:SourceVpce`.
 //! - A *recorded* call is a real one that has succeeded on the cluster.
@@ -87,7 +90,8 @@ impl Comparison<'_> {
         [&self.lost].into_iter().chain(&self.survivors)
     }
 
-    /// Returns the principal's uses of `operations`, which must be the same for all keys of one type.
+    /// Returns the principal's uses of `operations`. Because results are cached, the caller must pass the same
+    /// `operations` for all keys of one type.
     pub(crate) fn uses(&self, operations: Operations, cache: &mut Cache) -> Rc<[Use]> {
         let evaluate = || -> Rc<[Use]> {
             let mut uses = Vec::new();
@@ -98,7 +102,8 @@ impl Comparison<'_> {
             uses.into()
         };
 
-        // A signature lacks the recorded calls, and has the lost key's aliases only if that side's own rules test them.
+        // Bypass the cache if its key would miss an input. A signature lacks the recorded calls, and has the lost key's
+        // aliases only if that side's own rules test them.
         if self.calls.is_some() || self.reads_key_of(|origin| origin == Origin::Alias) {
             return evaluate();
         }

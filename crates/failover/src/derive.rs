@@ -4,13 +4,16 @@
 //! For example, a statement requires the encryption context `tenant=a` in one Region, and `tenant=b` in the other.
 //! There are then four probes: one without a context, and one each with `tenant=a`, `tenant=any-other` and `tenant=b`.
 //!
-//! Each *field* of the request that a statement or grant tests gets the values that any side names, a value that none
-//! names, and no value. The probes are all combinations of these. For equality conditions and for nested or disjoint
-//! patterns, every possible request is decided like one of the probes. In every other case, the result has a [`Doubt`].
+//! A *rule* is a policy statement or a grant. A *field* is a part of the request that a rule can test, such as the
+//! alias or one pair of the encryption context. Each tested field gets the values that any side names, a value that
+//! none names, and no value. The probes are all combinations of these. For equality conditions and for nested or
+//! disjoint patterns, every possible request is decided like one of the probes. In every other case, the result has a
+//! [`Doubt`].
 //!
 //! A field is *local* if its value depends on where the client runs, as `aws:SourceVpce` does. All others are
-//! *portable*. A *rule* is a statement or a grant, and its *witness* is a probe that is built to meet its conditions.
-//! The *lost* side is in the Region whose loss is checked, and the *survivors* are the other sides.
+//! *portable*. A rule's *witness* is a probe that is built to meet its conditions. A condition key's [`Origin`] says
+//! what supplies its value, such as the client or the service through which it calls. The *lost* side is in the Region
+//! whose loss is checked, and the *survivors* are the other sides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +31,7 @@ use crate::values::{
 /// The most combinations that are tried for one principal, key and operation.
 const COMBINATIONS_MAX: usize = 4096;
 
-/// The reason why the check cannot decide whether a request survives. A text is a lowercase condition key.
+/// The reason why the check cannot decide whether a request survives. Each `String` is a lowercase condition key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Doubt {
     /// The value depends on where the client runs.
@@ -85,6 +88,7 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
         accounts.extend(condition.values.iter().cloned());
     }
 
+    // Gather each field's values from the rules of all sides, and combine them.
     let mut derivation = Derivation {
         lost,
         operation,
@@ -102,7 +106,7 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
     derivation.finish()
 }
 
-/// Returns whether the principal's requests can differ in a lowercase condition key.
+/// Returns whether the condition key `key`, in lowercase, can have different values in the principal's requests.
 pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
     match origin(key) {
         Origin::Fixed => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
@@ -241,7 +245,8 @@ impl Derivation<'_> {
         values
     }
 
-    /// Respells each invented value that matches a pattern only by the accident of its letters, as with `*-*`.
+    /// Adds other spellings of the invented value `any-other` where a pattern tells them apart. For example, it matches
+    /// `*-*` only by accident, so a spelling without a hyphen is needed too.
     fn add_spellings(&mut self) {
         for (field, patterns) in &self.patterns {
             let Some(values) = self.choices.get_mut(field) else {

@@ -1,9 +1,11 @@
-//! Merges the failures that have the same cause into one finding.
+//! Builds the findings of `keyrum failover check`, which asks whether the requests that work in one Region would work
+//! in another if the first were *lost*. Failing requests that have the same cause become one *finding*.
 //!
 //! For example, two roles share a managed policy that names only the primary key's ARN. `key_check` adds a [`Failure`]
 //! for each role, both with the same [`Diagnosis`]. They become one [`Finding`], which lists both roles and one fix.
 //!
-//! `keyrum failover check` also adds findings to a finished [`Report`], for what it could not load from a template.
+//! The command also adds a finding to the finished [`Report`] for each *gap*: a resource that matters, but that it
+//! could not load from a CloudFormation template.
 //!
 //! An *outage* is the result for one lost Region. A finding is *unchecked* if the check cannot decide whether its
 //! requests survive that loss, and *broken* if they do not.
@@ -185,7 +187,8 @@ impl Report {
         self.add_gap(reason, fix, source, |key| key.key_id == key_id);
     }
 
-    /// Adds an unchecked finding to each key that `affects` selects, unless the user has accepted that key.
+    /// Adds an unchecked finding to each key that `affects` selects, unless the user has chosen to accept all findings
+    /// about that key. Such a key no longer has a Region in which all of its uses are known to work.
     fn add_gap(&mut self, reason: &str, fix: &str, source: &Source, affects: impl Fn(&KeyResult) -> bool) {
         let diagnosis = Diagnosis {
             cause: Cause::UnknownPolicy,

@@ -1,7 +1,8 @@
 //! Runs the software of the simulated machines, one time step after another.
 //!
-//! A *host* is the machine of a node, of some clients or of the operator. The run adds each host with a function that
-//! creates its main task, and calls `Hosts::step` to let 2 ms pass. Fault injection calls `kill` and `restart`.
+//! A *host* is one simulated machine. It runs a node, some clients, or the *operator*, which performs admin procedures
+//! such as adding a node. A simulation adds each host with a function that creates its main task, and calls
+//! `Hosts::step` to let 2 ms pass. Fault injection calls `kill` and `restart`.
 //!
 //! All machines share one Tokio runtime with a paused clock, so a step costs nothing for a machine that is idle. Only
 //! if clocks must run at different rates does each machine get a runtime of its own. A crash drops the tasks of the
@@ -122,8 +123,8 @@ impl Hosts {
         self.runtimes[self.hosts[name].runtime].next_step_ms.set(ms);
     }
 
-    /// Calls `deliver` to deliver the network's segments, and then runs every task that is due within one step. A
-    /// task's panic propagates to the caller.
+    /// Calls `deliver` to hand the data that has crossed the simulated network to its sockets, and then runs every task
+    /// that is due within one step. A task's panic propagates to the caller.
     pub(crate) fn step(&self, deliver: impl FnOnce()) {
         let mut deliver = Some(deliver);
         for paused in &self.runtimes {

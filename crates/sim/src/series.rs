@@ -1,7 +1,8 @@
 //! Aggregates the verdicts of many runs, one for each seed.
 //!
 //! `keyrum lab sim --seeds` adds each run's verdict to a [`Series`] as it arrives, and prints the series at the end. A
-//! *verdict* is the result of one run, and a *finding* is a reason why it did not pass.
+//! *verdict* is the result of one run, and a *finding* is a reason why it did not pass. An *effect* of a fault is one
+//! occasion on which it acted, such as a partition dropping data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,8 +22,10 @@ pub struct Series {
     regions: usize,
     tally: SeedTally,
     simulated_ms: u64,
+    /// The longest time that a cluster took to recover after its faults had ended.
     longest_healing_ms: u64,
     metrics: RunMetrics,
+    /// The parts of responses that no checker verified, by operation.
     unchecked: BTreeMap<String, Unchecked>,
     /// The total wall-clock time of the runs.
     pub wall_time: Duration,
@@ -187,6 +190,8 @@ impl fmt::Display for Series {
 
         write_metrics(&self.metrics, self.regions, f)?;
         write_unchecked(&self.unchecked, f)?;
+
+        // `replicas` means Raft nodes here, as in the check `replicas-agree`. A digest is a hash of a node's state.
         let digests = self.metrics.digests_compared;
         writeln!(f, "  replicas: {digests} digests compared")
     }

@@ -1,14 +1,16 @@
 //! Switches safety mechanisms off on simulated nodes, and counts their *skips*: the occasions on which they would have
 //! acted.
 //!
-//! For example, `keyrum lab sim --without pre-vote` shows what the pre-vote protects against. The run's setup creates
-//! one `SwitchedOff`, and each node receives `Switches` that lead to it. Production code asks them whether a mechanism
-//! is off, and reports each skip. A run is inconclusive if a mechanism that is off has no skips. The switches also
-//! carry the scenario's limits on the size of batches.
+//! For example, `keyrum lab sim --without pre-vote` shows what the pre-vote protects against. If a mechanism that is
+//! off has no skips, the run has shown nothing about it, and is *inconclusive*.
 //!
-//! A run with a script keeps its mechanisms until the script begins, so that it starts from the same cluster as the run
-//! with them. The state machine's mechanisms are off from the start, because nodes apply an entry at different times
-//! and must decide it alike.
+//! All nodes share one `SwitchedOff`. Each node reaches it through its own `NodeSwitchboard`, which production code
+//! holds as `Switches`. That code asks whether a mechanism is off, and reports each skip. It also asks for the size
+//! limits of batches, such as the entries in one AppendEntries RPC, which a run may lower.
+//!
+//! A run may have a *script*, a fixed sequence of requests and faults. The mechanisms then stay on until the script
+//! begins, so that it finds the same cluster with and without `--without`. The state machine's mechanisms are off from
+//! the start, because nodes apply an entry at different times and must decide it alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Explains a request that the lost Region authorizes, and a surviving one does not. `key_check` calls it.
+//! Explains why a request that works today would be denied after a failover, and proposes a fix. The request is allowed
+//! in the *lost* Region, whose outage is being checked, but not in a *surviving* one. `key_check` calls this module.
 //!
 //! For example, a role's policy allows Decrypt only on the primary key's ARN. That statement is a *near miss* for the
 //! replica: it has the right principal and action, but another resource. The reason is then that it "names only the
@@ -80,7 +81,7 @@ impl Denial<'_> {
         causes
     }
 
-    /// Returns the principal's layers that must add an Allow, if the surviving key names the principal in this way.
+    /// Returns the principal's layers that need an Allow and have none, if the surviving key names it as `named` says.
     fn lacking_layers(&self, named: PrincipalMatch) -> Vec<Layer> {
         let side = self.side;
         let lacks_allow = |layer| side.strongest_allow(layer, self.operation, self.after).is_none();
@@ -154,8 +155,10 @@ impl Denial<'_> {
     /// Returns the statement of the surviving key's policy that comes closest to doing the work of `model`.
     fn closest_statement(&self, model: &Rule, named: PrincipalMatch) -> Option<&Rule> {
         let member = self.side.member;
+
+        // A *copy* has the model's actions and conditions, but may name other principals or resources. A statement that
+        // the lost key has too is there for another purpose, unless it is the model's copy.
         let is_copy = |rule: &Rule| rule.effect_id == model.effect_id;
-        // A statement that the lost key has too is there for another purpose, unless it is the model's copy.
         let has_other_purpose =
             |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.effect_id == rule.effect_id);
 

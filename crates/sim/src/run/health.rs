@@ -12,8 +12,11 @@
 //! - `leases`: no node is elected while an earlier leader still holds its lease.
 //! - `identity-order`: a Region applies the changes to accounts, users and roles in order.
 //!
-//! `check_liveness` runs the first three periodically. `leases` runs at each election, and `identity-order` whenever
-//! the state of one of several Regions has advanced.
+//! `check_liveness` in `liveness.rs` runs the first three periodically. `leases` runs at each election, and
+//! `identity-order` whenever a Region's state has advanced in a run with several Regions. `check_ready_and_uniform` is
+//! part of the `healed` check, which runs after the faults have ended.
+//!
+//! The checks are off, and `Run::health` is `None`, during a *disaster*: a last phase in which a Region loses data.
 //!
 //! A *lease* lets a leader serve reads without asking its followers. An *allowance* is extra time that a check grants a
 //! cluster with long timeouts or slow links. `Run::instability` is set if the scenario's timing cannot keep a leader.
@@ -198,8 +201,8 @@ impl Run {
         Err(in_region(winner.region, Finding::new("leases", message)))
     }
 
-    /// Returns whether the run stays within the assumptions of leases, and does not set out to show a stale read
-    /// itself.
+    /// Returns whether the `leases` check applies. It does not if faults break the assumptions of leases, or if the
+    /// scenario may be meant to show a stale read, because it has a script or expects a check to fail.
     fn must_leases_hold(&self) -> bool {
         let speeds = || self.plan.iter().filter_map(|fault| fault.clock_rate());
         let rate_ratio = speeds().fold(1.0, f64::min) / speeds().fold(1.0, f64::max);

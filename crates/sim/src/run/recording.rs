@@ -1,11 +1,11 @@
-//! Records the requests, faults, leaders and multi-Region key states of a run, and turns them into the `Experiment`
-//! that the checkers and the report read.
+//! Records the requests, faults, leaders and multi-Region key states of a run, and turns them into an `Experiment`: the
+//! complete record of a run, which the checkers and the report read.
 //!
 //! The clients record their requests through the shared `Recorder`. The main loop and fault injection add their
 //! observations as they happen, and the end of the run calls `take_experiment`.
 //!
-//! A fault's *number* is its index in the run's plan, and its *window* is the record of when it began and ended. A
-//! *member* of a multi-Region key is its primary or one of its replicas.
+//! The *plan* is the list of a run's faults. A fault's *number* is its index there, and its *window* is the record of
+//! when it began and ended. A *member* of a multi-Region key is its primary or one of its replicas.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub(crate) struct Recording {
     pub(crate) beyond_fault_model: Option<String>,
     /// The names of the Regions in which that has happened.
     pub(crate) regions_beyond_fault_model: BTreeSet<String>,
-    /// When all Regions began to enforce key policies. A script waits for this before it starts.
+    /// When all Regions began to enforce key policies. A scenario's script of requests waits for this before it starts.
     pub(crate) policies_from_us: Rc<Cell<Option<u64>>>,
     /// When the final reads began, after the cluster had healed.
     pub(crate) final_reads_from_us: Option<u64>,
@@ -174,13 +174,14 @@ impl Run {
     pub(crate) fn take_experiment(&mut self) -> Experiment {
         let mut recording = std::mem::take(&mut self.recording);
         for (number, index) in &recording.fault_indexes {
-            // A random fault that had no effect does not count against the run, because the `exercised` check only
-            // requires enough effects in total. Every fault that a scenario lists must take effect.
+            // Attach each fault's number of effects. A random fault that had no effect does not count against the run,
+            // because the `exercised` check only requires enough effects in total. A `scheduled` fault, which the
+            // scenario lists, must take effect, so it keeps a count of 0.
             let count = self.effects.count(*number);
             let window = &mut recording.faults[*index];
             window.effects = (count > 0 || window.scheduled).then_some(count);
         }
-        // `complete_verdict` still needs to know which faults began.
+        // `complete_verdict` in `final_checks.rs` runs later, and still needs to know which faults began.
         self.recording.fault_indexes.clone_from(&recording.fault_indexes);
         let mut experiment = recording.into_experiment();
 

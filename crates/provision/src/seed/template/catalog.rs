@@ -1,8 +1,9 @@
-//! Describes what the loaded templates define, and where: stacks, outputs, logical IDs and the lines of policies.
+//! Describes what the loaded CloudFormation templates define, and where: stacks, outputs, logical IDs and the lines of
+//! policies.
 //!
-//! A *logical ID* is a resource's name in its template. The translation fills in the [`Catalog`], and `install`
-//! compares the cluster with it. The ready file lists its stacks, and `keyrum failover` uses it to give the template
-//! line of each finding.
+//! A *logical ID* is a resource's name in its template. The [`Catalog`] is filled in while the templates are translated
+//! into keys and identities, and `install` compares the cluster with it. The ready file lists the catalog's stacks, and
+//! `keyrum failover` uses it to give the template line of each finding.
 //!
 //! The *ready file* (`--ready-file`) describes a running cluster to the user's scripts. Keyrum *loads* the resources of
 //! KMS and IAM, and *skips* all others.
@@ -87,7 +88,8 @@ pub struct LoadedResource {
     pub arn: String,
     /// Whether its `DeletionPolicy` keeps the resource when it leaves the template.
     pub is_retained: bool,
-    /// Whether SAM generates the resource for a state machine. Data of version 1.4 lacks such roles.
+    /// Whether this is a role that SAM generates for a Step Functions state machine. Keyrum 1.4 did not generate such
+    /// roles, so a cluster that it seeded lacks them.
     pub is_state_machine_role: bool,
     /// The line of the logical ID.
     pub at: Position,

@@ -1,10 +1,12 @@
-//! Checks the declaration of a resource, and evaluates the properties of one that Keyrum loads.
+//! Checks how a CloudFormation template declares a resource. For the resources that Keyrum *loads*, which are those of
+//! KMS and IAM, it also evaluates the functions in the properties, such as `Ref` and `Fn::Sub`.
 //!
 //! `template` makes an [`Evaluated`] of each KMS and IAM resource, which `keys` and `identities` then translate. The
 //! *attributes* of a resource are the fields beside its `Type`, such as `Properties` and `DependsOn`.
 //!
-//! A `Scope` evaluates the values of one stack. A value is *unknown* if only a deployment would know it. A resource
-//! with a `sam_owner` is a role that SAM generates, and shares the definition of its function or state machine.
+//! A `Node` is a value of the template with its line, not a Raft node. A `Scope` evaluates the values of one stack. A
+//! value is *unknown* if only a deployment would know it. A resource with a `sam_owner` is a role that SAM generates,
+//! and shares the definition of its function or state machine.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +76,7 @@ pub(super) struct Evaluated<'a> {
 }
 
 impl<'a> Evaluated<'a> {
-    /// Evaluates a resource's properties, which must be among `known`.
+    /// Evaluates a resource's properties, whose names must be in the space-separated list `known`.
     pub(super) fn new(scope: Scope<'a>, resource: &'a Resource, known: &str) -> Result<Self> {
         let empty = resource.node.at.node(Value::Null);
         let properties = resource.node.get("Properties")?.unwrap_or(&empty);

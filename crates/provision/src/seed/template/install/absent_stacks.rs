@@ -1,4 +1,5 @@
-//! Protects the *absent* stacks: those that an earlier start loaded, but this one does not.
+//! Protects the resources of *absent* stacks: CloudFormation stacks that an earlier launch of Keyrum loaded, but this
+//! one does not.
 //!
 //! Suppose that the stack `app` defines a role, and the stack `extras` gives it a policy. If only `app` is loaded, the
 //! policy seems to have been removed, and `--update-stacks` would delete it. `install` calls [`protect`], which rejects
@@ -8,8 +9,8 @@
 //! `inline policy audit`. An identity's parts also name its *companions*, the stacks that were loaded with it, such as
 //! `stack extras@us-east-1`. An update removes none of its policies while a companion is absent.
 //!
-//! A *start* is one launch of Keyrum. An *identity* is a role, user or managed policy. A resource's `root` is the name,
-//! Region and account of its top-level stack.
+//! An *identity* is a role, user or managed policy. A resource's `root` is the name, Region and account of its
+//! top-level stack.
 
 use std::collections::BTreeSet;
 
@@ -35,9 +36,12 @@ pub(super) fn companions(catalog: &Catalog, account: AccountId) -> BTreeSet<Stri
     stacks.map(|stack| companion(&stack.root)).collect()
 }
 
-/// Leaves each existing resource of an absent stack with that stack. Fails if an `update` would change such a resource,
-/// or remove a policy that such a stack may have given. `earlier` is the record of earlier starts, `wanted` has the
-/// resources of the loaded templates, and `recorded` is the new record.
+/// Keeps an absent stack as the recorded owner of its existing resources, even if a loaded stack defines them too. With
+/// `update` (`--update-stacks`), fails instead on such a resource, and on the removal of a policy that an absent stack
+/// may have given.
+///
+/// `regions` shows what exists in the cluster. `earlier` is the record of earlier launches, `wanted` has the resources
+/// of the loaded templates, and `recorded` is the new record, which this function corrects.
 pub(super) fn protect(
     regions: &Regions<'_>,
     catalog: &Catalog,
