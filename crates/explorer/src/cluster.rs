@@ -1,7 +1,11 @@
-//! The explorer's private cluster: `keyrum dev` in a child process. `explore` starts one for each parallel job. The
-//! child stops when its standard input closes, so it never outlives this process.
+//! Starts and stops the explorer's private cluster: `keyrum dev` in a child process.
 //!
-//! A started cluster writes a *ready file*, which is JSON with its endpoint, its Regions and their nodes.
+//! The *explorer* (`keyrum lab explore`) reruns a user's command with one fault at a time, and starts one cluster for
+//! each parallel job. The child stops when its standard input closes, so it never outlives this process.
+//!
+//! A started cluster writes a *ready file*, which is JSON with its endpoint, its Regions and their nodes. The user's
+//! command gets a copy that names the explorer's own endpoint. Unless `--regions` fixes the list, a further Region
+//! starts on *first use*, when a request first names it.
 
 use std::ffi::OsString;
 use std::io::{Read as _, Seek as _};
@@ -58,7 +62,8 @@ pub(crate) struct DevCluster {
     ready: Value,
     /// Whether `--regions` lists all Regions, so that none starts on first use.
     has_fixed_regions: bool,
-    /// Whether the cluster has loaded seed files. Keyrum's client libraries require that if a test names any.
+    /// Whether the cluster has loaded seed files, which define its initial keys. Keyrum's client libraries check this
+    /// if a test asks for seed files.
     has_seed_files: bool,
 }
 
@@ -72,6 +77,7 @@ impl DevCluster {
         let ready_file = std::env::temp_dir().join(format!("keyrum-explore-{}.json", hex(&random)));
         let mut output = tempfile::tempfile()?;
 
+        // Launch this binary again, as `keyrum dev`.
         let mut command = Command::new(std::env::current_exe()?);
         // Remove inherited settings, so that a replay command describes the cluster completely.
         let settings = std::env::vars_os().map(|(name, _)| name);
@@ -83,6 +89,7 @@ impl DevCluster {
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output.try_clone()?);
         let mut child = command.process_group(0).spawn()?;
 
+        // Wait for the ready file. If the child exits first, report its last message.
         while !ready_file.exists() {
             if child.try_wait()?.is_some() {
                 let mut text = String::new();
@@ -93,6 +100,7 @@ impl DevCluster {
             sleep(POLL_INTERVAL).await;
         }
 
+        // Read where the cluster listens and keeps its data.
         let ready: Value = serde_json::from_slice(&std::fs::read(&ready_file)?)?;
         let url = ready["endpoint"]
             .as_str()

@@ -1,11 +1,12 @@
-//! The distinct cryptographic calls that have succeeded on a cluster.
+//! Holds the distinct cryptographic calls that have succeeded on a cluster, so that `keyrum failover check` can test
+//! whether they would still succeed after the loss of a Region.
 //!
-//! `keyrum-control` adds the calls before a check. `compare` repeats each of them in the surviving Regions, as a
-//! [`Probe`]: a request without its principal, operation and key. `key_check` also learns of principals here that no
-//! policy names.
+//! `keyrum-control` fills [`RecordedCalls`] from the cluster's *record*, its list of recent API calls. Each call
+//! becomes a [`Probe`]: a request without its principal, operation and key. `compare` tries each probe in the surviving
+//! Regions. The calls also show `key_check` callers that no policy names.
 //!
 //! A *declared* user or role is one that has been created in the cluster. A caller can also act as an *undeclared*
-//! role.
+//! role, which nobody has created.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ pub(crate) struct Calls {
     pub(crate) with_session_policy: Operations,
 }
 
-/// The calls that the check repeats in addition to the requests that it derives.
+/// The calls that the check repeats, in addition to the requests that it derives from policies and grants.
 #[derive(Default)]
 pub struct RecordedCalls {
     /// The calls by key ARN and by caller. A role stands for its sessions.
@@ -44,7 +45,8 @@ impl RecordedCalls {
         context: BTreeMap<String, String>,
         decision: &CallDecision,
     ) {
-        // The record lacks the destination's encryption context.
+        // Only the source half of a ReEncrypt can be repeated, because the record lacks the destination's encryption
+        // context.
         let action = if operation == "ReEncrypt" { "ReEncryptFrom" } else { operation };
         let operation = GrantOperation::from_name(action).filter(|action| Operations::all().has(*action));
         let (Some(operation), Some(key_arn)) = (operation, &decision.key_arn) else {
@@ -62,12 +64,14 @@ impl RecordedCalls {
             conditions: BTreeMap::new(),
         };
 
+        // Remember a caller that is not a declared user or role.
         let caller = decision.undeclared_role.as_ref().unwrap_or(&decision.principal);
         let is_root_or_service = !caller.contains('/');
         if decision.undeclared_role.is_some() || is_root_or_service {
             self.others.entry(key_arn.clone()).or_default().insert(caller.clone());
         }
 
+        // File the probe under its key and caller.
         let calls = self.by_key.entry(key_arn.clone()).or_default().entry(short_name(caller)).or_default();
         let operations = Operations::from_iter([operation]);
         *calls.requests.entry(probe).or_default() |= operations;

@@ -1,11 +1,13 @@
-//! What the user asks to check, and the keys and principals that its selectors match.
+//! Works out which keys, principals and operations the user wants `keyrum failover check` to examine. That command
+//! finds the requests that would stop working if a Region were lost.
 //!
 //! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`. `check` resolves
 //! them all into a [`Selection`] against the state of each Region (its *site*), and `key_check` consults the result. A
 //! selector that matches nothing is an error, so that a misspelled name cannot make the check pass.
 //!
-//! A *use* is a request that succeeds in the lost Region. A *standby role* takes over from another role in a failover.
-//! A *logical ID* is a resource's name in a CloudFormation template.
+//! A *use* is a request that succeeds in a Region before it is lost. The user can *accept* that some uses break, so
+//! that they do not fail the check. A *standby role* takes over from another role in a failover. A *logical ID* is a
+//! resource's name in a CloudFormation template.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -185,8 +187,11 @@ impl Selection {
 
     /// Returns the principals that can make a principal's requests in a surviving Region, the expected one first.
     ///
-    /// A standby role replaces its role. If a standby Region is lost instead, the work returns to the original role.
-    /// `has_primary` says whether the surviving Region has the primary key.
+    /// `has_primary` says whether the surviving Region has the primary key. If `app-dr` is the standby role of `app`:
+    ///
+    /// - For `app`, the result is `app-dr`. Without `--lose`, `app` itself comes first where the primary key is.
+    /// - For `app-dr`, it is `app` and then `app-dr`, because the work returns to the original role.
+    /// - For any other principal, it is that principal.
     pub(crate) fn successors<'a>(&'a self, name: &'a String, has_primary: bool) -> impl Iterator<Item = &'a String> {
         let standby = self.standby.get(name);
         // Without `--lose`, the primary key's Region may be where the role itself works.

@@ -1,4 +1,5 @@
 //! Collects the rules that decide whether one principal may use one key in one Region, and evaluates requests there.
+//! `keyrum failover check` compares the answers between Regions, to find what breaks if one is lost.
 //!
 //! For example, a multi-Region key is in us-east-1 and eu-west-1. In both key policies, statement 1 allows everything
 //! to the account. Only in us-east-1, statement 2 allows Decrypt to `role/orders`, which has no policy of its own. That
@@ -47,7 +48,8 @@ pub(crate) struct Member<'s> {
     pub(crate) aliases: Vec<String>,
     /// The rules of the key policy and the grants, including statements about other resources.
     pub(crate) rules: Vec<Rc<Rule>>,
-    /// Equal for keys of the same Region, account, spec, usage, origin and multi-Region role.
+    /// A number that is equal for keys of the same Region, account, spec, usage, origin and multi-Region role. It comes
+    /// from the site's *interner*, which gives equal texts equal numbers.
     kind_id: usize,
 }
 
@@ -95,7 +97,8 @@ impl<'s> Member<'s> {
         self.key.tags.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))
     }
 
-    /// Returns the owner's root user, and the principals that the chosen rules name, also in their conditions.
+    /// Returns the owner's root user, and the principals that are named by the rules for which `is_chosen` holds. A
+    /// principal that only a condition names is left out if it is *unresolved*: no request can be authorized as it.
     pub(crate) fn principals(&self, is_chosen: impl Fn(&Rule) -> bool) -> BTreeSet<String> {
         let owner = self.key.account;
         let is_resolved = |name: &String| self.site.actor(name, owner).standing != Standing::Unresolved;
@@ -221,7 +224,8 @@ impl<'s> Side<'s> {
         self.actor.caller.account != self.member.key.account
     }
 
-    /// Returns whether the key leaves some request to the principal's identity policies.
+    /// Returns whether an Allow rule of the key defers to the principal's identity policies, because it names only the
+    /// account or the principal is in another account.
     pub(crate) fn delegates(&self, operation: GrantOperation) -> bool {
         self.rules_for(operation).any(|(rule, named)| {
             rule.layer == Layer::Key && !rule.is_deny && (self.is_cross_account() || named == PrincipalMatch::Account)
@@ -260,7 +264,8 @@ impl<'s> Side<'s> {
         properties
     }
 
-    /// Appends numbers that stand for every input of this side's decisions. `compare` caches its results under them.
+    /// Appends this side's *signature*: numbers that stand for every input of its decisions. Sides with equal
+    /// signatures decide alike, so `compare` uses them as the key of its cache.
     pub(crate) fn write_signature(&self, signature: &mut Vec<usize>) {
         let properties = self.tested_properties();
         let properties_id =

@@ -1,12 +1,13 @@
-//! Sums up the findings, and formats the report. `check` ends with [`Report::conclude`], and the command calls it again
-//! after it has added findings of its own.
+//! Sums up and formats the report of `keyrum failover check`, which says which keys stop working if a Region is lost.
+//! `check` ends with [`Report::conclude`], and the CLI calls it again after it has added findings of its own.
 //!
 //! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then a table
 //! with the keys' names on the left and their findings on the right. The other modules use [`list`], [`count`] and
 //! [`actions`] in their sentences.
 //!
-//! A *finding* is one cause for which keys break or are *unchecked*, which means that the check cannot decide. An
-//! *outage* is the result for one lost Region, and a *probe* holds the details of an example request.
+//! A *finding* is one cause for which keys break or are *unchecked*, which means that the check cannot decide. A key is
+//! *accepted* if the user tolerates its failures, as with `--accept-key`. An *outage* is the result for one lost
+//! Region, and a *probe* holds the details of an example request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,8 +87,10 @@ impl Outage {
         format!("If {} is lost, {result}.", self.lost)
     }
 
-    /// Returns each finding under the first key that it affects, and then the other keys.
+    /// Returns the lines of the table: each finding under the first key that it affects, and then the keys without
+    /// findings.
     fn lines(&self) -> Vec<String> {
+        // Show each finding once, and name the other keys that it affects.
         let names = BTreeMap::from_iter(self.keys.iter().map(|key| (&key.arn, key.name.as_str())));
         let mut rows = Vec::new();
         let mut shown = BTreeSet::new();
@@ -117,6 +120,7 @@ impl Outage {
             more => rows.push(("...", format!("{} without findings, which --json lists", count(more, "more key")))),
         }
 
+        // Align the two columns.
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         rows.iter().map(|(name, text)| format!("{name:width$}  {text}")).collect()
     }

@@ -1,4 +1,5 @@
-//! The disasters with which a run can end. `keyrum lab sim --disaster` names one, and `run/disaster.rs` carries it out.
+//! The disasters with which a simulation can end, to test the procedures for recovery. `keyrum lab sim --disaster`
+//! names one, and `run/disaster.rs` carries it out.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,9 @@
 //! Generates the HTML report of an exploration (`keyrum lab explore --output`), which reruns a user's command with one
 //! fault at a time. The report fills in the template `page.html`, and needs no JavaScript.
 //!
-//! It shows a matrix with one row per KMS call and one column per fault. Each cell is a *case*, and failed cases with
-//! the same cause form a *finding*.
+//! The *baseline* is the run without a fault. The report shows a matrix with one row per KMS call and one column per
+//! fault. Each cell is a *case*, the run with that fault at that call, and its [`Verdict`] says how it ended. Failed
+//! cases with the same cause form a *finding*.
 
 use std::fmt::Write;
 
@@ -13,12 +14,14 @@ use super::{Case, Exploration, Fault, Finding, Verdict};
 
 /// Returns the report of an exploration as a complete HTML file.
 pub(crate) fn report(exploration: &Exploration) -> String {
+    // The headline is shared with the lab's other reports, which state whether a check holds.
     let overall_verdict = match exploration.status() {
         Status::Passed => CheckVerdict::True,
         Status::Inconclusive => CheckVerdict::Unknown,
         Status::Failed => CheckVerdict::False,
     };
 
+    // Build the lists and the rows that explain the result, the verdicts and the faults.
     let list_item = |text: &String| format!("<li>{}</li>", Html(text));
     let reasons = exploration.reasons.iter().chain(&exploration.notes);
     let verdicts = exploration.unusual_verdicts().into_iter();
@@ -64,6 +67,7 @@ fn cell(case: &Case) -> String {
         return format!("<td class=\"failed\"><a href=\"#finding-{number}\">{label}</a></td>");
     }
 
+    // Choose the CSS class. `open` marks a case that has no conclusive result.
     let class = if case.verdict == Verdict::Passed {
         "passed"
     } else if case.status() == Status::Inconclusive {

@@ -1,13 +1,16 @@
-//! Installs a deployment's identities and seed files before a run begins. The main loop calls `install_deployment`
-//! before its first step.
+//! Creates a simulated cluster's initial identities and keys before a *run* (one simulation) begins. The main loop
+//! calls `install_deployment` before its first step.
 //!
 //! A *deployment* describes a cluster: its Regions, its settings and its contents. The contents are the *identities*,
 //! which are accounts, users and roles, and the keys that its *seed files* define. Those files have nothing to do with
 //! the run's seed, which is a number.
 //!
-//! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with
-//! every mechanism. The run then starts them from the same disks. Its times, faults and measurements therefore do not
-//! depend on how long the installation took. The seed determines both parts.
+//! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with no
+//! safety mechanism switched off. The run then starts them from the same disks. Its times, faults and measurements
+//! therefore do not depend on how long the installation took. The run's seed makes the installation repeatable too.
+//!
+//! A *machine* is a simulated host for one node. A *scenario* describes a run's cluster, clients and faults, and a
+//! *script* is a fixed sequence of steps that a run can follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -85,12 +88,14 @@ pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec
 }
 
 impl Run {
-    /// Puts the deployment's contents on the disks of the machines, which have not run yet.
+    /// Puts the deployment's contents on the disks of the machines, which have not run yet. `provision` is the
+    /// installer, which creates the identities and keys.
     pub(super) fn install_deployment(&mut self, provision: Option<&Arc<dyn Provision>>) -> Result<(), Finding> {
         if !self.machines[0].cluster.deployment.has_contents() {
             return Ok(());
         }
 
+        // Install on temporary machines that share the disks of the run's machines.
         let provision = provision.expect("a deployment with seed files or identities needs `SimOptions::provision`");
         let mut installation = Installation::start(self);
         let identities = installation.provision(provision.clone());
@@ -110,6 +115,7 @@ impl Run {
 
     /// Tells the checks and the script which keys and roles exist.
     fn note_contents(&mut self, installation: &Installation, identities: IdentityList) -> Result<(), Failure> {
+        // Note each Region's last log index and its keys. Reject a key that is the primary in two Regions.
         let services = installation.services().ok_or("a node has stopped")?;
         let mut primary_regions = BTreeMap::new();
         for (machine, service) in self.machines.iter().zip(services) {
@@ -140,6 +146,7 @@ impl Run {
         }
         self.seeded.other_accounts.remove(&cluster::account());
 
+        // Log the result, and pass the identities on.
         let count = self.cluster_map.seeded_keys.borrow().len();
         self.trace.line("run", format_args!("the deployment is installed, with {count} keys"));
         if let Some(script) = &self.script {
@@ -163,6 +170,7 @@ struct Installation {
 impl Installation {
     /// Starts a node on each disk of the run's machines. These nodes have their own time and network, and no trace.
     fn start(run: &Run) -> Self {
+        // Copy the run's settings, without its faults and its scenario.
         let time = SimTime::default();
         let effects = EffectCounts::default();
         let original = &run.machines[0].cluster;
@@ -181,6 +189,7 @@ impl Installation {
             ..original.clone()
         };
 
+        // Start the nodes.
         let has_own_clocks = false;
         let mut hosts = Hosts::new(run.seed, has_own_clocks);
         let mut machines = Vec::new();
@@ -192,6 +201,7 @@ impl Installation {
             machines.push(machine);
         }
 
+        // Connect the *operator*, the simulated administrator that runs the installer, to the new network.
         let mut world = run.operator.world.clone();
         world.network = Arc::new(SimNetwork {
             host: operator::HOST.into(),

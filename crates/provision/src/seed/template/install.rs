@@ -1,22 +1,23 @@
-//! Installs the templates in a running cluster, and compares what exists with them.
+//! Creates the resources of CloudFormation templates in a running cluster, and reports or resolves the differences
+//! between the templates and what already exists.
 //!
-//! `apply` takes an [`Installation`] through these steps at every start and reset:
+//! A *stack* is one loaded template, and the *catalog* lists the stacks and their resources. Here, an *identity* is
+//! only a role, user or managed policy. A *key seed* describes a key to create, with its aliases and replicas.
+//!
+//! At every *start* (launch of Keyrum) and every reset of the cluster, `seed/apply.rs` takes an [`Installation`]
+//! through these steps:
 //!
 //! 1. [`begin`](Installation::begin) stores the *record* in every Region. It lists the resources that belong to the
 //!    stacks, so that a later start can tell what was removed.
-//! 2. The caller creates the missing keys, aliases and replicas, as for any seed file.
-//! 3. [`converge`](Installation::converge) creates the missing roles, users and managed policies. The new keys then get
-//!    their policies, which bind to the roles' unique IDs. A key without a stored policy is *unfinished*, so the next
-//!    start completes an interrupted load.
+//! 2. The caller creates the missing keys, aliases and replicas from the key seeds.
+//! 3. [`converge`](Installation::converge) creates the missing identities. Only then do the new keys get their
+//!    policies, because a key policy refers to a role by its unique ID. A key without a stored policy is *unfinished*,
+//!    and the next start completes it if this one is interrupted.
 //! 4. [`finish`](Installation::finish) handles the *leftovers*: the resources that the templates no longer have.
 //!
 //! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
 //! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
 //! difference and the change that resolves it, so the notice and the update cannot disagree.
-//!
-//! A *start* is one launch of Keyrum. An *identity* is a role, user or managed policy, and a *key seed* describes a key
-//! to create, with its aliases and replicas. The *catalog* lists the loaded stacks and their resources. A resource's
-//! `root` is its top-level stack. A Region's *feature level* is the version of its state machine's rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -103,12 +104,14 @@ async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
 
 /// Returns the resources of earlier starts: the recorded ones, and those that version 1.4 created without a record.
 async fn earlier_resources(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stacks, notice: &mut Notice) -> Stacks {
+    // The record suffices if it exists and names each resource's `root`, which is its top-level stack.
     let mut earlier = regions.recorded();
     let has_no_record = earlier.is_empty();
     if !has_no_record && earlier.iter().all(|resource| resource.root.is_some()) {
         return earlier;
     }
 
+    // Fill the gaps with the resources that the record does not cover.
     let (found, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
     for resource in found.iter() {
         let is_needed = match earlier.get(&resource.arn) {
@@ -147,7 +150,8 @@ impl<'a> Installation<'a> {
         let mut notice = Notice::default();
         let earlier = earlier_resources(&regions, catalog, &wanted, &mut notice).await;
 
-        // Run these checks before the first change, so that a start which they reject changes nothing.
+        // Check the stack names that Keyrum had to guess, and work out the new record. The checks precede the first
+        // change, so that a start which they reject changes nothing.
         let mut takeovers = String::new();
         for guess in files.guesses() {
             let warning = guessed_names::check(guess, &regions, catalog, &earlier, update)?;
@@ -159,8 +163,8 @@ impl<'a> Installation<'a> {
             policy_arns::check(&regions, &identities, &recorded)?;
         }
 
-        // Store each stack's file now, so that a new stack keeps it even if this start fails. After a takeover, leave
-        // that to `finish`, which also returns the warning.
+        // Store which file each stack came from now, so that a new stack keeps its file even if this start fails. After
+        // a takeover, leave that to `finish`, which also returns the warning.
         if takeovers.is_empty() {
             files.write()?;
         }
@@ -235,7 +239,8 @@ impl<'a> Installation<'a> {
         Ok(())
     }
 
-    /// Returns the identities' unique IDs that differ from those which the templates assume.
+    /// Returns the identities' unique IDs that differ from those which the templates assume. Templates are evaluated
+    /// without the cluster, so a role that was deleted and created again has another ID than they expect.
     fn changed_ids(&self) -> ChangedIds {
         let identities = self.contents.identities.iter();
         ChangedIds::find(self.regions.home_state(), identities.map(|(_, identity)| identity))
@@ -261,7 +266,8 @@ impl<'a> Installation<'a> {
         stacks
     }
 
-    /// Names the flag in an error that an outdated resource may have caused, such as a new key's deleted principal.
+    /// Adds a hint about `--update-stacks` to an error that an outdated resource may have caused, such as a deleted
+    /// principal in a new key's policy.
     fn with_hint(&self, cause: String) -> String {
         if self.update || self.notice.changes.is_empty() {
             return cause;
@@ -396,6 +402,7 @@ impl<'a> Installation<'a> {
         }
         *lock(&self.contents.installed) = self.installed_stacks();
 
+        // Report the leftovers. An update also deletes them, except for keys, which it only disables.
         leftovers::handle(&self.regions, &self.contents.catalog, &mut self.recorded, &mut self.notice, self.update)
             .await;
 
@@ -415,6 +422,7 @@ impl<'a> Installation<'a> {
             }
         }
 
+        // Store the final record, and build the summary.
         self.regions.record(&self.recorded).await?;
         self.files.write()?;
 

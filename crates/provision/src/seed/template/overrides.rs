@@ -1,7 +1,9 @@
-//! Holds the *overrides*, which are the values of `--seed-parameter`.
+//! Holds the *overrides*: the `--seed-parameter NAME=VALUE` pairs that supply values to CloudFormation templates, such
+//! as a template's parameter or `AWS::Region`.
 //!
 //! `Stage=prod` applies to every stack, and `orders:Stage=dev` replaces it in the stack `orders`. The evaluation of
-//! templates looks values up here. Each lookup is remembered, so that `missing` can report a name that nothing uses.
+//! templates looks values up here. Each lookup is remembered, so that `missing::unused_override` can report a name that
+//! no template mentions.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

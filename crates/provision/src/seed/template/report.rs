@@ -1,6 +1,8 @@
-//! Collects what was loaded and skipped, for the catalog and for the summary that is printed at startup.
+//! Collects which resources of the CloudFormation templates were loaded and which were skipped. The result is a summary
+//! that is printed at startup, and the *catalog*, which describes the loaded stacks to other code.
 //!
-//! Every step of the translation adds to one [`Report`]. For a template with a key and a bucket, the summary is:
+//! Keyrum *loads* the resources of KMS and IAM, and *skips* all others. Every step that reads the templates adds to one
+//! [`Report`]. For a template with a key and a bucket, the summary is:
 //!
 //! ```text
 //!   stack app in us-east-1, account 111122223333
@@ -8,9 +10,11 @@
 //!     skipped Bucket (AWS::S3::Bucket)
 //! ```
 //!
-//! Keyrum *loads* the resources of KMS and IAM, and *skips* all others. The *catalog* describes the loaded stacks to
-//! other code. A value is *missing* if only a deployment would know it, and *derived* if Keyrum computed it for a
-//! skipped resource. A *placeholder* is a dummy ARN that replaces either where it cannot change a decision.
+//! A policy may refer to a value that Keyrum has not loaded. The value is *derived* if Keyrum computed it for a skipped
+//! resource, such as a queue's ARN, and *missing* if only a deployment to AWS would know it. A *placeholder* is a dummy
+//! ARN that replaces such a value where it cannot change whether a KMS request is allowed.
+//!
+//! A [`Node`] is a value in a template, not a Raft node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +50,7 @@ impl Report {
     pub(super) fn define(&mut self, resource: &Resource, arn: &str) {
         self.note_loaded(resource, arn);
 
-        // A `DeletionPolicy` that is a function counts as Retain, which is the harmless mistake.
+        // A `DeletionPolicy` that is a function counts as Retain, because keeping a resource by mistake is harmless.
         let policy = resource.node.find(&["DeletionPolicy"]);
         let loaded = LoadedResource {
             is_retained: policy.is_some_and(|policy| !matches!(policy.text(), Ok("Delete"))),
@@ -63,7 +67,8 @@ impl Report {
         self.resources.get(&stack).is_some_and(|resources| resources.values().any(|resource| resource.arn == arn))
     }
 
-    /// Records the lines of a policy's statements. `owner` is an ARN, and only an inline policy has a `name`.
+    /// Records where a policy's statements are in the template. `owner` is an ARN, and only an inline policy has a
+    /// `name`.
     pub(super) fn add_policy(&mut self, owner: &str, name: Option<&str>, statements: Vec<Position>) {
         self.catalog.policies.push(PolicyLines { owner: owner.to_owned(), name: name.map(str::to_owned), statements });
     }

@@ -1,7 +1,7 @@
-//! Names the stacks of templates for which the user gives no name.
+//! Chooses a stack name for each CloudFormation template for which the user gives none.
 //!
-//! A key's ID follows from its stack's name, which by default is the file's name. SAM calls every project's file
-//! `template.yaml`, so two rules keep services from sharing a key:
+//! A key's ID follows from its stack's name, which by default is the file's name. AWS SAM calls every project's file
+//! `template.yaml`, so two rules keep separate applications (*services*) from sharing a key:
 //!
 //! - Files of one name that are loaded together also get a directory's name, as in `orders-template`.
 //! - A data directory records each stack's file. That file keeps its name, and another project's file cannot take it.
@@ -9,11 +9,18 @@
 //! For example, `orders/template.yaml` alone gets the stack `template`. A later start that also loads
 //! `billing/template.yaml` keeps that name, and calls the new stack `billing-template`.
 //!
-//! `template` passes a [`Claim`] for each template to [`StackFiles::assign`]. A template's *project* is its directory,
-//! and a stack's *place* is its account and Region. The *record* is `stack-files.json`, which backups include. It is a
-//! file, because templates are evaluated before any node runs. It cannot prove that a file has moved, and version 1.4
-//! wrote none. A name that it does not confirm is therefore a [`Guess`], which `install::guessed_names` checks against
-//! the resources that exist.
+//! The template loader passes a [`Claim`] for each template to [`StackFiles::assign`], which tries three names in turn:
+//!
+//! 1. The name that the user or an earlier start has given to this very file.
+//! 2. The name of a recorded file that seems to have moved here.
+//! 3. The shortest name that sets the file apart from the others that are being loaded.
+//!
+//! The last two are a [`Guess`], because a move cannot be proved and version 1.4 recorded no files.
+//! `install::guessed_names` checks each guess against the resources that exist.
+//!
+//! A template's *project* is its directory, and a stack's *place* is its account and Region. The *record* here is
+//! `stack-files.json`, which backups include. It is a file rather than replicated state, because templates are
+//! evaluated before any node runs.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -49,7 +56,8 @@ struct StackFile {
     place: String,
     /// The absolute path.
     file: PathBuf,
-    /// The path from the data directory's parent, if it is below it, which stays when a project moves with its data.
+    /// The path from the data directory's parent, if the file is below that directory. This path stays the same when a
+    /// project moves together with its data directory.
     relative: Option<PathBuf>,
     /// The checksum of the file's text.
     #[serde(default)]
@@ -65,8 +73,8 @@ pub(super) struct Guess {
     pub(super) target: Target,
     /// The file from which a stack of this name was last loaded, if that is known.
     pub(super) earlier_file: Option<PathBuf>,
-    /// Whether the file has moved with the data directory, or is a pipe. Resources that differ from the stack's then
-    /// count as an edit, and not as a sign of another service.
+    /// Whether the file has moved with the data directory, or has no path to record, as with a pipe. Resources that
+    /// differ from the stack's then count as an edit, and not as a sign of another service.
     pub(super) is_in_place: bool,
     /// The other names under which the file may have been loaded before.
     pub(super) other_names: Vec<String>,
@@ -111,7 +119,7 @@ fn is_recordable(file: &Path) -> bool {
     file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
 }
 
-/// Returns the root of the Git checkout that has a directory.
+/// Returns the root of the Git checkout that contains `dir`.
 fn checkout(dir: &Path) -> Option<&Path> {
     dir.ancestors().find(|root| root.join(".git").exists())
 }
@@ -127,8 +135,9 @@ fn checksum(text: &str) -> String {
 }
 
 impl StackFile {
-    /// Returns whether a claim has two of the three signs that it is this file in another place. Another service's file
-    /// can have any one of them.
+    /// Returns whether a claim is probably this file at a new path. That takes two of three signs, because another
+    /// service's file can show any one: the old file is gone, the directories have the same name, and the text and seed
+    /// parameters are the same.
     fn resembles(&self, claim: &Claim<'_>, parameters: &str) -> bool {
         let old = project(&self.file);
         let new = project(claim.file);

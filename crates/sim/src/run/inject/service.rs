@@ -1,11 +1,17 @@
-//! Injects the faults that the KMS service applies itself: `lag`, `hold` and the service's part of an `outage`.
-//! `inject.rs` calls this module for an `Effect::Service`, and identifies the fault by its *number* in the run's plan.
+//! Injects into a simulated cluster the faults that the KMS service applies itself:
 //!
-//! The nodes of a Region share one table of these faults, which outlives their processes. A fault thus covers nodes
-//! that restart or join, as a fault rule does in a real cluster.
+//! - `lag` hides new writes from readers.
+//! - `hold` keeps back the messages between Regions.
+//! - `outage` takes a Region out of service. Its effects on links and on the endpoint are injected elsewhere.
 //!
-//! A `lag` hides new writes from readers, and a `hold` keeps back the messages between Regions. Such a fault may
-//! *capture* the Region's state at its injection: a `lag` serves reads from that state.
+//! `inject.rs` calls this module for an `Effect::Service`, and identifies the fault by its *number* in the simulation's
+//! list of planned faults.
+//!
+//! The nodes of a Region share one table of these faults, which outlives their processes. A fault thus also covers
+//! nodes that restart or join, as it does in a real cluster.
+//!
+//! A fault may *capture* (keep) the Region's state as of its injection. For example, a `lag` serves reads from that
+//! state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +49,8 @@ impl Run {
             .sum()
     }
 
-    /// Returns the table of each Region. Every machine has the same list.
+    /// Returns the table of each Region, or no tables unless the scenario has faults of this kind. Every simulated
+    /// machine has the same list.
     fn service_faults(&self) -> &[Arc<Faults>] {
         &self.machines[0].cluster.service_faults
     }

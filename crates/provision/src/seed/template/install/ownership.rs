@@ -1,13 +1,15 @@
-//! Works out which resources belong to which stack, from the templates and from the record of earlier starts.
+//! Works out which resources belong to which *stack*, that is, to which loaded CloudFormation template.
 //!
-//! `install` stores the result in every Region, as the new *record*. It has a [`StackResource`] for each key, alias,
-//! role, user and managed policy. A resource's *parts* name the tags and policies that a template has set, such as
-//! `tag team`. An update (`--update-stacks`) removes no others, so it keeps those that were added through the API.
+//! The inputs are today's templates and the *record* that an earlier launch stored in every Region. The result is the
+//! new record, with a [`StackResource`] for each key, alias, role, user and managed policy. A resource's *parts* name
+//! the tags and policies that a template has set, such as `tag team`. An *update* (`--update-stacks`) can remove only
+//! these, so tags and policies that were added through the API stay.
 //!
 //! Suppose that an edit removes a key's tag `team`, and a role. [`of_templates`] then returns neither. [`combine`] adds
 //! both from the earlier record: the tag as a part of the key, and the role as a *leftover*, which an update deletes.
 //!
-//! An *identity* is a role, user or managed policy. A *seed* describes a key to create, with its aliases and replicas.
+//! Here, an *identity* is only a role, user or managed policy. A *seed* describes a key to create, with its aliases and
+//! replicas. The *catalog* lists the loaded stacks and their resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +43,8 @@ pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[
     for stack in &catalog.stacks {
         for (logical_id, resource) in &stack.resources {
             let mut parts = parts.remove(&resource_name(&resource.arn)).unwrap_or_default();
-            // `absent_stacks` needs to know which stacks were loaded together with an identity.
+            // An identity's parts also name its *companions*, the loaded stacks of its account. If a later launch omits
+            // one, `absent_stacks` keeps the policies that it may have attached.
             if resource.arn.contains(":iam:") {
                 parts.extend(companions(catalog, stack.account));
             }
@@ -59,7 +62,8 @@ pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[
     stacks
 }
 
-/// Returns the record of one of the templates' identities. A managed policy from `--seed-parameter` has none.
+/// Returns the entry in `stacks` for one of the templates' identities. A managed policy from `--seed-parameter` has
+/// none.
 pub(super) fn of_identity<'s>(stacks: &'s Stacks, identity: &Identity) -> Option<&'s StackResource> {
     let arn = arn_if_from_template(identity, "")?;
     let name = resource_name(&arn);
@@ -83,7 +87,8 @@ pub(super) fn combine(
 ) -> Stacks {
     let mut combined = wanted.clone();
 
-    // A resource that returns to a stack has no record of its parts, so all of them count as a template's.
+    // For a resource that exists but is not in the earlier record, the origin of its tags and policies is unknown.
+    // Count all of them as a template's.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
         let parts = match regions.find(&new.arn) {
             Some(Existing::Key(_, key)) => key.tags.keys().map(|name| part(TAG, name)).collect(),
@@ -93,6 +98,7 @@ pub(super) fn combine(
         combined.insert(StackResource { parts: &new.parts | &parts, ..new.clone() });
     }
 
+    // Carry over what still matters from the earlier record.
     let by_name = BTreeMap::from_iter(identities.iter().map(|identity| (identity.name().lowercased(), *identity)));
     for old in earlier.iter() {
         match fate_of(old, regions, wanted, seeds, &by_name) {

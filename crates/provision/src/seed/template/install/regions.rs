@@ -1,10 +1,11 @@
-//! Reads and changes the running Regions on behalf of the stacks.
+//! Reads and changes the running Regions while CloudFormation templates are installed.
 //!
 //! `install` and its modules reach the cluster through [`Regions`], which finds a resource by its ARN in the states
-//! that it last read. Keys and aliases belong to one Region, whereas all identities are changed in the *home* Region.
-//! Every Region stores the *record*, which lists the resources of all stacks.
+//! that it last read. Keys and aliases belong to one Region. An *identity*, which here is only a role, user or managed
+//! policy, is always changed in the home Region.
 //!
-//! An *identity* is a role, user or managed policy.
+//! A *stack* is one loaded template. Every Region stores the *record*, a [`Stacks`] value that lists the resources of
+//! all stacks, so that the next *start* (launch of Keyrum) knows what the templates created.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -144,6 +145,7 @@ impl<'a> Regions<'a> {
         identity: &Identity,
         run: impl Fn(&mut IamTransaction<'_>) -> T,
     ) -> Result<T, String> {
+        // Only the key that encrypts session tokens, which is stored as an identity too, has no account.
         let account: AccountId = identity.name().account().expect("a template has no session keys");
         let context = self.home.seed_context(account);
 
