@@ -1,5 +1,6 @@
-//! Records the calls of one run, and decides which of them get a fault. The `interceptor` reports each call here and
-//! carries out the resulting [`Action`], and `verdict` reads the record afterwards. This module performs no I/O.
+//! Records the KMS calls of one run of the *command*, which here is the user's program under test, and decides which of
+//! them get a fault. The `interceptor` reports each call here and carries out the resulting [`Action`], and `verdict`
+//! reads the record afterwards. This module performs no I/O.
 //!
 //! For example, a run has the fault `stale-read` at an Encrypt that follows EnableKey. [`RunObservations::decide`]
 //! returns `HideWrite` for EnableKey, and `Inject` for the Encrypt and its immediate retries. Once the command has
@@ -13,6 +14,8 @@
 //!   state such as `Creating`.
 //! - A *burst* throttles calls until the SDK has run out of retries. In a *silence*, a call gets no response.
 //! - A *short page* is an empty, truncated first page of a list.
+//! - The *lag* is the cluster's own fault that produces a stale read, by hiding new writes.
+//! - A *reset* is the command's request to reset the cluster, as a test suite sends between its tests.
 
 use std::time::Duration;
 
@@ -28,7 +31,8 @@ use crate::test_reports::TestReports;
 /// How long the `slow` fault delays a response.
 pub(crate) const SLOW_DELAY: Duration = Duration::from_secs(3);
 
-/// A stale read or a transient state ends once the command has met it, and has then paused for this long in total.
+/// A stale read or a transient state ends once a call has run into it, and the command has then paused for this long in
+/// total.
 const TRANSIENT_WAIT: Duration = Duration::from_millis(200);
 /// It also ends after this many calls, because the command may be waiting for something else that the fault prevents.
 const TRANSIENT_CALLS_MAX: usize = 50;
@@ -238,7 +242,8 @@ impl RunObservations {
         }
     }
 
-    /// Records that the command has read the cluster's list of calls. A fault would change that list.
+    /// Records that the command has read the cluster's list of calls, for example to count them. A fault would change
+    /// that list, so the calls since the last reset become *self-managed*, which means that their cases are skipped.
     pub(crate) fn mark_counted(&mut self) {
         for call in &mut self.calls[self.test_start..] {
             call.exchange.is_self_managed = true;

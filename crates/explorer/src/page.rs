@@ -1,5 +1,6 @@
-//! Implements the `short-page` fault for the `interceptor`. KMS may return fewer items than a request's limit, so only
-//! `Truncated` tells whether a list is complete.
+//! Builds the response of the `short-page` fault, which detects a program that reads only the first page of a list. KMS
+//! may return fewer items than a request's limit, so only `Truncated` tells whether a list is complete. The
+//! `interceptor` sends this response to the *command*, which here is the user's program under test.
 //!
 //! The short page has no items. For ListKeys, it is `{"Keys": [], "Truncated": true}` with [`MARKER`] as `NextMarker`.
 //! A command that searches a list must then continue, wherever its item is, and receives the complete page next.

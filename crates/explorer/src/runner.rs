@@ -1,11 +1,13 @@
-//! Runs one *case*, which is one fault at one call, for the `driver`.
+//! Runs one *case* for the `driver`: it executes the *command*, which here is the user's program under test, with one
+//! fault at one of its KMS calls. An example is status 500 in response to its CreateKey.
 //!
 //! A case can take several runs of the command. The runner repeats it until the command reaches the call, and once more
 //! to confirm a failure. If the command is a client of a *service* that keeps running between the runs (`--port`), it
 //! also waits after each run until that service works again.
 //!
-//! A *verdict* is the result of a case, and a *baseline* is a run without faults. A case's *parent* is the case without
-//! whose fault the command does not make the call.
+//! A *verdict* is the result of a case, and its *causes* say why it failed. *Harm* is damage beyond a mere failure of
+//! the command, such as a failed `--check`. A *baseline* is a run without faults. Some calls, such as a cleanup, occur
+//! only after another case's fault. That other case is the call's *parent*.
 
 use std::time::Duration;
 

@@ -1,10 +1,11 @@
-//! Records what a *test package*, which is one of Keyrum's client libraries, reports about the tests of a run. The
-//! `interceptor` receives the reports, and `verdict` reads them. This module performs no I/O.
+//! Records what a user's test suite reports about its own tests while the explorer injects a fault into its KMS calls.
+//! The reports come from a *test package*, which is one of Keyrum's client libraries. The `interceptor` receives them,
+//! and `verdict` reads them. A *run* is one execution of the suite. This module performs no I/O.
 //!
 //! The exit status of a test runner covers all of its tests, and its duration includes the printing of their failures.
-//! With these reports, the explorer judges the one test that met the fault. For example, if a test starts after two
-//! calls and ends after five, it made the calls at the *positions* 2 to 4. Tests that overlap, such as a test and its
-//! subtests, count as one.
+//! With these reports, the explorer judges the one test that met the fault. A call's *position* is its index in the
+//! run, from 0. For example, a test that starts after two calls and ends after five made the calls at positions 2, 3
+//! and 4. Tests that overlap, such as a test and its subtests, count as one.
 //!
 //! An *invariant* is a condition that a test states, and that must hold even when KMS fails.
 
@@ -33,7 +34,7 @@ pub(crate) enum TestFailure {
     Violation { invariant: String },
     /// The error has reached the test, or the test has declared the failure acceptable.
     Safe,
-    /// An error has reached the test, but the application had caught an earlier one and returned.
+    /// The application caught one error and returned normally, and a later error has failed the test.
     LaterError,
     /// A child process has failed, which the test had started this long after its own start.
     ChildFailed { started_ms: u64 },
@@ -134,9 +135,9 @@ impl TestReports {
         })
     }
 
-    /// Returns whether a test may have detected harm, or has ended before it could state the invariants that it has in
-    /// the `usual` run without faults. An error status is acceptable once an invariant or the user's `--check` command
-    /// defines *harm*, which is damage beyond a mere failure.
+    /// Returns whether the reports leave open if there was *harm*, which is damage beyond a mere failure. They do if a
+    /// test failed as `Unclear`, or stated fewer invariants than in `usual`, the run without faults. They also do after
+    /// an `ErrorStatus`, unless an invariant of that test or the user's `--check` command (`has_check`) tests for harm.
     pub(crate) fn is_unclear(&self, usual: &Self, has_check: bool) -> bool {
         let is_unchecked = |test: &ReportedTest| {
             let same_name = usual.ended.iter().filter(|other| other.name == test.name);

@@ -1,9 +1,11 @@
-//! The result of a check, which is also the JSON of `--json` and of the control API.
+//! The result of `keyrum failover check`, which finds the uses of keys that would stop working if a Region were lost.
+//! These types are also the JSON of `--json` and of the control API.
 //!
 //! A [`Report`] has one [`Outage`] per lost Region, with a [`KeyResult`] for each key and a [`Finding`] for each cause.
-//! A *use* is a request that succeeds in the lost Region, and the *surviving* Regions are those that could serve it
-//! instead. A *template* is a CloudFormation template from which the keys were loaded. `key_check` and `findings` fill
-//! in these types, and `text` adds the summaries.
+//! A *use* is a request that succeeds in the lost Region before the outage, and the *surviving* Regions are those that
+//! could serve it instead. The *selected* keys and principals are those that the user asked to check. A *template* is a
+//! CloudFormation template from which the keys were loaded. `key_check` and `findings` fill in these types, and `text`
+//! adds the summaries.
 
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
@@ -187,9 +189,9 @@ pub struct Example {
     pub principal: String,
     /// The policy action, without `kms:`.
     pub operation: String,
-    /// The key's ID. The request names the key by the probe's alias, if it has one.
+    /// The key's ID. If `probe` has an alias, the request names the key by that alias instead.
     pub key_id: String,
-    /// The other parts of the request.
+    /// The other parts of the request, such as its encryption context.
     #[serde(flatten)]
     pub probe: Probe,
 }

@@ -1,10 +1,12 @@
-//! Presents policy statements and grants in one form, the *rule*, with the values that their conditions name.
+//! Converts policy statements and grants to one form, the *rule*. The failover check reads the values in a rule's
+//! conditions to choose the requests that it tries in each Region.
 //!
 //! For example, a grant of Decrypt with the constraint `EncryptionContextSubset: {"tenant": "a"}` becomes an Allow rule
 //! with one [`Condition`]: `StringEquals` of `kms:EncryptionContext:tenant` and `a`. A statement with that condition
-//! looks alike, so `derive` can choose requests for both in one way. A rule decides nothing: the authorizer does.
+//! looks alike, so the `derive` module chooses requests for both in one way. A rule decides nothing: the authorizer
+//! does.
 //!
-//! `side` builds the rules of a key, and `site` those of a principal.
+//! The `side` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -141,13 +143,15 @@ pub(crate) struct Rule {
     pub(crate) conditions: Vec<Condition>,
     /// The entries of `Resource`, or `None` if there is no such element.
     pub(crate) resources: Option<Vec<String>>,
-    /// The keys that `resources` names, if each entry ends with an ID. Scanning long lists would take quadratic time.
+    /// The key IDs in `resources`, or `None` unless every entry ends with one. With this set, `may_cover` can exclude a
+    /// key without scanning a long list, which would take quadratic time over all keys.
     key_ids: Option<HashSet<KeyId>>,
     /// The lowercase condition keys that the statement uses as policy variables.
     pub(crate) variables: Vec<String>,
     /// Whether `Resource` or `NotResource` has a policy variable.
     pub(crate) has_variable_resource: bool,
-    /// Equal for rules that have the same effect on the principals and resources that they cover.
+    /// A number from the [`Interner`]. Rules share it if they have the same effect on the principals and resources that
+    /// they cover.
     pub(crate) effect_id: usize,
     /// The resource that holds the rule, and for a statement its position in the policy.
     pub(crate) place: Place,
@@ -275,8 +279,8 @@ fn key_id_in(resource: &Value) -> Option<KeyId> {
 
 /// Returns the conditions in the JSON of a statement, which is null if it could not be read.
 fn conditions_of(statement: &Value) -> Vec<Condition> {
-    // The authorizer's parser accepts a few documents that `serde_json` rejects. A range condition on an unknown key
-    // makes `derive` doubt its requests, so the report calls the result unchecked.
+    // The authorizer's parser accepts a few documents that `serde_json` rejects. Substitute a numeric condition on an
+    // unknown key, which the check cannot decide, so that it reports the result as unchecked instead of ok.
     if statement.is_null() {
         return vec![Condition::new("NumericEquals", "an unreadable condition", Vec::new())];
     }

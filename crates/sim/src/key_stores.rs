@@ -2,8 +2,8 @@
 //! run's setup creates them, every node's settings point to them, and fault injection breaks them.
 //!
 //! The mocks exist only in runs whose clients use custom key stores. They run in the simulator's process, without TLS,
-//! and draw their random numbers from the seed. Clock faults do not affect the mocks, so the proxy rejects the requests
-//! of a node whose clock is skewed.
+//! and draw their random numbers from the run's random seed. Clock faults do not affect the mocks, so the proxy rejects
+//! the requests of a node whose clock is skewed.
 //!
 //! A fault that is injected into a mock, such as an outage, affects only requests that use a custom key store.
 
@@ -42,8 +42,8 @@ impl MockKeyStores {
         }
     }
 
-    /// Injects a fault into each mock to which it applies, or into `only` that one. `fault_number` is the fault's index
-    /// in the run's fault plan, and identifies the fault to `clear`.
+    /// Injects a fault into each mock to which it applies. `only` can limit that to one mock. `fault_number` is the
+    /// fault's index in the run's list of faults, and identifies the fault to `clear`.
     pub(crate) fn inject(&self, fault_number: usize, fault: &KeyStoreFault, only: Option<MockStore>) {
         for (mock, store) in [(&self.proxy, MockStore::Proxy), (&self.hsm, MockStore::Hsm)] {
             let is_hsm = store == MockStore::Hsm;

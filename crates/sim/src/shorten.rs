@@ -23,8 +23,9 @@ use crate::verdict::Verdict;
 /// Omits as many faults from a failed run as possible while it still fails in the same way. The search tries to omit
 /// one chunk of the remaining faults at a time, with ever smaller chunks.
 ///
-/// `run` reruns the seed with a subset of its faults, and up to `parallelism` such runs are concurrent. `on_smaller` is
-/// called with the verdict of each smaller failing run, and the number of runs so far.
+/// `run` reruns the seed with a subset of its faults, and up to `parallelism` such runs are concurrent. A run that
+/// returns no verdict counts as not failing. `on_smaller` is called with the verdict of each smaller failing run, and
+/// the number of runs so far.
 ///
 /// A run fails in the same way if the check of the original run's first finding reports a finding again. Different
 /// faults cause different traffic, so the result may not be the smallest failing subset. However, omitting any single
@@ -72,7 +73,7 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
             }
         }
 
-        // After a success, continue from the smaller set with one chunk fewer. Otherwise halve the chunk size, until
+        // If a candidate still fails, continue from it with one chunk fewer. Otherwise halve the chunk size, until
         // chunks are single faults.
         match shorter {
             Some((verdict, faults)) => {
@@ -86,7 +87,8 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
     }
 }
 
-/// Returns whether a run failed the check that reported `original`. A script must also have stopped at the same line.
+/// Returns whether a run failed the check that reported `original`. If that finding is a failed line of a scenario's
+/// script, the run must have stopped at the same line.
 fn fails_like(verdict: &Verdict, original: &Finding) -> bool {
     let is_alike = |finding: &Finding| finding.check == original.check && script_line(finding) == script_line(original);
     verdict.status == Status::Failed && verdict.findings.iter().any(is_alike)

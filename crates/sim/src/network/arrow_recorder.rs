@@ -1,5 +1,5 @@
-//! Records the messages that a space-time diagram draws as arrows: the clients' requests, the RPCs of some topics, and
-//! the responses to both. `message_recorder.rs` passes on every write and read.
+//! Turns a simulated run's network traffic into the arrows of a space-time diagram. It records the clients' requests,
+//! the RPCs of the chosen topics, and the responses to both. `message_recorder.rs` calls it as hosts write and read.
 //!
 //! A *space-time diagram* has a line for each node, along which time passes, and an *arrow* for each message between
 //! them. A *topic* is the purpose of an RPC, and each diagram shows only the topics that concern its safety mechanism.
@@ -32,8 +32,11 @@ pub(super) struct Frame {
     pub(super) body: Vec<u8>,
 }
 
-/// Records arrows. The methods that add some return their indexes, for [`Self::record_arrival`]. They take the sender
-/// and the receiver twice: by name in `hosts`, and by socket address in a `Direction`.
+/// The arrows so far, and the requests that still wait for a response.
+///
+/// The methods that add arrows return their indexes, which the caller later passes to [`Self::record_arrival`]. They
+/// take the sender and the receiver, in that order, twice: as host names in `hosts`, and as socket addresses in a
+/// `Direction`.
 pub(super) struct ArrowRecorder {
     topics: &'static [RpcTopic],
     arrows: Vec<Arrow>,
@@ -92,7 +95,7 @@ impl ArrowRecorder {
         first..self.arrows.len()
     }
 
-    /// Records that the receiver has read the messages of these arrows.
+    /// Records that the receiver has read some messages. `numbers` are the indexes of their arrows, not RPC numbers.
     pub(super) fn record_arrival(&mut self, at_ms: u64, numbers: Range<usize>) {
         for arrow in &mut self.arrows[numbers] {
             arrow.arrived_ms = Some(at_ms);

@@ -1,10 +1,12 @@
-//! The last phase of a run with a disaster: a Region loses data under load, and an operator follows the recovery guide.
+//! The last phase of a simulated run with a *disaster*: a Region loses data while clients send requests, and a
+//! simulated operator follows the recovery guide, `docs/guides/recovery.md`.
 //!
 //! The main loop calls `run_disaster` if the run has passed so far. The *victim* is the Region that the disaster
 //! strikes, and the *remaining* Regions are those that exist afterwards. For example, in a `log-loss` one node of the
 //! victim is switched off, the others keep acknowledging writes, and then those others are destroyed. The survivor
-//! becomes the Region's only member, without those writes. The operator must *reconcile* it with the other Regions,
-//! which may have received some of them. In a `region-loss`, the victim does not remain, and the operator removes it.
+//! becomes the Region's only node, without those writes. The operator must *reconcile* it with the other Regions, which
+//! may have received some of them. In a `region-loss`, all of the victim's nodes are destroyed, and the operator
+//! removes the Region from the cluster.
 //!
 //! A disaster loses acknowledged writes, so it happens only after the run's other checks. Its own checks are the
 //! guide's promises: the members (the primary and the replicas) of every multi-Region key agree, surviving key material
@@ -86,7 +88,8 @@ impl Run {
             }
         }
 
-        // Wait until the remaining Regions have leaders, let the clients continue, and record which material survived.
+        // Wait until the remaining Regions have leaders, and tell the clients that these Regions will lose nothing
+        // more. Let the clients continue, and then record which material survived.
         let is_remaining = |region: &usize| disaster == Disaster::LogLoss || *region != victim;
         let remaining: Vec<usize> = (0..self.roster.region_count()).filter(is_remaining).collect();
         self.wait_for(STAGE_LIMIT_MS, |run| run.leader_states(&remaining))?;
@@ -96,8 +99,7 @@ impl Run {
         self.trace_keys("before the recovery", &states_before);
         let surviving_materials = materials(&states_before);
 
-        // The first attempt runs under load and is interrupted at a random time. The second attempt must finish the
-        // recovery.
+        // Start the recovery while the clients still run, and interrupt it at a random time. Then stop the clients.
         let time_limit = Duration::from_millis(rng.between(20, 1_500));
         let first_attempt = self.recovery(disaster, victim, &remaining);
         let has_finished =
@@ -108,11 +110,13 @@ impl Run {
             if load.has_stopped() { Ok(()) } else { Err(failure("a request did not complete")) }
         })?;
 
+        // Run the recovery again, which must now finish, and check the keys.
         let recovered = self.run_as_operator(self.recovery(disaster, victim, &remaining))?;
         recovered.map_err(|cause| failure(format_args!("the recovery failed: {cause}")))?;
         self.trace_keys("after the recovery", &self.leader_states(&remaining).unwrap_or_default());
         self.check_recovered_keys(&remaining, &surviving_materials)?;
 
+        // Check that the clients' ciphertexts still decrypt.
         let decrypted = self.run_as_operator(load.decrypt_all(remaining))?.map_err(failure)?;
         self.metrics.decrypted += decrypted;
         self.trace.line("run", format_args!("{decrypted} decryptions succeeded after the {disaster}"));
@@ -144,7 +148,7 @@ impl Run {
         Ok(())
     }
 
-    /// Lets one node of a Region fall behind, destroys the others, and restarts that node as the Region's only member.
+    /// Lets one node of a Region fall behind, destroys the others, and restarts that node as a Raft group of one.
     fn lose_log(&mut self, region: usize, rng: &mut SeededRng) -> Result<(), Finding> {
         // Prefer a survivor with an undamaged disk, and among those a follower.
         let nodes = self.roster.nodes_in(region);

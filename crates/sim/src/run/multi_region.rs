@@ -4,21 +4,22 @@
 //! makes another member the primary. [`Family`](keyrum_state::Family) explains both. The main loop passes every state
 //! that a node applies to its Region's `RegionMonitor`, and calls `check_families` whenever one of them has advanced.
 //!
-//! The simulator checks families in three ways:
+//! A *cut* is the latest state that any node of each Region has applied at one instant. A *finding* reports a violated
+//! check. The simulator checks families in three ways:
 //!
-//! 1. While faults are active, it checks a consistent cut: the latest state that any node of each Region has applied at
-//!    one instant. A family must have at most one primary, and each usable member must have all key material that the
-//!    others use. A Region must keep each outgoing message until the receiving Region has applied it.
-//! 2. The lab's history checkers verify that a member that a client has seen to be usable decrypts every ciphertext
+//! 1. While faults are active, it checks each cut. A family must have at most one primary, and each usable member must
+//!    have all key material that the others use. A Region must keep each outgoing message until the receiving Region
+//!    has applied it.
+//! 2. The checkers of `keyrum-lab` verify that a member that a client has seen to be usable decrypts every ciphertext
 //!    that the family produced in any Region.
 //! 3. After all faults are cleared, every message between Regions must be delivered within 25 seconds. The checks
 //!    `families-agree`, `moves-complete` and `channels` then verify the result.
 //!
-//! The standard plan times two of its partitions between Regions so that they interrupt an UpdatePrimaryRegion
-//! operation and a rotation. A run is inconclusive unless these partitions delayed both kinds of operation.
+//! A run's *plan* is its list of faults, and a `fault: usize` is an index into it. An *armed* fault waits for an event,
+//! its *trigger*. For example, a run without a scenario file arms one partition between Regions for a move and one for
+//! a rotation. Such a run is inconclusive, instead of passing, unless these partitions delayed both kinds of operation.
 //!
-//! A *finding* reports a violated check. An *armed* fault waits for an event, its *trigger*. The *standard plan* is the
-//! list of faults of a run without a scenario. A *planted bug* is a deliberate defect that the checks must detect.
+//! This file also sets off one *planted bug*, which is a deliberate defect that the checks must detect.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ pub(crate) struct RegionMonitor {
     /// The latest state that any node has applied, with its log index. It is committed, whatever happens to that node
     /// later.
     latest: Option<(LogIndex, Arc<State>)>,
-    /// The state in the last cut that was checked, if the Region has advanced since.
+    /// This Region's state in the last cut that was checked. It is `None` until the Region advances beyond that cut.
     last_checked: Option<Arc<State>>,
     /// The finding that the Region's clock went backward, if it did.
     pub(crate) clock_regression: Option<Finding>,
@@ -233,6 +234,7 @@ impl Run {
         self.metrics.moves_held += moves;
         self.metrics.rotations_held += rotations;
 
+        // Let a partition that missed its operation wait for the next one, unless a scenario's script injected it.
         let planned = &self.plan[fault];
         let delayed_nothing = match planned.when {
             Some(Event::PrimaryMoves) => moves == 0,

@@ -2,11 +2,13 @@
 //! for events, waiting for the nodes to catch up (*settling*) and inspecting nodes.
 //!
 //! The script runs as a client task, which cannot reach the `Run`. It therefore sends each such line as a
-//! `ControlRequest`, and waits for the reply. The main loop calls `serve_script` before each step of the fault phase.
+//! `ControlRequest`, and waits for the reply. While faults are being injected, the main loop calls `serve_script`
+//! before each step.
 //!
-//! For example, the line `fault cut $old` arrives as `ControlRequest::Inject`. The fault is appended to the run's plan
-//! and injected, and the reply is its *number*, which is its index in the plan. A line that must wait, such as one that
-//! adds a node, leaves its reply channel in `ActiveScript` or with an operator's task until it is done.
+//! For example, the line `fault cut $old` partitions the node in the variable `old`, and arrives as
+//! `ControlRequest::Inject`. The fault is injected and appended to the *plan*, the run's list of faults. The reply is
+//! its *number*, which is its index there. A line that must wait, such as one that adds a node, leaves its reply
+//! channel in `ActiveScript` or with a task on the *operator's machine*, the simulated host that runs admin procedures.
 //!
 //! A *scenario* is the TOML file that describes a run. Its *script* has one request, fault or expectation on each line,
 //! and its *listed* faults are those of its `[[fault]]` tables.
@@ -44,7 +46,8 @@ pub(crate) struct ActiveScript {
     pub(crate) awaiting: Vec<AwaitedEvent>,
     /// The lines that wait for a fault, such as a membership change, to take effect, each with the fault's number.
     pub(crate) completing: Vec<(usize, ControlReply)>,
-    /// The `fault heal` lines that wait until all nodes have dropped the token of [`AdminAction::FinishRotations`].
+    /// The `fault heal` lines that wait for the nodes to complete the key rotations that the fault held back. Each node
+    /// holds a clone of one `Arc`, the *token*, until it is done, so the wait ends when the `Weak` is dead.
     pub(crate) healing: Vec<(Weak<()>, ControlReply)>,
 }
 
@@ -73,7 +76,7 @@ impl Run {
         Some(script.is_over() && (script.has_failed() || !has_listed_faults_left()))
     }
 
-    /// Clears the script's fault with this number, or all of them. Returns whether that releases pending rotations.
+    /// Clears the script's fault with this number, or all of them. Returns whether one of them held back key rotations.
     fn heal_script_faults(&mut self, only: Option<usize>) -> bool {
         let should_clear =
             |number: &usize| self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number);

@@ -1,4 +1,5 @@
-//! Evaluates conditions and intrinsic functions.
+//! Evaluates the conditions and intrinsic functions of a CloudFormation template. A [`Node`] here is a value in the
+//! template, not a Raft node, and a [`Problem`] is an error at one of its lines.
 //!
 //! For example, [`Scope::evaluate`] turns `!Sub 'alias/${Stage}'` into `alias/dev` if the parameter `Stage` is `dev`.
 //! A [`Scope`] is the evaluator of one stack, and `references` has its methods that look up names such as `Stage`.
@@ -6,13 +7,14 @@
 //!
 //! Evaluation is lazy: a value is computed when it is needed, so stacks need no order. A value is *missing* if only a
 //! deployment would know it. A function that depends on one returns [`Value::Unknown`], which lists its *needs*: the
-//! values that the user would have to supply with `--seed-parameter`.
+//! values that the user would have to supply with `--seed-parameter`. The values supplied that way are the *overrides*.
+//!
+//! For example, if `Stage` is missing, the text above is unknown and needs `Stage`. It keeps its *pattern*,
+//! `alias/${Stage}`, and its known start or *prefix*, `alias/`. A need is *conditional* if another missing value may
+//! make it unnecessary, as in a branch of an `Fn::If` whose condition is unknown. A text is *derived* if Keyrum
+//! computed part of it for a resource that it does not create, such as a queue's ARN.
 //!
 //! Source: AWS CloudFormation Template Reference, "Intrinsic functions".
-//!
-//! An unknown text keeps a *pattern*, with `${NAME}` for each missing part, and a *prefix*, its known start. A need is
-//! *conditional* if another missing value may make it unnecessary. A text is *derived* if Keyrum computed part of it
-//! for a resource that it does not create, such as a queue's ARN. The *overrides* are the values of `--seed-parameter`.
 
 use std::cell::Cell;
 
@@ -37,7 +39,8 @@ const DYNAMIC_REFERENCE: &str = "is a dynamic reference";
 pub(super) struct Evaluator<'a> {
     pub(super) stacks: &'a [Stack],
     pub(super) overrides: &'a Overrides<'a>,
-    /// Whether the name of a Parameter Store parameter is being evaluated, which must not start another search.
+    /// Whether `references` is searching the stacks for a Parameter Store parameter. The search evaluates each
+    /// parameter's name, which must not start another search.
     pub(super) is_searching: Cell<bool>,
     /// The number of calls of [`Scope::evaluate`] that are in progress.
     depth: Cell<usize>,

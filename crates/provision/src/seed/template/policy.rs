@@ -1,4 +1,5 @@
-//! Converts evaluated policies to JSON, and decides where a placeholder may replace an unknown value.
+//! Converts the policies of a CloudFormation template to JSON, after their functions have been evaluated, and decides
+//! where a placeholder may replace an unknown value. A [`Node`] here is a value in the template, not a Raft node.
 //!
 //! `keys` and `identities` pass every policy through [`to_document`]. A policy may need a value that is *missing*,
 //! because only a deployment would know it. In `{Action: 's3:*', Resource: !Ref Bucket}`, the user need not supply
@@ -6,8 +7,10 @@
 //!
 //! Keyrum decides requests to KMS, STS and IAM. A missing value cannot change such a decision in a statement whose
 //! actions all belong to other services, or as a `Resource` or `NotResource` that is known to be another service's ARN.
-//! A value that Keyrum has *derived* for a skipped resource becomes a placeholder there too, so that a stored policy
-//! does not change when Keyrum learns a new type.
+//!
+//! In those two places, a placeholder also replaces a *derived* value: one that Keyrum computed for a resource that it
+//! does not create, such as a queue's ARN. The stored policy then stays the same when a later version of Keyrum can
+//! derive values for more resource types.
 
 use std::collections::BTreeSet;
 
@@ -45,6 +48,7 @@ pub(super) fn to_json(node: &Node) -> Result<Json> {
 
 /// Validates a policy, which is a mapping or JSON text, and reports the values that it replaces or derives.
 pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) -> Result<Document> {
+    // Parse a policy that is given as text, and insert the placeholders.
     let mut policy = match &node.value {
         Value::Text(text) => document::parse_value(text, &node.at)?,
         _ => node.clone(),
@@ -57,6 +61,7 @@ pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) ->
         }
     }
 
+    // Validate the result. A value that is still missing becomes an error here.
     let text = to_json(&policy)?.to_string();
     Policy::parse(&text, kind)
         .and_then(|policy| match kind {
@@ -66,13 +71,14 @@ pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) ->
         .map_err(|error| node.at.problem(format!("the policy is invalid: {error}").trim_end_matches('.')))?;
     report.note_derived(&policy);
 
-    // The lines within a text are not those of the file.
+    // Locate each statement. Lines within JSON text are not those of the file, so use the text's own line for those.
     let is_text = node.text().is_ok();
     let line = |statement: &Node| if is_text { node.at.clone() } else { statement.at.clone() };
     Ok(Document { text, statements: policy.one_or_many_of("Statement").iter().map(line).collect() })
 }
 
-/// Adds the missing parts of a value to `needs`, except those that a placeholder would replace.
+/// Adds the missing parts of a value to `needs`, the values that the user must supply. Omits those that a placeholder
+/// would replace.
 pub(super) fn add_needs(node: &Node, needs: &mut Needs) {
     if let Value::Unknown(problem) = &node.value {
         needs.add(problem);

@@ -1,12 +1,13 @@
-//! Compares keys and aliases with their templates, and returns the commands that make them match.
+//! Compares stored keys and aliases with their CloudFormation templates, and returns the commands that make them match.
 //!
 //! For example, if a template adds the tag `team` to a key, the [`KeyUpdate`] has the difference "the tag team is only
 //! in the template" and a TagResource command. `install` prints the differences, and executes the commands for a new
 //! key or with `--update-stacks`. No command here deletes a key or its material.
 //!
-//! A key's *seed* describes the key as the template would create it. It `is_assumed` if the templates define only
-//! replicas of the key. A key is *finished* once it has a stored policy, and until then every start executes its
-//! commands.
+//! A key's *seed* ([`KeySeed`]) describes the key as the template would create it. If the templates define only
+//! replicas of the key, the primary key's settings are a guess, and the seed's `is_assumed` is set. A key counts as new
+//! until it has a stored policy, which makes it *finished*. If loading is interrupted before that, the next start of
+//! Keyrum executes the key's commands again.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use keyrum_types::{AliasName, KeyState, MultiRegionRole};
 
 use super::difference::Differences;
 
-/// The kind of a tag, in the name of a *part* such as `tag team`. A resource's parts are its tags and policies.
+/// The first word of a tag's *part* name, as in `tag team`. A resource's parts are its tags and policies.
 pub(super) const TAG: &str = "tag";
 
 /// What a template says about a key or replica key.
@@ -25,7 +26,7 @@ pub(super) struct WantedKey<'a> {
     pub(super) seed: &'a KeySeed,
     pub(super) policy: String,
     pub(super) is_enabled: bool,
-    /// The tags that a template has set, now or earlier. An update removes no others.
+    /// The part names of the tags that a template has set, now or earlier. An update removes no other tags.
     pub(super) parts: &'a BTreeSet<String>,
 }
 
@@ -62,7 +63,7 @@ impl KeyUpdate {
         update
     }
 
-    /// Compares the tags. Those that are not among the templates' `parts` stay.
+    /// Compares the tags. A tag that no template has set, and that is therefore not in `parts`, stays.
     fn compare_tags(&mut self, existing: &Key, wanted: &[(String, String)], parts: &BTreeSet<String>) {
         let key = existing.reference();
         let current = &existing.tags;
@@ -82,6 +83,7 @@ impl KeyUpdate {
     /// Compares the key state and the rotation, which can be changed only while the key is enabled.
     fn compare_state(&mut self, state: &State, existing: &Key, wanted: &WantedKey<'_>) {
         let key = existing.reference();
+        // Cancel a scheduled deletion first.
         let is_pending_deletion =
             matches!(existing.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion);
         if is_pending_deletion {
@@ -100,14 +102,16 @@ impl KeyUpdate {
             self.differences.differs(&format!("key state ({})", existing.state));
         }
 
-        // A replica follows its primary key's rotation, which is unknown if no file defines that key.
+        // Compare the rotation period, except on a replica, which follows its primary key, and on a primary key that no
+        // template defines.
         let current_period =
             state.rotation(key).and_then(|rotation| rotation.automatic).map(|rotation| rotation.period);
         let period = wanted.seed.rotation.map(|rotation| rotation.period);
         let sets_rotation = existing.multi_region != Some(MultiRegionRole::Replica) && !wanted.seed.is_assumed;
         let rotation_differs = sets_rotation && current_period != period;
 
-        // Enable the key, if only for the change of its rotation, and disable it again afterwards.
+        // Enable the key if the template or a change of rotation requires it. Then change the rotation, and finally
+        // disable the key if the template has it disabled.
         if !is_enabled && (wanted.is_enabled || rotation_differs) {
             self.push(command::EnableKey { key });
             is_enabled = true;
