@@ -1,8 +1,9 @@
-//! Determines which earlier writes a call depends on. A call depends on a write if its result would change when it does
-//! not see that write. For example, ListResourceTags depends on an earlier TagResource of the same key in the same
-//! Region, but Encrypt does not.
+//! Determines which earlier writes a KMS call of the user's program depends on. A call depends on a write if its result
+//! would change when it does not see that write. For example, ListResourceTags depends on an earlier TagResource of the
+//! same key in the same Region, but Encrypt does not.
 //!
-//! `identity` records each call's dependency, and the `stale-read` fault applies only to calls that have one.
+//! The `identity` module records the latest such write for each call. The explorer's `stale-read` fault imitates
+//! eventual consistency by hiding that write from the call, so it applies only to calls that have one.
 
 use keyrum_server::ApiAction;
 use keyrum_types::Operation::*;
@@ -44,11 +45,12 @@ impl CallSummary {
             return written == CreateKey;
         }
 
+        // All other dependencies need the same key.
         if self.key.is_none() || self.key != write.key {
             return false;
         }
         match operation {
-            // A stale read of CreateKey does not affect decryption: a new ciphertext can always be decrypted.
+            // Every call on a new key depends on its creation, except that a new ciphertext can always be decrypted.
             _ if written == CreateKey => !matches!(operation, Decrypt | ReEncrypt),
             RevokeGrant | RetireGrant => written == CreateGrant,
             CancelKeyDeletion => written == ScheduleKeyDeletion,

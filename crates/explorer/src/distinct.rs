@@ -1,12 +1,20 @@
-//! Groups the calls of the runs without faults into *distinct calls*, and gives each of them an ID. `plan` then chooses
-//! the faults for each distinct call.
+//! Groups the KMS calls of the user's program into *distinct calls*, and gives each of them an ID. The input is two
+//! runs of the program without faults. Repetitions, as in a loop, are *occurrences* of one distinct call, and the
+//! `plan` module chooses faults for each distinct call.
 //!
-//! For example, a command encrypts once with `alias/s3` and once with `alias/ec2`. Both calls have one *identity*,
-//! which ignores words with digits, and so one ID of the form `us-east-1/Encrypt/HASH`. They are two distinct calls
-//! nevertheless, and each gets an ID of the form `us-east-1/Encrypt/HASH-SUFFIX`.
+//! Two calls belong together if they agree in both of these:
 //!
-//! The details in which calls with one identity can differ, such as their key, their client or a name, form a call's
-//! *variant*. An ID has a suffix only if several distinct calls would share it, so other IDs never change.
+//! - The *identity*: the Region, the operation, the parameter values that both runs share, and the operation of the
+//!   write that the call depends on. It ignores words such as `s3` or `17`, which may be counters. It is unrelated to
+//!   the glossary's IAM identity.
+//! - The *variant*: finer *details*, such as the key, the exact alias and the client. The variants of one identity are
+//!   *siblings*.
+//!
+//! For example, a program encrypts once with `alias/s3` and once with `alias/ec2`. Both calls have one identity, whose
+//! ID has the form `us-east-1/Encrypt/HASH`. Their variants differ, so they are two distinct calls, and each gets an ID
+//! of the form `us-east-1/Encrypt/HASH-SUFFIX`.
+//!
+//! Users keep IDs in flags and files, so an ID gets a suffix only if several distinct calls would otherwise share it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,8 +79,8 @@ pub(crate) fn distinct_calls<'r>(
     let mut seen = BTreeSet::new();
     for (run, described) in runs.into_iter().zip(&described) {
         for Description { identity, variant } in described {
-            // A variant counts only if its identity has several. It must then occur in both runs, and be among the
-            // first `variants_max` of these `siblings`.
+            // Decide whether this is a new distinct call. Its variant counts only if its identity has several. The
+            // variant must then occur in both runs, and be among the first `variants_max` siblings.
             let siblings = variants.get(identity).map_or(&[][..], Vec::as_slice);
             let variant = (siblings.len() > 1).then_some(variant);
             let rank = match variant {
@@ -83,7 +91,8 @@ pub(crate) fn distinct_calls<'r>(
                 continue;
             }
 
-            // Only the details that differ go into the ID, so that it survives an upgrade of the SDK.
+            // Build its ID. Only the details that differ between siblings go into it, so that it survives a change that
+            // they all share, such as a new SDK version in the user agent.
             let details: Parameters = variant
                 .into_iter()
                 .flatten()
@@ -95,6 +104,7 @@ pub(crate) fn distinct_calls<'r>(
                 id = format!("{id}-{}", short_hash("", &details, 3));
             }
 
+            // Record it, with its occurrences in this run.
             let is_occurrence = |position: &usize| {
                 let other = &described[*position];
                 other.identity == *identity && variant.is_none_or(|own| other.variant == *own)

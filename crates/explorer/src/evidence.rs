@@ -1,6 +1,9 @@
-//! Extracts from a failed run what leads the user to the code: an excerpt of the output, the user's own line in a stack
-//! trace, and the run's calls. The `driver` puts them into each *finding*, which reports the failed runs with one
-//! cause.
+//! Extracts the clues that help a user to find the code that failed under a fault.
+//!
+//! The explorer reruns the user's program, the *command*, and injects a fault into one KMS call of each *run*. A failed
+//! run yields three clues: an excerpt of its output ([`last_lines`]), the user's own line in a stack trace
+//! ([`own_line`]), and the calls around the fault ([`recent_calls`]). The `driver` module puts them into a *finding*,
+//! which reports all failed runs with one cause.
 //!
 //! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
@@ -12,8 +15,9 @@ use crate::observations::RunObservations;
 /// The maximum number of characters shown of each output line.
 const LINE_CHARACTERS_MAX: usize = 300;
 
-/// The number of lines that list calls, and how many calls they include before the one that got the fault.
+/// The maximum number of lines in the list of calls.
 const CALL_LINES_MAX: usize = 8;
+/// How many calls the list includes before the one that got the fault.
 const EARLIER_CALLS: usize = 2;
 
 /// Parts of the paths of libraries and language runtimes.
@@ -104,7 +108,8 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
     };
     let start = end.saturating_sub(lines_max);
 
-    // A stack and the error's properties can push the message out of the excerpt. It then gets the first half.
+    // If a long stack trace or the error's properties have pushed the message out of the excerpt, use the first half of
+    // the excerpt for the message.
     let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
         Some(heading) => {
             let message = &lines[heading..heading + lines_max / 2];

@@ -1,4 +1,5 @@
-//! Recognizes the same KMS call in different runs of a user's command.
+//! Recognizes the same KMS call in different runs of a user's program, the *command*. One *exploration* runs it many
+//! times, with different faults. A call's *identity* is what stays the same, and is unrelated to the glossary's term.
 //!
 //! For example, a command creates a key with the description `orders`, and encrypts with the contexts `item=item-0` and
 //! `item=item-1`. The key's ID differs in every run. Both Encrypt calls have one identity in all runs: Encrypt in this
@@ -10,13 +11,16 @@
 //! that the run created is replaced by the parameters of its CreateKey request. Trade-off: calls that differ only in
 //! random values or numbers count as one call.
 //!
-//! The `interceptor` turns each request into an [`ObservedCall`] with a [`RunTracker`]. After the baseline, `plan`
-//! computes the [`StableValues`], which give any observed call its [`CallIdentity`].
+//! The `interceptor` module, which is the command's endpoint, turns each request into an [`ObservedCall`] with a
+//! [`RunTracker`]. After the baseline, the `plan` module computes the [`StableValues`], which give any observed call
+//! its [`CallIdentity`].
 //!
 //! - A *variant* holds the details that tell apart calls with one identity, such as their clients or existing keys.
-//! - A *member* is a top-level field of a request.
-//! - A write has *propagated* once no stale read can miss it.
-//! - A call's *position* is its index among the calls of its run. *Set-up calls* only prepare a test, and have none.
+//! - A *member* is a top-level field of a request, not a key of a multi-Region family.
+//! - A call *depends on* an earlier write that affects its result. The `stale-read` fault can hide that write from the
+//!   call until the write has *propagated*.
+//! - A call's *position* is its index among the calls of its run. A *set-up call* has none: the command has marked it
+//!   as only preparing a test, for example in its user agent, so it gets no fault.
 //! - The *set-up command* (`--setup`) runs once, and creates the state from which all runs start.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +73,8 @@ pub(crate) struct Exchange {
     pub(crate) test_start: usize,
     /// Whether the previous call was still in progress.
     pub(crate) overlaps: bool,
-    /// Whether the command counts this call, or may have injected its own fault into it.
+    /// Whether the explorer must not inject a fault here, because the command has read the cluster's list of calls,
+    /// which a fault would change, or may have injected its own fault.
     pub(crate) is_self_managed: bool,
     /// Whether the response has been sent, or the client has stopped waiting for it.
     pub(crate) has_ended: bool,
@@ -79,7 +84,8 @@ pub(crate) struct Exchange {
     pub(crate) has_items: bool,
 }
 
-/// A call's identity without the write that it depends on, and its variant. Retries have the shape of their call.
+/// A call's *shape*: its identity with `depends_on` cleared, paired with its variant. A retry has the shape of its
+/// call.
 pub(crate) type CallShape = (CallIdentity, Parameters);
 
 impl ObservedCall {
@@ -340,8 +346,8 @@ impl StableValues {
     }
 }
 
-/// Returns a call's keys, client and parameters. Numbers, also hexadecimal ones, count only in the names of keys,
-/// because elsewhere they usually identify the items of a loop.
+/// Returns a call's *details*, from which its variant is chosen: its keys, client and parameters. Numbers, also
+/// hexadecimal ones, count only in the names of keys, because elsewhere they usually identify the items of a loop.
 fn details(call: &ObservedCall) -> impl Iterator<Item = (String, String)> {
     let parameters = call.parameters.iter().map(|(member, value)| {
         let value = if value.starts_with("alias/") { value.clone() } else { without_numbers(value) };

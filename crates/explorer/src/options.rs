@@ -1,7 +1,8 @@
-//! The settings of an exploration. The `keyrum` binary fills them in from the flags of `keyrum lab explore`.
+//! The settings of `keyrum lab explore`, which the `keyrum` binary fills in from the flags.
 //!
-//! They also yield the arguments of the explorer's cluster, and the command that replays one *case*, which is one fault
-//! at one call.
+//! The explorer reruns the user's program, the *command*, against a private `keyrum dev` cluster, whose state it
+//! restores before each run. Each run tests one *case*, which is one fault at one KMS call. This module also builds two
+//! command lines from the settings: the one that starts that cluster, and the one that replays a case.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -52,13 +53,14 @@ impl ExploreOptions {
     /// Returns the arguments of `keyrum dev`.
     pub(crate) fn dev_arguments(&self) -> Vec<OsString> {
         let mut arguments = [&self.cluster_flags[..], &self.dev_args].concat();
-        // The cluster needs the upstream too, for the requests that concern both, such as AssumeRole.
+        // `--forward` names the *upstream*, which serves the other AWS services. The cluster needs it too, for the
+        // requests that concern both, such as AssumeRole.
         arguments.extend(self.forward.iter().map(|url| format!("--forward={url}").into()));
         if !arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--nodes")) {
             arguments.push("--nodes=1".into());
         }
 
-        // The cluster sees every request as local, so it would show the console to other machines.
+        // Requests reach the cluster through the explorer and look local, so other machines would see the console.
         let is_shared = self.bind.is_some_and(|bind| !bind.is_loopback());
         let is_console_flag = |flag: &OsString| flag == "--no-console" || flag == "--share-console";
         if is_shared && !arguments.iter().any(is_console_flag) {
@@ -90,7 +92,8 @@ impl ExploreOptions {
         words.join(" ")
     }
 
-    /// Returns the command that runs only one case, and the case `parent` that leads to its call.
+    /// Returns the command line that runs only one case. If its call appears only under another fault, as a call to a
+    /// second Region does during an outage, that other case is its `parent`, and runs too.
     pub(crate) fn replay_command(&self, call: &str, fault: Fault, parent: Option<(&str, Fault)>) -> String {
         // Repeat the flags that define the cluster and the command's environment.
         let mut flags: Vec<String> =

@@ -1,9 +1,13 @@
-//! Reports the *selectors* of an exploration that match nothing: the patterns and faults in its flags, and the lines of
-//! its accept file. A misspelled Region or a changed call ID would otherwise switch a requirement off unnoticed. The
-//! `driver` calls [`report`] after the last case.
+//! Warns about the arguments of `keyrum lab explore` that match nothing, such as a misspelled `--call=Decrpyt`. Such a
+//! mistake would otherwise switch a test off unnoticed. The `driver` module calls [`report`] after the last case.
 //!
-//! A *case* is one fault at one call, and the *matrix* is the report's table of all cases. The *accept file*
-//! (`--accept`) lists the cases that may fail. A *lasting* fault, such as an outage, can outlast a client's retries.
+//! - A *selector* is one value of `--call`, `--exclude`, `--fault` or `--must-fail-over`, or one line of the accept
+//!   file.
+//! - A *case* is one run of the user's program with one fault at one KMS call. The *matrix* is the report's table of
+//!   all cases, and a *finding* reports the failed cases with one cause.
+//! - The *accept file* (`--accept`) lists the cases that may fail.
+//! - A *lasting* fault, such as an outage, can outlast a client's retries. `--must-fail-over` names the calls at which
+//!   the program must succeed even then.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +25,8 @@ struct Selector {
 }
 
 /// Adds the selectors to a complete result, with a warning for each unmatched one. A `--must-fail-over` pattern that
-/// names no call makes the result inconclusive instead. `candidates` are the IDs of the calls, selected or not.
+/// names no call is worse: it adds to `result.reasons`, which makes the result inconclusive. `candidates` are the IDs
+/// of all observed calls, including those that the flags left out.
 pub(crate) fn report(
     result: &mut Exploration,
     options: &ExploreOptions,
@@ -31,6 +36,7 @@ pub(crate) fn report(
     const NO_CALL: &str = "matches no call; compare it with the IDs in the matrix of an exploration without it";
     let mut selectors = Vec::new();
 
+    // Decide for each selector, one kind after the other, whether it has matched.
     for (flag, patterns) in [("--call", &options.calls), ("--exclude", &options.exclude)] {
         for pattern in patterns {
             let is_matched = candidates.iter().any(|id| pattern.matches(id));
@@ -64,6 +70,7 @@ pub(crate) fn report(
         selectors.push(Selector { text, is_matched, problem });
     }
 
+    // Record them all, and warn about the unmatched ones.
     for Selector { text: selector, is_matched, problem } in selectors {
         if !is_matched {
             result.notes.push(format!("Warning: {selector} {problem}."));

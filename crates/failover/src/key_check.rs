@@ -1,16 +1,24 @@
-//! Checks each key of a lost Region: finds the uses that no other Region serves, and records their causes. `check`
-//! runs one [`OutageCheck`] per lost Region.
+//! Finds, key by key, the requests that would stop working if one Region were lost, and records why. `check` runs one
+//! [`OutageCheck`] for each Region whose loss it assumes.
+//!
+//! A *use* is a request that succeeds in the lost Region. Another Region *serves* it if it succeeds there too.
 //!
 //! For example, a role may decrypt with a key that has the alias `alias/orders`. That is one *use*, which `compare`
 //! finds, and two *attempts*: one by key ID, and one by alias. The key's replica is a *survivor*. If the replica allows
 //! the role to decrypt but lacks the alias, then only the second attempt fails, and the finding is the missing alias.
 //!
-//! A *member* is the key in one Region, and a *side* is one principal's access to one member. A *probe* is a request
-//! without its principal, operation and key, and a *doubt* is a reason why a use cannot be decided. A *finding* reports
-//! all failed attempts with one cause. A *standby role* takes over from another role in a failover.
+//! - A *site* is one Region's state, and an *actor* is a principal as one site knows it.
+//! - A *member* is the key in one Region, even if it is a single-Region key. A *side* is one actor's access to it.
+//! - A *user* of a key is any principal with a use, not only an IAM user.
+//! - A *probe* is a request without its principal, operation and key. A *doubt* is a reason why the probes that were
+//!   tried may miss a difference between the Regions. A use with a doubt stands for all the missed requests.
+//! - A *finding* reports all failed attempts with one cause. A failure is *accepted*, and gets no finding, if a flag
+//!   such as `--accept-key` covers it.
+//! - A *standby role* takes over from another role in a failover.
+//! - A *recorded* call is a real one that has succeeded on the cluster.
 //!
-//! A use that fails everywhere is diagnosed only in the Region that serves most uses of its key, so that applying the
-//! fixes makes the check pass.
+//! A use that fails everywhere is diagnosed only in the Region that serves most uses of its key. All fixes for a key
+//! then concern one Region, and applying them makes the check pass.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -66,12 +74,14 @@ impl OutageCheck<'_> {
         let mut declared: Option<Vec<Rc<Actor>>> = None;
 
         for key in self.lost.state.all_keys().filter(|key| self.selection.has_key(key)) {
+            // Choose the principals to check: the declared ones, and the others that this key is known to concern.
             let check = KeyCheck::new(self, key);
             let select = |name: &String| self.selection.has_principal(name).then(|| self.lost.actor(name, key.account));
             let declared = declared.get_or_insert_with(|| declared_names.iter().filter_map(select).collect());
             let named = check.named_principals();
             let actors = declared.iter().cloned().chain(named.difference(&declared_names).filter_map(select));
 
+            // Find their uses, and report those that no other Region serves.
             let users = check.users(actors, &mut cache);
             keys.push(check.judge(&users, &mut findings));
             check.add_notes(&users, notes);
@@ -275,12 +285,13 @@ impl<'s> KeyCheck<'s> {
             .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
             .map(|(survivor, _)| survivor);
 
+        // Record the findings, and keep their indexes in the outage's list.
         let mut indexes = self.add_findings(&failed, best, findings);
         if let Some(diagnosis) = not_imported(&self.lost).filter(|_| !selection.accepts_key(key)) {
             indexes.insert(findings.add_key(diagnosis, &self.lost.arn));
         }
 
-        // Describe the key as if it had no findings.
+        // Build the result. Its status and summary hold only if the key has no findings, and are replaced otherwise.
         let serving_all = with_counts().filter(|(_, count)| **count == 0 && !users.is_empty());
         let survivors = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
         let (status, summary) = self.verdict(users, &survivors, !failed.is_empty());

@@ -1,9 +1,14 @@
-//! Looks up principals, with their own policies, in one Region's state.
+//! Looks up principals, with their own policies, in one Region's state. The failover check needs them to ask the
+//! authorizer whether a principal could make the same request in each Region.
 //!
 //! A [`Site`] is one Region's state, and `check` creates one per Region. An [`Actor`] is a principal as one site knows
-//! it. For example, the actor for `arn:aws:iam::111122223333:role/orders` has a caller that the authorizer accepts as a
-//! session of that role. It also has a *rule* for each statement about cryptographic actions in the role's policies and
-//! permissions boundary. `key_check` and `side` look up actors by name, and a site caches them.
+//! it. The `key_check` and `side` modules look up actors by name, and a site caches them. For example, the actor for
+//! `arn:aws:iam::111122223333:role/orders` has:
+//!
+//! - A *caller*, which is what authentication would produce for a request from a session of that role.
+//! - A *requester*, which is that caller in the form that policies and grants match.
+//! - A *rule* for each statement about cryptographic actions in the role's policies and permissions boundary. Rules
+//!   only guide which requests the check tries and how it explains a denial. The authorizer decides.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -24,7 +29,7 @@ const SESSION: &str = crate::values::OTHER;
 /// A Region's state, with the principals that have been looked up in it.
 pub(crate) struct Site<'s> {
     pub(crate) state: &'s State,
-    /// The interner of all sites, so that its numbers can be compared between Regions.
+    /// Gives equal texts equal numbers. All sites share it, so that the numbers can be compared between Regions.
     pub(crate) interner: &'s Interner,
     now: UnixMillis,
     /// The cache of [`Self::actor`], by name.
@@ -38,7 +43,7 @@ pub(crate) enum Standing {
     Known,
     /// A role that nobody has created. The authorizer treats its identity policy as allowing everything.
     Undeclared,
-    /// A principal as which no request can be authorized.
+    /// A principal that the state cannot resolve, such as a user that does not exist. It can make no request.
     Unresolved,
 }
 
@@ -46,7 +51,7 @@ pub(crate) enum Standing {
 pub(crate) struct Actor {
     /// The ARN of the user, role, session or root user, or the name of the service.
     pub(crate) name: String,
-    /// The interned `name`.
+    /// The interner's number for `name`.
     pub(crate) id: usize,
     pub(crate) parsed: PrincipalName,
     /// The caller that the authorizer receives for this principal.
@@ -225,7 +230,7 @@ impl Actor {
         self.kind == PrincipalKind::Service
     }
 
-    /// Returns whether a permission for the principal's account is useless without an identity policy.
+    /// Returns whether the principal needs an identity policy to benefit from a key policy that allows its account.
     pub(crate) fn needs_identity_policy(&self) -> bool {
         !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service) && self.standing != Standing::Undeclared
     }

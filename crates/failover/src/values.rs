@@ -1,10 +1,13 @@
-//! Says who determines each condition key, and invents values that lie on both sides of a condition.
+//! Invents request values that meet or miss the conditions of policies, and says where each condition key gets its
+//! value. The failover check tries requests with these values in each Region, to find those that only some Regions
+//! allow.
 //!
-//! For example, the request chooses the encryption context, so the [`origin`] of `kms:encryptioncontext:tenant` is
-//! [`Origin::Context`]. If a `StringLike` condition compares that key with `shop-*`, [`samples`] returns
-//! `shop-any-other`. `derive` builds its requests from such values, and adds [`OTHER`] as a value that does not match.
+//! For example, `kms:encryptioncontext:tenant` comes from the request's encryption context, so its [`origin`] is
+//! [`Origin::Context`]. If a `StringLike` condition compares it with `shop-*`, [`samples`] returns `shop-any-other`.
+//! The `derive` module builds its requests from such values, and adds [`OTHER`] as a value that does not match.
 //!
-//! A *rule* is a policy statement or a grant. A *field* is a part of a request that its sender chooses.
+//! A *rule* is a policy statement or a grant. A *field* is a part of a request that its sender chooses. A parameter
+//! named `key` is a condition key, not a KMS key, and [`Origin`] is unrelated to the origin of key material.
 
 use keyrum_authz::matches_wildcards;
 use keyrum_types::{DataKeyPairSpec, GrantOperation, KeySpec, MessageType, Region};
@@ -25,7 +28,7 @@ pub(crate) const OTHER_ACCOUNT: &str = "999999999999";
 /// What determines the value of a condition key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// The key, the principal or the clock. The authorizer supplies the value.
+    /// The KMS key, the principal or the clock. The authorizer supplies the value, so the request cannot vary it.
     Fixed,
     /// The alias by which the request names the key.
     Alias,
@@ -160,8 +163,8 @@ pub(crate) fn instance(pattern: &str, region: &Region, account: &str) -> String 
     parts.join(":").replace('*', OTHER).replace('?', "0")
 }
 
-/// Returns request values at and around one value of a condition. The first one matches it. Each of `accounts` fills
-/// the wildcards of an ARN once.
+/// Returns the request values worth trying for one `value` of a condition, such as 5, 4 and 6 for the number 5. The
+/// first one matches `value`. A pattern with wildcards yields one [`instance`] for each of `accounts`.
 pub(crate) fn samples(condition: &Condition, value: &str, region: &Region, accounts: &[String]) -> Vec<String> {
     if condition.operator_has("null") {
         Vec::new()

@@ -1,8 +1,10 @@
-//! Words the causes that affect all principals of a key: a missing replica, the key state, the material and the
-//! aliases. `key_check` and `access` call it.
+//! Explains why a key would not work after the loss of its Region, for the causes that affect every principal: a
+//! missing replica, the key state, the material and the aliases. Each function returns a [`Diagnosis`], which holds the
+//! report's texts for the problem, its reason and its fix. The `key_check` and `access` modules call them.
 //!
-//! A *member* is a key in one Region. `lost` is always the member in the Region whose loss is checked, and `member` its
-//! counterpart in a surviving Region.
+//! A *member* is a key in one Region. Unlike in the glossary, it may be a single-Region key. `lost` is always the
+//! member in the Region whose loss is checked, and `member` its counterpart in a surviving Region. A member's `site`
+//! holds the state of its Region.
 
 use keyrum_service::check_state;
 use keyrum_state::MaterialVersion;
@@ -12,7 +14,7 @@ use crate::findings::{Diagnosis, Fix};
 use crate::report::{Cause, Place};
 use crate::side::Member;
 
-/// Describes a key that no surviving Region has. `to` is the only such Region, if the user chose one.
+/// Describes a key that no surviving Region has. `to` is the Region that must take over, if the user chose one.
 pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
     let state = lost.site.state;
     let key = lost.key;
@@ -61,7 +63,7 @@ pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
     })
 }
 
-/// Returns the reason why a surviving member cannot replace the lost one for anybody.
+/// Returns why nobody can use a surviving member in place of the lost one, or `None` if it is usable.
 pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnosis> {
     let state = member.site.state;
     let key = member.key;

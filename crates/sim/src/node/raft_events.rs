@@ -1,4 +1,6 @@
-//! Detects the Raft events that can trigger a fault. `run/triggers.rs` polls each running node after a step.
+//! Detects the moments in Raft that a simulated fault can wait for, as in "crash the next node that wins an election".
+//! Such a moment is an *event* here, which is not the glossary's change to the state. `run/triggers.rs` polls each
+//! running node after each step of simulated time.
 //!
 //! Production code reports no events, so they are inferred from two consecutive polls. For example, a node that leads
 //! now, and did not lead at the previous poll, has won a vote. A *ballot* is a node's vote: a term and a candidate.
@@ -18,7 +20,7 @@ pub(crate) struct RaftEvents {
     is_leader: bool,
     /// The number of snapshots that the node has begun to receive.
     snapshots: u64,
-    /// The members, while the node leads a membership change.
+    /// The Raft group's nodes. `None` unless this node is the leader and a membership change is in progress.
     members: Option<Members>,
 }
 
@@ -28,13 +30,14 @@ struct Members {
 }
 
 impl RaftEvents {
-    /// Returns the detector for a node's start with this number, counted from 1.
+    /// Returns the detector for a node that has just started. `boot` is 1 for its first start, and more for a restart.
     pub(crate) fn new(boot: u64) -> Self {
         Self { is_restart: boot > 1, ..Self::default() }
     }
 
     /// Returns the events since the last call.
     pub(crate) fn poll(&mut self, group: &Group, is_changing_membership: bool) -> Vec<Event> {
+        // Read the node's current state.
         let is_leader = group.is_leader();
         let status = (is_leader && is_changing_membership).then(|| group.status());
         let ballot = group.ballot();
@@ -46,6 +49,7 @@ impl RaftEvents {
             members: status.map(|status| Members { voters: status.voters, learners: status.learners }),
         };
 
+        // Compare it with `self`, the state at the previous poll.
         let mut events = Vec::new();
         if self.is_restart {
             events.push(Event::NodeRestarted);

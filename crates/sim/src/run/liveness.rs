@@ -4,7 +4,10 @@
 //! Progress is required only where the faults allow it. For example, if a partition isolates one of three nodes, the
 //! other two are a *connected quorum*, and must get a leader that commits entries. If one of those two also has a
 //! failing disk, nothing is required. This module derives from the active faults which nodes can reach each other. The
-//! checks in `keyrum_lab::state_checks` keep the time, and report a *finding* if progress takes too long.
+//! checks in `keyrum_lab::state_checks` measure how long progress takes. If it takes too long, they return a *finding*,
+//! which fails the run.
+//!
+//! Unlike in the glossary, a *member* is a node here, and the *roster* lists the current nodes of each Region.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -28,20 +31,21 @@ const HUNG_LEADER_MS_MAX: u64 = 15_000;
 impl Run {
     /// Runs two checks: `log-size`, that every node keeps compacting its log, and `served`, that a connected quorum
     /// gets a leader that commits entries. The `served` check skips a Region during a membership change, which changes
-    /// its quorums. Also runs the checks of `health.rs`.
+    /// its quorums. Also runs the periodic checks of `health.rs`: of elections, readiness and delivery between Regions.
     pub(crate) fn check_liveness(&mut self) -> Result<(), Finding> {
         let now_ms = self.time.ms();
         let is_stable = self.instability().is_none();
         for region in 0..self.monitors.len() {
             let statuses = self.statuses(region);
 
-            // An empty input exempts the Region from a check. A node whose timeouts run fast may keep deposing its
-            // leader, and a slow one may purge its log late.
+            // Gather the inputs. An empty one exempts the Region from a check. Both are empty while a fault changes the
+            // rate of a node's clock: a fast node may keep deposing its leader, and a slow one may purge its log late.
             let has_clock_rate = statuses.keys().any(|node| self.has_clock_rate(*node));
             let logs = if has_clock_rate { BTreeMap::new() } else { self.log_statuses(&statuses) };
             let must_serve = is_stable && !has_clock_rate && !self.is_changing_membership(region);
             let progress = if must_serve { self.progress_by_node(region, &statuses) } else { BTreeMap::new() };
 
+            // Pass them to the checks, which the Region's monitor keeps between calls.
             let monitor = &mut self.monitors[region];
             monitor.served.observe(now_ms, &progress).map_err(|finding| in_region(region, finding))?;
             monitor.log_size.observe(now_ms, &logs).map_err(|finding| in_region(region, finding))?;
@@ -168,6 +172,7 @@ impl Run {
             return FollowerState::Unreachable;
         }
 
+        // A follower lags if it is further behind than the entries that a node keeps after compacting its log.
         let kept_entries = self.monitors[leader.region].log_size.kept_entries();
         let lags = status.applied.unwrap_or(0) + kept_entries < leader_applied;
         let has_link_fault = self.link_faults.between(&leader.host(), &follower.host()).count() > 0;

@@ -1,8 +1,9 @@
-//! Records how the nodes change, for a space-time diagram: their Raft state, their keys, and the skips of the
-//! mechanisms that are switched off. The main loop calls `observe_nodes` after each step.
+//! Records how the nodes change during a simulated run, so that the lab can draw it. The main loop calls
+//! `observe_nodes` after each *step*, which is one tick of simulated time.
 //!
-//! A *space-time diagram* has a line for each node, along which time passes, and shows what goes wrong without a safety
-//! mechanism. A *skip* is an occasion on which that mechanism would have acted.
+//! The drawing is a *space-time diagram*: each node is a line along which time passes, and messages are arrows between
+//! the lines. It can show what goes wrong in a run that switches a safety mechanism off. Each line marks the changes of
+//! the node's Raft state and keys, and its *skips*: the moments at which a switched-off mechanism would have acted.
 //!
 //! A key is described by *facts*, which are short texts, and only new facts are recorded. For example, if a key's facts
 //! change from `Enabled` and `policy 1` to `Disabled` and `policy 1`, the node's line gets the label `key A: Disabled`.
@@ -51,7 +52,7 @@ impl Run {
             return;
         };
 
-        // Messages carry the time at which their step began.
+        // Date the changes at the start of the step, as its messages are, so that both line up in the diagram.
         let at_ms = self.time.ms() - crate::STEP_MS;
         for (node, mechanism) in self.switched_off.take_recent_skips() {
             observer.add(at_ms, node, Change::Skip(mechanism));
@@ -142,7 +143,8 @@ impl NodeObserver {
         }
     }
 
-    /// Returns the facts about a key: its state, its multi-Region role, its rotation and its policy.
+    /// Returns the facts about a key: its state, its multi-Region role, its rotation and its policy. `uses material 2`
+    /// means that the second version is current, and `holds material 3` that a rotation to the third is in progress.
     fn facts(&mut self, state: &State, key: &Key) -> Vec<String> {
         let mut facts = vec![key.state.name().to_owned()];
         match (key.multi_region, state.family(key.reference())) {

@@ -1,12 +1,15 @@
-//! Defines the values of a template, each with its file and line, and the errors that point to them.
+//! Defines the parsed form of a CloudFormation template: a tree of values, each with its file and line.
 //!
 //! Every module of the template loader uses these types. A [`Node`] is one value in a template's tree, and has nothing
 //! to do with a node of a cluster. A [`Problem`] is an error at a line.
 //!
 //! A value is *missing* if only a deployment would know it. For example, let `Name` be a parameter without a default.
 //! Then `!Sub 'arn:aws:s3:::${Name}/*'` evaluates to [`Value::Unknown`], whose [`Missing`] has the prefix
-//! `arn:aws:s3:::` and one [`Need`], for `Name`. That becomes an error only if the value is read. A value is *derived*
-//! if Keyrum has computed it for a resource that it skips, as it does for the ARN of a queue.
+//! `arn:aws:s3:::` and one [`Need`]: the user must supply `Name`. That becomes an error only if the loader asks for the
+//! value's contents, as with [`Node::text`].
+//!
+//! Keyrum creates only the resources of KMS and IAM, and *skips* all others. A value is *derived* if Keyrum has
+//! computed it for a skipped resource, as it does for the ARN of a queue.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,8 +49,8 @@ pub(in crate::seed) struct Problem {
 /// A value that only a deployment would know.
 #[derive(Debug, Clone)]
 pub(super) struct Missing {
-    /// The name of the first missing or derived part. Where the value cannot affect a decision, a policy gets the
-    /// *placeholder* `arn:aws:placeholder:::NAME` instead.
+    /// The name of the first missing or derived part. In a policy statement where the value cannot affect access, such
+    /// as one about S3, the *placeholder* `arn:aws:placeholder:::NAME` replaces the value.
     pub(super) name: String,
     /// The known start of the value, such as `arn:aws:s3:`.
     pub(super) prefix: String,
@@ -65,7 +68,7 @@ pub(super) struct Need {
     pub(super) name: String,
     /// Why the value is unknown, as the rest of a sentence that starts with the name.
     pub(super) reason: String,
-    /// Whether another missing value may make this one unnecessary.
+    /// Whether the need may vanish once another value is supplied, as for a resource whose `Condition` is unknown.
     pub(super) is_conditional: bool,
 }
 

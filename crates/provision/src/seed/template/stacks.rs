@@ -1,11 +1,16 @@
-//! Finds the stacks of a template or a `cdk.out` directory, including nested stacks, and names their resources.
+//! Reads CloudFormation templates and `cdk.out` directories into stacks, and generates names for their resources.
 //!
 //! A *stack* is a template with a [`Target`], which is its name, account and Region. A resource of the type
 //! `AWS::CloudFormation::Stack` creates a *nested* stack: the resource `Child` of the stack `app` creates `app-Child`.
 //! In a `cdk.out` directory, the *manifest* lists the stacks and their templates.
 //!
-//! `template` reads all stacks into one list with a [`Loader`], and they refer to each other by their index in it.
-//! Nothing is evaluated yet.
+//! The parent module reads all stacks into one list with a [`Loader`], and they refer to each other by their index in
+//! it. Intrinsic functions such as `!Ref` are not evaluated yet.
+//!
+//! - A *seed file* is the template or directory that one `--seed-file` argument names.
+//! - The *overrides* are the values of `--seed-parameter`.
+//! - *SAM* is the Serverless Application Model. It generates a role for a function or state machine that names none,
+//!   and that resource is the role's *owner*.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +23,7 @@ use super::document::{self, Reader};
 use super::node::{Node, Position, Result, Value, is_listed};
 use super::overrides::Overrides;
 
-/// The number of templates and manifests that are read.
+/// The maximum number of templates and manifests that one loader reads.
 const FILES_MAX: usize = 500;
 /// The top-level fields that a template may have.
 const SECTIONS: &str = "AWSTemplateFormatVersion Description Metadata Parameters Rules Mappings Conditions Transform Globals Hooks Resources Outputs";
@@ -105,7 +110,8 @@ impl Target {
         }
     }
 
-    /// Applies the pseudo parameters that the user has set, and returns whether they include the stack's name.
+    /// Applies the user's overrides of `AWS::Region`, `AWS::AccountId` and `AWS::StackName`. Returns whether the name
+    /// was overridden.
     pub(super) fn apply_pseudo_parameters(&mut self, overrides: &Overrides<'_>, at: &Position) -> Result<bool> {
         let get = |name| overrides.get(&self.name, name);
         let [region, account, name] = ["AWS::Region", "AWS::AccountId", "AWS::StackName"].map(get);
@@ -122,7 +128,7 @@ impl Target {
         Ok(name.is_some())
     }
 
-    /// Returns the bytes from which a resource's generated ID or name is made. They are the same at every start.
+    /// Returns the hash from which a resource's generated ID or name is made. It is the same at every start.
     pub(super) fn hash(&self, id: &str) -> u128 {
         let Self { account, region, name, .. } = self;
         XxHash3_128::oneshot(format!("{account}/{region}/{name}/{id}").as_bytes())
@@ -205,6 +211,7 @@ impl<'a> Loader<'a> {
         let nested: Vec<_> = resources.values().filter_map(NestedTemplate::of).collect();
         self.stacks.push(Stack { target: target.clone(), source: self.source, template, resources, parent });
 
+        // Add the nested stacks recursively, and link each to the resource that creates it.
         for NestedTemplate { id, file, at } in nested {
             self.check_nesting(index, &file, &at)?;
             let template = self.read(&file, &at)?;
@@ -284,6 +291,7 @@ fn check_sections(template: &Node) -> Result<()> {
 
 /// Moves the resources out of a template, and adds the roles that SAM may generate.
 fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
+    // Remove the `Resources` section.
     let section = match &mut template.value {
         Value::Map(sections) => sections.remove("Resources").filter(|section| !section.is_null()),
         _ => None,
@@ -294,6 +302,7 @@ fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, 
         None => BTreeMap::new(),
     };
 
+    // Turn each of its definitions into a resource.
     let mut resources = BTreeMap::new();
     for (id, node) in definitions {
         let node = Rc::new(node);
@@ -317,7 +326,7 @@ fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, 
         };
         let may_lack_role = node.find(&["Properties", "Role"]).is_none_or(|role| role.find(&["Fn::If"]).is_some());
         if owner.is_some() && may_lack_role {
-            // A resource of the template with this ID sorts later, and so replaces the generated role.
+            // If the template defines `{id}Role` itself, the sorted loop reaches it later, and replaces this role.
             add(format!("{id}Role"), ROLE, owner);
         }
     }
