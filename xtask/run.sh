@@ -57,13 +57,12 @@ build_everything() {
 
 # Runs tests with cargo's arguments, and appends their times to $timings. Only nextest times each test.
 run() {
-  local result=0 output
+  local result=0 output=$scratch/test-output
   if "$cargo" nextest --version >/dev/null 2>&1; then
     "$cargo" nextest run "${selection[@]}" "$@" || result=$?
     sed -En 's/.*<testcase name="([^"]*)" classname="([^"]*)".* time="([^"]*)".*/\3\t\2 \1/p' \
-      "target/nextest/${NEXTEST_PROFILE:-default}/junit.xml" >>"$timings"
+      target/nextest/default/junit.xml >>"$timings"
   else
-    output=$(mktemp "$scratch/tests.XXXXXX")
     "$cargo" test "${selection[@]}" --no-fail-fast "$@" 2>&1 | tee "$output" || result=$?
     awk '/^ *Running / { binary = $NF; gsub(/.*\/|-[0-9a-f]*\)/, "", binary) }
       /^test result: / { print $NF + 0 "\tall tests of " binary }' "$output" >>"$timings"
@@ -80,11 +79,11 @@ run_with_cluster() (
   run "$@"
 )
 
-# The long simulations only compute, so they yield to the tests that have deadlines.
+# The long simulations only compute, so they yield to the client packages' tests, which have deadlines.
 run_long_simulations() {
   # The bash of macOS has no $BASHPID.
   renice -n 10 -p "$(exec sh -c 'echo $PPID')" >/dev/null 2>&1 || true
-  NEXTEST_PROFILE=simulations run --tests -- extended_
+  run --tests -- extended_
 }
 
 # The same work on every machine, so its CPU time tells a slow machine from slow tests.
@@ -104,9 +103,10 @@ all_tiers() {
   stage 'build' build_everything
   exit_if_failed
 
+  # The tests on real processes leave little CPU time idle, so a simulation beside them could reach its timeout.
   lane 'client packages' clients/test.sh
   stage 'quick tier' run --tests -- --skip extended_
-  lane 'long simulations' run_long_simulations
+  stage 'long simulations' run_long_simulations
   stage 'real processes' run_with_cluster "${extended_targets[@]}" -- --skip "$timed_tests"
   stage 'documentation examples' "$cargo" test "${selection[@]}" --doc --quiet
   join_lanes
