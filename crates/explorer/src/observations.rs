@@ -6,16 +6,8 @@
 //! returns `HideWrite` for EnableKey, and `Inject` for the Encrypt and its immediate retries. Once the command has
 //! paused for [`TRANSIENT_WAIT`], the fault is over, and the next retry gets `Forward`.
 //!
-//! A *case* is one fault at one planned call. If only another case leads to that call, the run has both faults.
-//! *Set-up calls* only prepare a test, and never get a fault. A call's *position* is its index among the other calls of
-//! the run. All times are measured from the start of the run.
-//!
-//! - A *transient* is a fault that waiting cures: a stale read, or a *slow transition*, which holds a resource in a
-//!   state such as `Creating`.
-//! - A *burst* throttles calls until the SDK has run out of retries. In a *silence*, a call gets no response.
-//! - A *short page* is an empty, truncated first page of a list.
-//! - The *lag* is the cluster's own fault that produces a stale read, by hiding new writes.
-//! - A *reset* is the command's request to reset the cluster, as a test suite sends between its tests.
+//! A *case* is one fault at one planned call. Some calls, such as those of a fallback, occur only after another case's
+//! fault. The run then has two faults: that *parent* case's, and then its own. Times count from the start of the run.
 
 use std::time::Duration;
 
@@ -31,21 +23,23 @@ use crate::test_reports::TestReports;
 /// How long the `slow` fault delays a response.
 pub(crate) const SLOW_DELAY: Duration = Duration::from_secs(3);
 
-/// A stale read or a transient state ends once a call has run into it, and the command has then paused for this long in
+/// A *transient* is a fault that waiting cures: a stale read, or a *slow transition*, which holds a resource in a
+/// transient state such as `Creating`. It ends once a call has met it, and the command has then paused this long in
 /// total.
 const TRANSIENT_WAIT: Duration = Duration::from_millis(200);
-/// It also ends after this many calls, because the command may be waiting for something else that the fault prevents.
+/// A transient also ends after this many calls, because the command may be waiting for something that it prevents.
 const TRANSIENT_CALLS_MAX: usize = 50;
 
-/// The maximum number of calls that a burst fails, not counting the SDK's retries. It suffices to open most circuit
-/// breakers.
+/// A *burst* throttles calls until the SDK has run out of retries. It fails at most this many calls, not counting those
+/// retries, which suffices to open most circuit breakers.
 const BURST_CALLS_MAX: usize = 5;
 /// A burst heals if the command pauses this much longer than it does without faults.
 const BURST_PAUSE: Duration = Duration::from_millis(200);
 /// For how long a burst fails new calls, and the retries of each call. The SDKs' default retries take at most 15 s.
 const BURST_DURATION_MAX: Duration = Duration::from_secs(20);
 
-/// For how long a silence also affects the SDK's retries, so that a client with a short timeout runs out of them.
+/// In a *silence*, a call gets no response. For this long, its SDK's retries get none either, so that a client with a
+/// short timeout runs out of them.
 const SILENCE_RETRIES_DURATION: Duration = Duration::from_secs(10);
 
 /// The treatment of one KMS call.
@@ -62,9 +56,9 @@ pub(crate) enum Action {
 /// The calls and the state of the faults in one run, as recorded so far.
 #[derive(Default, Clone)]
 pub(crate) struct RunObservations {
-    /// The run's calls, except set-up calls.
+    /// The run's calls, except set-up calls. A call's *position* is its index here.
     pub(crate) calls: Vec<ObservedCall>,
-    /// The position of the call that got the case's own fault.
+    /// The position of the first call that got the fault of the run's case, as opposed to that of its parent.
     pub(crate) faulted_call: Option<usize>,
     /// Whether a call observed the transient state of a slow transition.
     pub(crate) saw_transient_state: bool,
@@ -74,9 +68,9 @@ pub(crate) struct RunObservations {
     pub(crate) injection_error: Option<String>,
     /// Why the fault turned out not to apply, for example because the key cannot be rotated.
     pub(crate) inapplicable: Option<String>,
-    /// Whether the command has yet to request the rest of a short page.
+    /// Whether the `short-page` fault returned an empty first page, and the command has yet to request the next one.
     pub(crate) has_unread_page: bool,
-    /// The time from which the timeout counts. Delays that a fault forces on the command move it.
+    /// The time from which the run's timeout counts. Delays that a fault forces on the command move it.
     pub(crate) timeout_start: Duration,
     /// The keys, aliases and writes of the run.
     pub(crate) tracker: RunTracker,
@@ -84,17 +78,17 @@ pub(crate) struct RunObservations {
     pub(crate) keys_created: usize,
     /// The number of keys that the command scheduled for deletion.
     pub(crate) keys_discarded: usize,
-    /// Whether the current calls are set-up calls.
+    /// Whether the command is now making *set-up calls*, which only prepare a test and never get a fault.
     pub(crate) is_setup: bool,
-    /// Whether a fault that the command injected itself may be active.
+    /// Whether the command has injected a fault through the cluster's API, and has not cleared it since.
     pub(crate) has_own_fault: bool,
     /// What Keyrum's client library in the command has reported about its tests.
     pub(crate) tests: TestReports,
-    /// The position of the first call since the command last reset the cluster.
+    /// The position of the first call since the last *reset*, with which the command clears the cluster between tests.
     test_start: usize,
     /// When the last call arrived or ended.
     last_activity: Duration,
-    /// The fault that leads to the case's call, if there is one, and then the case's own fault.
+    /// The parent case's fault, if there is one, and then that of the run's case. Empty in a run without faults.
     faults: Vec<FaultState>,
 }
 
@@ -110,9 +104,9 @@ struct FaultState {
     invocations: Vec<Invocation>,
     /// When a call last got the fault.
     last_hit: Duration,
-    /// Whether the cluster's `lag` fault currently hides new writes.
+    /// Whether the cluster's `lag` fault is on. It produces the stale read, by hiding new writes.
     is_lagging: bool,
-    /// How long the command has paused since it met the stale read or the transient state.
+    /// How long the command has paused since it met the transient, or `None` if it has not met it yet.
     waited: Option<Duration>,
     /// Whether the fault has ended, so that no later call gets it.
     is_over: bool,
@@ -155,6 +149,7 @@ impl RunObservations {
 
     /// Counts the pause before a call. Returns whether the stale read or the transient state ends before this call.
     pub(crate) fn ends_transient(&mut self, call: &ObservedCall) -> bool {
+        // A call's `exchange` holds its timing and outcome, and `at` is its time of arrival.
         let pause = call.exchange.at.saturating_sub(self.last_activity);
         self.last_activity = call.exchange.at;
 
@@ -168,7 +163,7 @@ impl RunObservations {
         state.waited = state.waited.map(|waited| waited + pause);
         let has_waited = state.waited.is_some_and(|waited| waited >= TRANSIENT_WAIT);
         let has_too_many_calls = self.calls.len() > position + TRANSIENT_CALLS_MAX;
-        // The lag would hide this write too.
+        // The lag must end before any other write, which it would hide too. A retry of the faulted call is exempt.
         let is_new_write = call.summary.operation.is_write() && !self.calls[position].has_target_of(call);
         state.is_over = has_waited || has_too_many_calls || (state.is_lagging && is_new_write);
         state.is_over
@@ -177,6 +172,7 @@ impl RunObservations {
     /// Records a call that is not a set-up call, and decides how to treat it.
     pub(crate) fn decide(&mut self, mut call: ObservedCall) -> Action {
         call.exchange.test_start = self.test_start;
+        // The explorer skips the cases of a *self-managed* call, because its faults would disturb the command's test.
         call.exchange.is_self_managed = self.has_own_fault;
         call.exchange.overlaps = self.calls.last().is_some_and(|last| !last.exchange.has_ended);
         self.calls.push(call);
@@ -185,7 +181,7 @@ impl RunObservations {
         for state in &mut self.faults {
             let had_started = state.position.is_some();
             action = state.decide(&self.calls, &mut self.timeout_start);
-            // The second fault waits for the first.
+            // The second fault gets a turn only if the first began at an earlier call, and leaves this one alone.
             if action != Action::Forward || !had_started {
                 break;
             }
@@ -199,6 +195,7 @@ impl RunObservations {
         self.last_activity = now;
         let exchange = &mut self.calls[position].exchange;
         exchange.has_ended = true;
+        // Keep a success that the interceptor has recorded: a write can take effect and still return an error.
         exchange.succeeded |= error.is_none();
 
         let first_faulted = self.faults.first().and_then(|state| state.position);
@@ -207,8 +204,8 @@ impl RunObservations {
         }
     }
 
-    /// Notes whether a response shows the transient state of a slow transition. Returns whether that state must end at
-    /// once, because a set-up call has met it.
+    /// Notes whether a response shows the transient state of a slow transition. `position` is `None` for a set-up call.
+    /// Returns whether the state must end at once, because a set-up call has met it.
     pub(crate) fn look_for_transient_state(
         &mut self,
         position: Option<usize>,
@@ -226,7 +223,7 @@ impl RunObservations {
             held.position.is_some_and(|start| self.calls[start].summary.operation == Operation::RotateKeyOnDemand);
         let is_transient = shows_transient_state(operation, body, is_rotation);
         if is_transient && position.is_some() && position != held.position {
-            // The command has met the state, so its pauses count from now on.
+            // A call other than the one that began the transition has met the state, so pauses count from now on.
             held.waited.get_or_insert_default();
             self.saw_transient_state = true;
         }
@@ -258,6 +255,7 @@ impl RunObservations {
         }
         self.test_start = self.calls.len();
         self.has_own_fault = false;
+        // No write from before the reset can cause a stale read any more.
         self.tracker.mark_propagated();
     }
 }
@@ -271,6 +269,7 @@ fn shows_transient_state(operation: ApiAction, body: &Value, is_rotation: bool) 
     let state = body["KeyMetadata"]["KeyState"].as_str().or(store_state.as_str());
     let has_transient_state = matches!(state, Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING"));
 
+    // A rotation leaves the key state unchanged, and shows only in the rotation status and the list of rotations.
     let reports_rotations = body.get("OnDemandRotationStartDate").is_some() || operation == Operation::ListKeyRotations;
     // During a rotation, a call that uses or reports the current material meets the old one.
     let shows_material = body.get("CiphertextBlob").is_some()
@@ -287,6 +286,7 @@ impl FaultState {
         let call = &calls[calls.len() - 1];
         let now = call.exchange.at;
         let invocation = &call.exchange.invocation;
+        // If this is an SDK's retry of a call that got the fault, find the time since that call's first attempt.
         let retried_since = self
             .invocations
             .iter()
@@ -317,6 +317,7 @@ impl FaultState {
         }
         self.last_hit = now;
         match fault {
+            // The command has now met the stale read, so start counting its pauses.
             Fault::StaleRead => self.waited = self.waited.or(Some(Duration::ZERO)),
             // The SDK's next backoff can be as long as all earlier ones together.
             Fault::Burst => *timeout_start = now + retried_since.unwrap_or_default(),
@@ -331,7 +332,7 @@ impl FaultState {
     fn count_occurrence(&mut self, call: &ObservedCall) -> bool {
         let is_occurrence = self.case.call.matcher.matches(call);
         self.occurrences += usize::from(is_occurrence);
-        // A stale read is possible only after the write to hide has started the lag.
+        // The fault is planned for the `nth` occurrence. A stale read waits further, until the lag has begun.
         is_occurrence
             && self.occurrences >= self.case.call.nth
             && (self.case.fault != Fault::StaleRead || self.is_lagging)
@@ -342,6 +343,7 @@ impl FaultState {
         let planned = &self.case.call;
         self.case.fault == Fault::StaleRead
             && !self.is_lagging
+            // `identify` blanks the values that vary between runs, so that the call can be compared with the plan.
             && planned.hidden_write == Some(planned.matcher.stable_values.identify(call))
     }
 
@@ -358,18 +360,21 @@ impl FaultState {
             (Fault::Burst, None) => {
                 let planned = &self.case.call;
                 let now = call.exchange.at;
-                // Most of a loop remains after the burst, so that the command can recover. Without an SDK's IDs, every
-                // retry counts as a call.
+                // A new call. Fail at most a third of the `times` that the planned call normally occurs, so that a loop
+                // has calls left with which to recover. Without an SDK's IDs, retries count as calls, so allow the
+                // maximum.
                 let calls_max = match call.exchange.invocation {
                     Some(_) => BURST_CALLS_MAX.min(planned.times / 3),
                     None => BURST_CALLS_MAX,
                 };
+                // `interval` is the usual time between two of these calls. A clearly longer pause ends the burst.
                 is_same_region
                     && call.summary.operation == first.summary.operation
                     && self.invocations.len() < calls_max
                     && now < self.last_hit + planned.interval() + BURST_PAUSE
                     && now < first.exchange.at + BURST_DURATION_MAX
             }
+            // Any other fault is injected at one call only.
             _ => false,
         }
     }
@@ -401,6 +406,7 @@ mod tests {
             (observations.calls, faulted)
         };
 
+        // Plan from the first two calls, in place of the planner's two runs without faults. Call 1 is the Encrypt.
         let (baseline, _) = run(None, &calls[..2]);
         let options = ExploreOptions { repeats: 1, ..ExploreOptions::default() };
         let call = Planner::new([&baseline, &baseline], &options).baseline_calls().remove(1);

@@ -7,17 +7,6 @@
 //! A run's setup comes from one of three sources: a *scenario*, which is a TOML file whose *script* lists requests,
 //! faults and expectations; a scenario that the seed draws, in a *swarm* run; or command-line options alone. The *plan*
 //! lists the run's faults, which are injected during the *fault phase*. The cluster must recover afterwards.
-//!
-//! The report uses these terms:
-//!
-//! - A *segment* is the data of one network write. It is *held* if a link keeps it back for a while.
-//! - A disk write is *torn* if a power loss leaves it incomplete or corrupt.
-//! - A *trigger* is an event for which a fault waits. It is *armed* when the wait begins, and *fires* on the event.
-//! - A *digest* is the hash of a node's state. The line `replicas:` is about Raft nodes, not about replica keys.
-//! - A *primary move* changes a multi-Region key's primary Region. It is *undone* if the target Region rejects it.
-//! - A *consistent cut* is one state of each Region at the same instant.
-//! - A *domain key* is the root key that encrypts a Region's secrets.
-//! - The *trace* is the run's log of events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -43,7 +32,7 @@ pub struct Verdict {
     pub minutes: f64,
     /// The number of Regions.
     pub regions: usize,
-    /// The number of initial nodes in each Region.
+    /// The number of initial nodes in each Region. It is also the highest of their IDs, hence the type.
     pub nodes: NodeId,
     /// The name of the scenario file, if the run had one.
     pub scenario: Option<String>,
@@ -66,19 +55,19 @@ pub struct Verdict {
     /// The deliberate loss of a Region or of its acknowledged writes that ended the run, if one was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disaster: Option<Disaster>,
-    /// The safety mechanisms that were switched off, each with the number of times that it would have acted.
+    /// The safety mechanisms that `--without` switched off, each with the number of times that it would have acted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without: BTreeMap<Mechanism, u64>,
     /// Whether the run passed, failed or is inconclusive.
     pub status: Status,
     /// Why the run failed or is inconclusive. Empty if it passed.
     pub findings: Vec<Finding>,
-    /// The responses that the checkers could not check completely, by operation.
+    /// The responses whose correctness the run could not verify completely, by operation.
     #[serde(default)]
     pub unchecked: BTreeMap<String, Unchecked>,
     /// The run's metrics: counts of faults, requests and their effects.
     pub figures: RunMetrics,
-    /// The measurements, if they were requested.
+    /// The performance measurements, if `--measure` requested them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measurements: Option<Measurements>,
     /// The impact of each fault in each Region, if measurements were requested.
@@ -87,7 +76,7 @@ pub struct Verdict {
     /// The lines of the scenario's script, its faults and its elections, in order of time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<String>,
-    /// The number of lines in the trace, and their checksum.
+    /// The number of lines in the *trace*, which is the run's log of events, and their checksum. A replay has the same.
     pub trace: (u64, u64),
     /// Simulated time from the end of the last fault until all Regions had recovered, in milliseconds.
     pub healed_after_ms: Option<u64>,
@@ -109,6 +98,7 @@ impl Verdict {
     /// Returns the command line that replays this run.
     pub fn replay_command(&self) -> String {
         let Self { seed, minutes, regions, .. } = self;
+        // Name the source of the setup. In a swarm run, the seed alone determines it.
         let mut command = match &self.scenario {
             Some(file) => {
                 let file = shell_quote(file);
@@ -118,6 +108,7 @@ impl Verdict {
             None => format!("keyrum lab sim --seed {seed} --region-count {regions} --minutes {minutes}"),
         };
 
+        // Add the options that differ from their defaults.
         if self.scenario.is_none() && !self.swarm && self.nodes != DEFAULT_NODES {
             command += &format!(" --nodes {}", self.nodes);
         }
@@ -175,12 +166,12 @@ impl fmt::Display for Verdict {
         writeln!(f, "seed {}: {}", self.seed, self.status)?;
         f.write_str(&Conclusion { status: self.status, reasons: self.findings.clone() }.format_reasons())?;
 
-        // The settings and faults that the run had.
+        // The settings and faults that the run had. The seed always randomizes the timing, so that is listed first.
         let settings = self.randomized.iter().map(|(name, value)| format!("; {name}: {value}"));
         writeln!(f, "  randomized: timing{}", String::from_iter(settings))?;
         self.write_selected_faults(f)?;
 
-        // What happened in the run.
+        // What happened in the run. Only a run with a script has a timeline.
         if self.timeline.is_empty() {
             write_metrics(&self.figures, self.regions, f)?;
         } else {
@@ -192,7 +183,8 @@ impl fmt::Display for Verdict {
         }
         write_unchecked(&self.unchecked, f)?;
 
-        // How the run ended.
+        // How the run ended. Unlike in the glossary, `replicas` means Raft nodes. A *digest* is the hash of a node's
+        // state.
         let healed = match self.healed_after_ms {
             Some(ms) => format!("recovered after {ms} ms"),
             None => "not recovered".to_owned(),
@@ -229,6 +221,8 @@ impl fmt::Display for Verdict {
 /// Writes the metrics of one run, or the summed metrics of several.
 pub(crate) fn write_metrics(metrics: &RunMetrics, regions: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write_fault_metrics(metrics, f)?;
+    // What the faults did. A *segment* is a network packet, which is *held* if a link keeps it back for a while. A disk
+    // write is *torn* if a power loss leaves it incomplete or corrupt.
     writeln!(
         f,
         "  effect: {} crashes, {} restarts, {} leader changes; {} segments sent, {} dropped by partitions, {} held; \
@@ -242,6 +236,7 @@ pub(crate) fn write_metrics(metrics: &RunMetrics, regions: usize, f: &mut fmt::F
         metrics.writes_lost,
         metrics.writes_torn,
     )?;
+    // How the clients' KMS calls ended.
     writeln!(
         f,
         "  calls: {} in total, {} mutations acknowledged, {} reads served, {} not executed, {} \
@@ -257,6 +252,7 @@ pub(crate) fn write_metrics(metrics: &RunMetrics, regions: usize, f: &mut fmt::F
     if regions > 1 {
         write_multi_region_metrics(metrics, f)?;
     }
+    // A *domain key* is the versioned root key that encrypts a Region's secrets.
     writeln!(
         f,
         "  domain keys: {} versions retired by rotation, {} of them destroyed",
@@ -281,6 +277,7 @@ fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt:
     }
     writeln!(f, "  faults: {}", list(faults))?;
 
+    // A *trigger* is an event for which a fault waits. It is *armed* when the wait begins, and *fires* on the event.
     if !metrics.triggers_armed.is_empty() {
         let triggers = metrics.triggers_armed.iter().map(|(event, armed)| {
             let fired = metrics.triggers_fired.get(event).unwrap_or(&0);
@@ -291,7 +288,9 @@ fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt:
     Ok(())
 }
 
+/// Writes what happened to multi-Region keys, and to the traffic between Regions.
 fn write_multi_region_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    // A *primary move* changes a key's primary Region. It is *undone* if the target Region refuses it.
     writeln!(
         f,
         "  multi-Region keys: {} replicas created, {} of them recreated after a deletion; {} \
@@ -306,6 +305,8 @@ fn write_multi_region_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) 
         metrics.members_deleted,
         metrics.crossed,
     )?;
+    // Here, *held* means blocked for as long as a partition lasted. A *consistent cut* is not a partition, but the
+    // states of all Regions at one instant.
     writeln!(
         f,
         "  between Regions: {} messages, {} segments lost; partitions delayed {} primary moves \

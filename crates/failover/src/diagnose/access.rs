@@ -8,11 +8,9 @@
 //! The authorizer stops at the first reason. This module compares the rules that apply in both Regions instead, so that
 //! one run reports every change that the request needs.
 //!
-//! - A *member* is the key in one Region, and a *side* is the principal's access to one member.
-//! - A *rule* is a statement or a grant. Its *layer* is the key, the identity policies or the permissions boundary.
-//! - A *model* is a rule that allows the request in the lost Region, and so shows what the surviving one lacks.
-//! - `named` says how a rule names the principal. In ascending order: not at all, by its account, by its role or
-//!   directly. The weaker that is, the more the principal's own policies must allow.
+//! A *rule* is a policy statement or a grant. Its `Layer` says where it is: on the key, in an identity policy or in the
+//! permissions boundary. A *model* is a rule that allows the request in the lost Region, and so shows what the
+//! surviving one lacks.
 
 use keyrum_authz::{PrincipalMatch, matches_wildcards};
 use keyrum_state::{Grant, GrantPrincipal};
@@ -31,7 +29,8 @@ use crate::values::OTHER;
 /// Diagnoses, each with the value that its fix lists, such as the ARN to add.
 pub(crate) type Causes = Vec<(Diagnosis, Option<String>)>;
 
-/// A request that only the lost side allows.
+/// A request that only the lost side allows. A *side* pairs the principal (`actor`) with the multi-Region key's
+/// `member` in one Region. The two actors can differ, as a service's name may contain its Region.
 pub(crate) struct Denial<'a> {
     pub(crate) lost: &'a Side<'a>,
     /// The side in the surviving Region.
@@ -53,7 +52,8 @@ impl Denial<'_> {
         let denies = side.rules_for(self.operation).filter(|(rule, _)| rule.is_deny && side.applies(rule, self.after));
         let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
 
-        // The key is at fault if it allows nothing, or if it leaves more to the principal's policies than the lost key.
+        // Blame the surviving key if it allows nothing, or if the lost key's rule would leave fewer of the principal's
+        // layers lacking. `named` is how a rule names the principal: `NoMatch` < `Account` < `Role` < `Direct`.
         let key_allow = side.strongest_allow(Layer::Key, self.operation, self.after);
         let mut named = key_allow.map_or(PrincipalMatch::NoMatch, |(_, named)| named);
         if let Some((rule, named_before)) = model(Layer::Key)
@@ -61,6 +61,7 @@ impl Denial<'_> {
                 || self.lacking_layers(named_before).len() < self.lacking_layers(named).len())
         {
             causes.extend(self.missing_on_key(rule, named_before));
+            // After that fix, the surviving key names the principal as the lost key does.
             named = named_before;
         }
 
@@ -85,6 +86,8 @@ impl Denial<'_> {
     fn lacking_layers(&self, named: PrincipalMatch) -> Vec<Layer> {
         let side = self.side;
         let lacks_allow = |layer| side.strongest_allow(layer, self.operation, self.after).is_none();
+        // Within one account, a key's rule that names the role needs no identity policy, and one that names the caller
+        // directly also bypasses the boundary. Across accounts, both must always allow the request.
         let needs_identity =
             side.actor.needs_identity_policy() && (side.is_cross_account() || named < PrincipalMatch::Role);
         let needs_boundary = side.actor.has_boundary && (side.is_cross_account() || named < PrincipalMatch::Direct);
@@ -107,7 +110,8 @@ impl Denial<'_> {
 
     /// Explains a Deny that applies to the request in the surviving Region.
     fn explicit_deny(&self, rule: &Rule) -> Causes {
-        // These conditions spare the request in the lost Region. If they read a tag or alias that differs, blame that.
+        // Find the Deny's conditions that are false in the lost Region, and so spare the request there. If one of them
+        // reads a tag or alias that differs between the keys, blame that instead of the Deny.
         let sparing = self.lost.unmet_conditions(rule, self.before);
         if let Some(causes) =
             sparing.iter().map(|condition| self.key_differences(condition)).find(|causes| !causes.is_empty())
@@ -120,7 +124,8 @@ impl Denial<'_> {
             conditions => format!("denies it if {}", list(conditions.iter().map(describe))),
         };
 
-        // A negated condition, or `NotResource`, lists what the Deny exempts.
+        // Propose to extend what exempts the request in the lost Region: a negated condition such as `StringNotEquals`,
+        // or `NotResource`. A statement has the latter if `resources` is `None`.
         let exemption = sparing
             .iter()
             .filter(|condition| condition.operator_has("not"))
@@ -141,7 +146,8 @@ impl Denial<'_> {
         vec![(self.about(rule, &predicate, fix), value)]
     }
 
-    /// Explains why the surviving key has nothing like `model`, which allows the request on the lost key.
+    /// Explains why the surviving key has nothing like `model`, which allows the request on the lost key and names the
+    /// principal as `named` says.
     fn missing_on_key(&self, model: &Rule, named: PrincipalMatch) -> Causes {
         if let Body::Grant(grant) = &model.body {
             return vec![(self.missing_grant(model, grant), None)];
@@ -156,8 +162,8 @@ impl Denial<'_> {
     fn closest_statement(&self, model: &Rule, named: PrincipalMatch) -> Option<&Rule> {
         let member = self.side.member;
 
-        // A *copy* has the model's actions and conditions, but may name other principals or resources. A statement that
-        // the lost key has too is there for another purpose, unless it is the model's copy.
+        // A *copy* has the model's `effect_id`: the same actions and conditions, but maybe other principals or
+        // resources. Any other statement that the lost key has too is there for another purpose, so leave it alone.
         let is_copy = |rule: &Rule| rule.effect_id == model.effect_id;
         let has_other_purpose =
             |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.effect_id == rule.effect_id);
@@ -169,6 +175,7 @@ impl Denial<'_> {
                 && member.principal_match(rule, &self.side.actor) >= named
                 && !has_other_purpose(rule)
         });
+        // Prefer a copy (`false` sorts first), and then the fewest unmet conditions.
         candidates.min_by_key(|rule| (!is_copy(rule), self.side.unmet_conditions(rule, self.after).len()))
     }
 
@@ -180,6 +187,7 @@ impl Denial<'_> {
         let to = member.region();
 
         let mut changes = Vec::new();
+        // A statement that names only the account needs no change for another principal.
         if actor.id != self.lost.actor.id && named > PrincipalMatch::Account {
             changes.push(format!("the principal {}", actor.name));
         }
@@ -202,6 +210,7 @@ impl Denial<'_> {
         let actor = &self.side.actor;
         // A stored grant can name its principals by their unique IDs. Turn those back into ARNs.
         let terms = self.lost.member.site.state.unbind_grant(&grant.terms);
+        // Keep the grantee if the principal is the same in both Regions. Otherwise, name the surviving Region's.
         let grantee = match &terms.grantee {
             GrantPrincipal::Aws(arn) if actor.id == self.lost.actor.id => arn,
             _ => &actor.name,
@@ -210,6 +219,7 @@ impl Denial<'_> {
         // Word the constraints as the request to the surviving Region needs them.
         let stored = &terms.constraints;
         let mut constraints = String::new();
+        // The probe only carries the context to `equivalent_probe`, which rewrites it for the surviving Region.
         for (name, context) in [("Equals", &stored.context_equals), ("Subset", &stored.context_subset)] {
             if let Some(context) = context {
                 let probe = Probe { encryption_context: context.clone(), ..Probe::default() };
@@ -236,7 +246,7 @@ impl Denial<'_> {
         let side = self.side;
         let actor = &side.actor;
 
-        // Prefer the model's own statement, and then one that may cover the key in either Region.
+        // Look for a near miss: the model's own statement, or else an Allow that may cover the key in either Region.
         let allows = || {
             actor
                 .rules
@@ -254,6 +264,7 @@ impl Denial<'_> {
             return self.near_miss(rule);
         }
 
+        // There is none, so ask for a new statement.
         let kind = if layer == Layer::Boundary { "the permissions boundary" } else { "the identity policies" };
         let policy = format!("{kind} of {}", actor.label(side.member.key.account));
         let reason = format!("No statement in {policy} allows it.");
@@ -269,6 +280,7 @@ impl Denial<'_> {
         }
 
         for condition in self.side.unmet_conditions(rule, self.after) {
+            // If the condition held in the lost Region and reads a tag or alias that differs, blame that difference.
             let holds_before = !self.lost.unmet_conditions(rule, self.before).contains(&condition);
             let differences = self.key_differences(condition);
             if holds_before && !differences.is_empty() {
@@ -294,6 +306,7 @@ impl Denial<'_> {
     fn wrong_resource(&self, rule: &Rule) -> (Diagnosis, Option<String>) {
         let lost = self.lost.member;
         let member = self.side.member;
+        // A statement without `Resource` has `NotResource`.
         let Some(resources) = &rule.resources else {
             let fix = Fix::Text("Narrow NotResource so that it does not match that ARN.".to_owned());
             return (self.about(rule, &format!("excludes the key's ARN in {}", member.region()), fix), None);
@@ -303,7 +316,7 @@ impl Denial<'_> {
             [only] if *only == lost.arn => format!("names only the {}'s ARN", lost.noun()),
             _ => format!("does not cover the key's ARN in {}", member.region()),
         };
-        // A pattern for the lost Region suggests the same pattern for this one.
+        // Prefer one of the statement's own patterns with its Region replaced, and fall back to the key's exact ARN.
         let value = resources
             .iter()
             .map(|arn| translate(arn, lost.region(), member.region()))
@@ -325,6 +338,7 @@ impl Denial<'_> {
             .iter()
             .map(|pattern| translate(pattern, self.lost.member.region(), self.side.member.region()))
             .find(|pattern| condition.has_wildcards() && matches_wildcards(pattern, &value));
+        // The requests are made up, and `OTHER` stands in them for any text that no rule names. Show it as `*`.
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
     }
 
@@ -338,6 +352,7 @@ impl Denial<'_> {
             return missing.map(|alias| (wrong_alias(lost, member, alias), None)).collect();
         }
 
+        // A condition can read a tag as its own key, or through a variable such as `${aws:ResourceTag/team}`.
         let variables = condition.values.iter().flat_map(|value| variables_in(value));
         variables
             .chain([condition.key.clone()])
@@ -364,14 +379,15 @@ impl Denial<'_> {
     }
 }
 
-/// Describes a principal that has not reached the surviving Region.
+/// Describes a principal that has not yet been replicated from the home Region to the surviving one.
 pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
     let reason = format!("The principal or one of its policies has not reached {}.", side.member.region());
     let fix = Fix::Text("Wait until `keyrum cluster status --check` passes.".to_owned());
     diagnosis(side, Cause::IdentityMissing, Place::of(&side.actor.name), reason, fix)
 }
 
-/// Returns a diagnosis in the Region of `side`, whose finding lists the affected principals and operations.
+/// Returns a diagnosis in the Region of `side`. It has no `problem` text, so the report lists the affected principals
+/// and operations instead.
 pub(super) fn diagnosis(side: &Side<'_>, cause: Cause, place: Place, reason: String, fix: Fix) -> Diagnosis {
     Diagnosis { cause, region: Some(side.member.region().clone()), place: Some(place), problem: None, reason, fix }
 }

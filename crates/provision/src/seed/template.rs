@@ -17,8 +17,9 @@
 //! | Install | `install` | The identities and key policies in the running cluster |
 //!
 //! Evaluation relies on `functions` for intrinsic functions, `references` for the names that they refer to, `derived`
-//! for the ARNs of skipped resources, and `overrides` for `--seed-parameter`. If a value is still unknown, `missing`
-//! lists all such values. Along the way, `report` collects the summary for the user, and the `catalog` of the stacks.
+//! for the ARNs of skipped resources, and `overrides` for `--seed-parameter`. `missing` lists the values that stay
+//! unknown. `report` collects a summary for the user, and the `catalog`, which describes the loaded stacks to other
+//! code.
 //!
 //! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
 //! the resources of the first.
@@ -107,7 +108,7 @@ fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -
 }
 
 /// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
-/// the names and values of `--seed-parameter`.
+/// the names and values of `--seed-parameter`. `files` remembers across starts which file each stack came from.
 pub(super) fn translate(
     sources: &[TemplateSource<'_>],
     (default_account, default_region): (AccountId, &Region),
@@ -118,6 +119,7 @@ pub(super) fn translate(
     let mut report = Report::default();
     let mut stacks = load_stacks(sources, default_account, default_region, &overrides, files, &mut report)?;
 
+    // Translate, in several attempts if necessary. Each gets a copy of the report, so a failed one leaves no trace.
     let mut first_problem = None;
     let translation = loop {
         let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
@@ -133,15 +135,18 @@ pub(super) fn translate(
         } else if remove_state_machine_roles(stacks.iter_mut()) {
             "all"
         } else {
+            // The roles were not the cause. Report the problem of the templates as the user wrote them.
             return Err(first_problem.unwrap_or(problem));
         };
 
         let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
         report.warn(&problem.at, warning.clone());
+        // `unchecked` lists what was left out although it could deny a request.
         report.catalog.unchecked.push((problem.at.clone(), warning));
         first_problem.get_or_insert(problem);
     };
 
+    // Reject a `--seed-parameter` that nothing uses. The error needs a position, so it gets line 1 of the first file.
     match missing::unused_override(&Evaluator::new(&stacks, &overrides)) {
         Some(name) => Err(position(&sources[0].source.path, 1).problem(format!(
             "--seed-parameter {name} is not a parameter, nor another value that a template refers to"
@@ -161,12 +166,13 @@ fn load_stacks(
 ) -> Result<Vec<Stack>> {
     let mut loader = Loader::new(overrides);
 
-    // A directory names its own stacks. A template file must wait, because its name depends on the other files.
-    // Its *claim* holds the name that it would like. `loader.source` numbers the sources in the order of loading.
+    // Read each `cdk.out` directory at once, because it names its own stacks. A template file's stack name depends on
+    // the other files, so only note a *claim* to a name. `loader.source` numbers the sources in the order of loading.
     let mut claims = Vec::new();
     for TemplateSource { source, text } in sources {
         let file = &source.path;
         let start = position(file, 1);
+        // The `target` is the stack's name and where it is deployed.
         let mut target = Target {
             name: source.stack.clone().unwrap_or_else(|| default_name(file)),
             account: default_account,
@@ -175,8 +181,10 @@ fn load_stacks(
         };
 
         if let Some(text) = text {
+            // `--seed-parameter` can set the pseudo parameters `AWS::StackName`, `AWS::Region` and `AWS::AccountId`.
+            // `is_named` says whether the user chose the name, in that way or with `--seed-file`.
             let is_named = target.apply_pseudo_parameters(overrides, &start)? || source.stack.is_some();
-            // A file's own name and Region are more specific than a pseudo parameter.
+            // Restore a name or Region given with `--seed-file`, which is more specific than a pseudo parameter.
             target.name = source.stack.clone().unwrap_or(target.name);
             target.region = source.region.clone().unwrap_or(target.region);
             claims.push(Claim { file, text, target, is_named });
@@ -190,7 +198,7 @@ fn load_stacks(
         }
     }
 
-    // Settle the names of the template files, and then read them.
+    // Settle the names of the template files, and then read each as a stack without a parent.
     files.assign(&mut claims)?;
     for claim in claims {
         let template = loader.reader.parse(claim.file, claim.text)?;
@@ -214,6 +222,7 @@ fn translate_stacks(
     let keys = keys::translate(&resources, &mut report)?;
     let identities = identities::translate(&resources, &mut report)?;
 
+    // Check the policies, against a scratch state that has only these identities.
     let state = state_with_identities(default_region, &identities)?;
     policy_checks::check(&resources, &state, &mut report);
 
@@ -224,6 +233,7 @@ fn translate_stacks(
 
     let contents = StackContents {
         identities,
+        // Key seeds have the default key policy. The installation applies these settings to the created keys.
         final_settings: keys.final_settings,
         summary: report.render(stacks),
         catalog: report.catalog,
@@ -236,10 +246,12 @@ fn translate_stacks(
 fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     for (index, scope) in evaluator.scopes().enumerate() {
         let Stack { target, template, .. } = scope.stack;
+        // Leave out any output that cannot be evaluated to text.
         let outputs = template.entries_of("Outputs").into_iter().flatten().filter_map(|(name, output)| {
             let value = scope.output(name, &output.at).ok()?;
             Some((name.clone(), value.text().ok()?.to_owned()))
         });
+        // The `root` is the top-level stack. A parent precedes its nested stacks, so it is already in the catalog.
         let root = match &scope.stack.parent {
             Some((parent, _)) => report.catalog.stacks[*parent].root.clone(),
             None => (target.name.clone(), target.region.clone(), target.account),
@@ -272,11 +284,12 @@ fn is_unknown_type(kind: &str) -> bool {
     !is_skipped && (kind.starts_with("AWS::KMS::") || kind.starts_with("AWS::IAM::"))
 }
 
-/// Evaluates the resources that Keyrum loads, and reports the others.
+/// Evaluates the resources that Keyrum loads, and reports the others. A `scope` is the evaluator within one stack.
 fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<Vec<Evaluated<'a>>> {
     let mut evaluated = Vec::new();
     for scope in evaluator.scopes() {
-        // The user may set any declared parameter, even if only skipped resources use it.
+        // Looking up a `--seed-parameter` marks it as used. The user may set any declared parameter, even if only
+        // skipped resources refer to it.
         for (name, _) in scope.stack.template.entries_of("Parameters")? {
             scope.supplied(name);
         }
@@ -290,6 +303,7 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
                 }
                 None if is_listed(UNCHECKED_TYPES, kind) => {
                     report.note_skipped(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
+                    // Assume that the resource is deployed if its `Condition` cannot be evaluated.
                     if scope.is_deployed(&resource.node).unwrap_or(true) {
                         let text = format!("{} ({kind}) is not loaded", resource.id);
                         report.catalog.unchecked.push((resource.node.at.clone(), text));
@@ -323,6 +337,7 @@ fn evaluate_resource<'a>(
 /// As a dry run, creates the identities in an empty state, and returns that state. Fails if one is rejected.
 fn state_with_identities(region: &Region, identities: &[(Position, Identity)]) -> Result<State> {
     let mut state = State::new(region.clone());
+    // These commands come from no request, and their time does not matter.
     let mut apply = |command| apply_command(&mut state, None, UnixMillis(0), &command);
 
     // The feature level is the version of the state machine's rules. Use the latest, as the installation does.
@@ -331,6 +346,7 @@ fn state_with_identities(region: &Region, identities: &[(Position, Identity)]) -
         .expect("a new Region accepts the latest feature level");
 
     for (at, identity) in identities {
+        // `based_on` is empty, because no concurrent change can conflict with this one.
         let change = command::ChangeIdentities { based_on: Vec::new(), delete: None, put: Some(identity.clone()) };
         apply(Command::ChangeIdentities(change)).map_err(|refusal| at.problem(refusal.to_string()))?;
     }

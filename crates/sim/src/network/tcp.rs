@@ -1,9 +1,9 @@
 //! TCP between simulated machines: connections, and the links that carry their segments. The streams of `network.rs`
 //! send and read through it, and the main loop calls `Tcp::deliver` at the beginning of every step of simulated time.
 //!
-//! Each write is one *segment* with its own latency, and the receiver restores their order. For example, a client
-//! writes `a` and then `b`, and the seed gives them latencies of 7 ms and 1 ms. `b` arrives first and waits in the
-//! server's socket, so the server reads nothing until `a` has arrived too.
+//! A *segment* is one write, connection request or reset. Each has its own latency, and the receiver restores the order
+//! of the writes. For example, a client writes `a` and then `b`, and the seed gives them latencies of 7 ms and 1 ms.
+//! `b` arrives first and waits in the server's socket, so the server reads nothing until `a` has arrived too.
 //!
 //! A *route* is one direction of the link between two hosts. A *hold* on a route keeps its segments until the hold
 //! ends, and a *cut*, or partition, drops them. A dropped segment is never retransmitted, so its connection stalls
@@ -38,7 +38,7 @@ type Direction = (usize, usize);
 pub(crate) struct Route {
     /// Whether a partition drops all segments.
     pub(crate) is_cut: bool,
-    /// Segments arrive once the route is no longer held.
+    /// Whether segments wait in `Network::held` instead of traveling. A cut takes precedence.
     pub(crate) is_held: bool,
     /// A fixed latency that replaces the random one.
     pub(crate) latency_ms: Option<u64>,
@@ -56,12 +56,13 @@ struct Network {
     rng: SeededRng,
     /// The names of the hosts. Everywhere else, a host is its index in this list.
     hosts: Vec<Arc<str>>,
-    /// The routes that are not healthy.
+    /// The routes that have a fault. Any other route is *healthy*, which is `Route::default()`.
     routes: BTreeMap<Direction, Route>,
     /// The segments in flight, by time of arrival and order of sending.
     in_flight: BTreeMap<(u64, u64), (Direction, Segment)>,
     /// The segments that wait until their route is no longer held.
     held: Vec<(Direction, Segment)>,
+    /// The number of segments put in flight so far. It orders those that arrive in the same millisecond.
     segments_sent: u64,
     /// The listening sockets, by host index and port.
     listeners: BTreeMap<(usize, u16), mpsc::UnboundedSender<Attempt>>,
@@ -92,7 +93,7 @@ enum Segment {
 /// The receiving state of one end of a connection.
 #[derive(Default)]
 struct Socket {
-    /// The segments that have arrived, by sequence number.
+    /// The unread writes that have arrived, each with its sequence number, in ascending order. There may be gaps.
     received: VecDeque<(u64, Vec<u8>)>,
     is_reset: bool,
     /// Wakes the task that waits for data.
@@ -144,7 +145,8 @@ impl Network {
     fn receive(&mut self, (from, to): Direction, segment: Segment) {
         let socket = match segment {
             Segment::Connect { port, reply } => {
-                // Dropping the reply refuses the connection. TCP's handshake needs the way back too.
+                // Dropping `reply` refuses the connection. That happens if nothing listens on the port, or if the way
+                // back, which TCP's handshake needs too, is cut.
                 let can_reply = self.routes.get(&(to, from)).is_none_or(|back| !back.is_cut);
                 if can_reply && let Some(listener) = self.listeners.get(&(to, port)) {
                     drop(listener.send((from, reply)));
@@ -179,6 +181,7 @@ impl Tcp {
     pub(crate) fn new(seed: u64, time: SimTime) -> Self {
         Self(Arc::new(Mutex::new(Network {
             time,
+            // The label separates these random numbers from others that come from the same seed.
             rng: SeededRng::new(seed, "latencies"),
             hosts: Vec::new(),
             routes: BTreeMap::new(),
@@ -215,7 +218,7 @@ impl Tcp {
             network.routes.insert(direction, route);
         }
 
-        // Take out the segments that the change affects, and then drop, hold or release them.
+        // Take out this route's held segments and, if it now blocks traffic, also those in flight.
         let mut affected: Vec<_> =
             network.held.extract_if(.., |(segment_direction, _)| *segment_direction == direction).collect();
         if route.is_cut || route.is_held {
@@ -223,6 +226,7 @@ impl Tcp {
                 network.in_flight.extract_if(.., |_, (segment_direction, _)| *segment_direction == direction);
             affected.extend(intercepted.map(|(_, segment)| segment));
         }
+        // A cut drops them and a hold keeps them. Otherwise, they are released without further latency.
         match route {
             Route { is_cut: true, .. } => {}
             Route { is_held: true, .. } => network.held.append(&mut affected),
@@ -244,6 +248,7 @@ impl Tcp {
         let mut network = lock(&self.0);
         let (sender, attempts) = mpsc::unbounded_channel();
         let host = network.host_index(host);
+        // A dropped `ListenSocket` leaves its entry behind, with a closed channel.
         if network.listeners.get(&(host, port)).is_some_and(|listener| !listener.is_closed()) {
             return Err(ErrorKind::AddrInUse.into());
         }
@@ -265,6 +270,7 @@ impl Tcp {
 
 /// Returns a made-up IP address that is unique to a host index, with this port.
 fn address(host: usize, port: u16) -> SocketAddr {
+    // 250 hosts share each third byte, so that the last byte is never 0 or 255.
     (Ipv4Addr::new(192, 168, (host / 250) as u8, (host % 250) as u8 + 1), port).into()
 }
 
@@ -297,7 +303,7 @@ impl ListenSocket {
             let port_count = EPHEMERAL_PORTS.end - EPHEMERAL_PORTS.start;
             let client_port = (EPHEMERAL_PORTS.start + connection_number % port_count) as u16;
 
-            // Side 0 is the client, and side 1 is the server.
+            // Create both ends. Side 0 is the client, and side 1 is the server.
             let ends = [(client, client_port), (self.host, self.port)];
             let [client_end, server_end] = [0, 1].map(|side| {
                 let id = 2 * connection_number + side as u64;
@@ -317,6 +323,8 @@ impl ListenSocket {
                 }
             });
 
+            // Unlock first: if the client is gone, its end is dropped here, and `Stream::drop` takes the lock. The
+            // client's end is handed over directly, so the handshake's reply has no latency.
             drop(network);
             drop(reply.send(client_end));
             return Ok(server_end);
@@ -335,6 +343,7 @@ pub(crate) struct Stream {
     pub(crate) peer_addr: SocketAddr,
     /// The name of the other end's host.
     pub(crate) peer: Arc<str>,
+    /// The number of writes that have been read completely, and thus the sequence number to read next.
     segments_read: u64,
     segments_written: u64,
     /// Whether this end has sent the end of its stream.
@@ -347,7 +356,7 @@ impl Stream {
         let mut network = lock(&self.tcp.0);
         let socket = network.sockets.get_mut(&self.id).expect("a stream has its socket");
         match socket.received.front_mut().filter(|(sequence, _)| *sequence == self.segments_read) {
-            // The end-of-stream marker stays queued, so that every later read sees it too.
+            // Reading no bytes signals the end of the stream. The empty write stays queued for later reads.
             Some((_, bytes)) if bytes.is_empty() => {}
             Some((_, bytes)) => {
                 buf.put_slice(bytes.drain(..bytes.len().min(buf.remaining())).as_slice());
@@ -387,11 +396,12 @@ impl Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         let mut network = lock(&self.tcp.0);
+        // After a reset, the other end needs no notice.
         let Some(socket) = network.sockets.remove(&self.id).filter(|socket| !socket.is_reset) else {
             return;
         };
 
-        // Closing with unread data resets the connection (RFC 9293, section 3.6.1).
+        // Closing with unread data resets the connection (RFC 9293, section 3.6.1). Otherwise, end the stream.
         if socket.received.iter().any(|(_, bytes)| !bytes.is_empty()) {
             network.send(self.direction, Segment::Reset { socket_id: other_end(self.id) });
         } else if !self.is_shut_down {

@@ -1,17 +1,17 @@
 //! Adds and removes nodes with the procedures of `keyrum cluster add` and `remove`. Each Region has one change in
 //! progress at a time, which is retried until it succeeds.
 //!
-//! A fault, or the replacement of a damaged node, queues a change with `request_membership_change`. The main loop then
-//! drives it with `poll_membership_changes`. For example, adding a node to a Region with the nodes 1 to 3 takes these
-//! steps:
+//! A fault queues a change with `request_membership_change`, and so does the replacement of a *damaged* node, whose
+//! disk a fault has corrupted or swapped. The main loop then drives the change with `poll_membership_changes`. For
+//! example, adding a node to a Region with the nodes 1 to 3 takes these steps:
 //!
 //! 1. The machine of node 4 is created, and the change waits until the node runs.
 //! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
 //! 3. Once an attempt has succeeded, the clients learn the new node's address.
 //!
-//! A node is *damaged* if a fault has corrupted or replaced its disk. The *operator's machine* is a simulated host that
-//! calls the nodes' admin APIs. Unlike in the glossary, the *roster* lists the current nodes of all Regions. The
-//! *domain key* is the versioned root key that encrypts a Region's secrets, and each node stores its own copy.
+//! The *operator's machine* is a simulated host that calls the nodes' admin APIs. Unlike in the glossary, the *roster*
+//! is the simulator's list of the nodes of all Regions, and a *member* is a node on it. A new node is on the roster
+//! from step 1, before it has joined its Raft group.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -78,7 +78,7 @@ impl Run {
         self.membership_changes[region].pending.push_back(change);
     }
 
-    /// Checks that no membership change is pending.
+    /// Checks that no membership change is pending. This is part of the check `healed`: that the cluster has recovered.
     pub(crate) fn check_membership_settled(&self) -> Result<(), Finding> {
         if self.membership_changes.iter().all(|queue| queue.pending.is_empty()) {
             Ok(())
@@ -99,6 +99,7 @@ impl Run {
         }
 
         for region in 0..self.membership_changes.len() {
+            // Take the change out of its queue, so that `poll_change` can borrow the whole run.
             let Some(mut change) = self.membership_changes[region].pending.pop_front() else {
                 continue;
             };
@@ -137,7 +138,7 @@ impl Run {
             ChangeKind::Added => {
                 let new = *change.new_node.get_or_insert_with(|| self.create_node(region));
                 if self.damaged_disks.get(&new).is_some_and(DiskDamage::is_being_replaced) {
-                    // The new node is itself being replaced, so another node will be added instead.
+                    // A fault has damaged the new node. Drop this change, because the replacement adds another node.
                     return true;
                 }
                 // An operator would wait for the node to run before adding it.
@@ -163,6 +164,7 @@ impl Run {
     /// Updates the run after the Raft group has accepted a change.
     fn complete_change(&mut self, change: &PendingChange) {
         if let Some(fault) = change.fault {
+            // Count one effect, so that the report does not list the fault as ineffective.
             self.effects.add(fault, 1);
         }
         match change.kind {
@@ -178,9 +180,11 @@ impl Run {
         let attempt = async move {
             let name = cluster::node_name(node);
             let admins = || members.iter().map(|member| admin(&world, *member)).collect();
+            // `with_quorum` waits for a leader and a quorum, which must hold without the node that leaves, if any.
             match kind {
                 ChangeKind::Added => {
                     let group = GroupStatus::with_quorum(&name.region, admins, None).await?;
+                    // The last argument could abort the new node's catch-up. Here, only `ATTEMPT_LIMIT` does.
                     group.join(&name, cluster::peer_addr(node), std::future::pending()).await
                 }
                 ChangeKind::Removed(_) => {
@@ -199,14 +203,17 @@ impl Run {
     fn create_node(&mut self, region: usize) -> NodeLocation {
         let members = self.roster.nodes_in(region);
         let highest_member = members.last().map_or(0, |location| location.node);
+        // The queue knows the IDs of added nodes that are gone again, and the roster knows those of the initial nodes.
         let queue = &mut self.membership_changes[region];
         queue.highest_node_id = queue.highest_node_id.max(highest_member) + 1;
         let location = NodeLocation { region, node: queue.highest_node_id };
 
+        // The new machine copies its configuration and its domain key file from an existing one.
         let machine = self.machine(members[0]).new_peer(location);
         self.trace.line(&location.host(), "is set up");
         self.roster.add(location);
         self.machines.push(machine.clone());
+        // The clients find the leader through this copy of `machines`.
         self.shared_machines.borrow_mut().push(machine.clone());
         start_machine(&mut self.hosts, &machine);
         location
@@ -216,28 +223,31 @@ impl Run {
     fn retire(&mut self, location: NodeLocation) {
         self.trace.line(&location.host(), "is switched off for good");
 
+        // Save what would be lost with the node. Its event history can be read only while it still runs.
         self.transfer_domain_keys(location);
         self.archive_history(location);
 
+        // Stop the node. Forget the faults that damaged it or took it down, so that none of them restarts it.
         self.reset_process(location);
         self.recording.record_node_down(location);
         self.damaged_disks.remove(&location);
         self.down.remove(&location);
         self.hosts.kill(&location.host());
 
+        // Remove it from the lists of the run and of the clients.
         self.roster.remove(location);
         self.machines.retain(|machine| machine.location != location);
         *self.shared_machines.borrow_mut() = self.machines.clone();
         self.update_client_addresses();
     }
 
-    /// Makes the workloads call the current members.
+    /// Makes the clients call the nodes that are now on the roster.
     fn update_client_addresses(&self) {
         self.cluster_map.set(cluster::api_addresses(self.roster.all()));
     }
 
-    /// Copies the domain key versions that only the departing node has to another node, so that the Region does not
-    /// lose them.
+    /// Copies to one remaining node the domain key versions that are newer than its own. The domain key encrypts the
+    /// Region's secrets. Each node stores it separately, so the departing node may have the only copy of a new version.
     fn transfer_domain_keys(&self, location: NodeLocation) {
         let from = &self.machine(location).domain_keys;
         let Some(other) = self.roster.peers_of(location).next() else {
@@ -279,7 +289,7 @@ pub(crate) fn start_machine(hosts: &mut Hosts, machine: &Rc<Machine>) {
     hosts.add(&machine.location.host(), machine.tasks.clone(), move || {
         let machine = machine.clone();
         Some(Box::pin(async move {
-            // The machine stays on without a node until it is started again.
+            // After a crash of only the node's process, the machine stays on without a node, and refuses connections.
             if !machine.is_killed.get() {
                 machine.run_node().await;
             }
