@@ -337,7 +337,7 @@ fn evaluate_resource<'a>(
 /// As a dry run, creates the identities in an empty state, and returns that state. Fails if one is rejected.
 fn state_with_identities(region: &Region, identities: &[(Position, Identity)]) -> Result<State> {
     let mut state = State::new(region.clone());
-    // These commands come from no request, and their time does not matter.
+    // These commands have no caller to authorize, and their time does not matter.
     let mut apply = |command| apply_command(&mut state, None, UnixMillis(0), &command);
 
     // The feature level is the version of the state machine's rules. Use the latest, as the installation does.
