@@ -1,27 +1,17 @@
-//! Recognizes the same KMS call in different runs of a user's program, the *command*. One *exploration* runs it many
-//! times, with different faults. A call's *identity* is what stays the same, and is unrelated to the glossary's term.
+//! Recognizes the same KMS call in different runs of a user's program, the *command*. One *exploration* runs the
+//! command twice without faults (the *baseline* runs), and then many times with different faults.
 //!
 //! For example, a command creates a key with the description `orders`, and encrypts with the contexts `item=item-0` and
-//! `item=item-1`. The key's ID differs in every run. Both Encrypt calls have one identity in all runs: Encrypt in this
-//! Region, with a new key described as `orders` and the context `item=item-*`, after CreateKey.
+//! `item=item-1`. The key's ID differs in every run. Both Encrypt calls have one *identity* in all runs: Encrypt in
+//! this Region, with a new key described as `orders` and the context `item=item-*`, after CreateKey. (This is not the
+//! glossary's identity.)
 //!
-//! Calls are identified by content, because a call's position changes with retries and thread scheduling. A call's
-//! *identity* consists of its Region, its operation, its parameters, and the operation of the write that it depends on.
-//! A parameter's value counts only if it was the same in both *baseline* runs, which have no faults. The ID of a key
-//! that the run created is replaced by the parameters of its CreateKey request. Trade-off: calls that differ only in
-//! random values or numbers count as one call.
+//! Calls are identified by content, because their order changes with retries and thread scheduling. Trade-off: calls
+//! that differ only in random values or numbers count as one call. There are three steps:
 //!
-//! The `interceptor` module, which is the command's endpoint, turns each request into an [`ObservedCall`] with a
-//! [`RunTracker`]. After the baseline, the `plan` module computes the [`StableValues`], which give any observed call
-//! its [`CallIdentity`].
-//!
-//! - A *variant* holds the details that tell apart calls with one identity, such as their clients or existing keys.
-//! - A *member* is a top-level field of a request, not a key of a multi-Region family.
-//! - A call *depends on* an earlier write that affects its result. The `stale-read` fault can hide that write from the
-//!   call until the write has *propagated*.
-//! - A call's *position* is its index among the calls of its run. A *set-up call* has none: the command has marked it
-//!   as only preparing a test, for example in its user agent, so it gets no fault.
-//! - The *set-up command* (`--setup`) runs once, and creates the state from which all runs start.
+//! 1. The `interceptor` module, the command's endpoint, uses a [`RunTracker`] to make each request an [`ObservedCall`].
+//! 2. The `plan` module computes the [`StableValues`]: the parameter values that occur in both baseline runs.
+//! 3. [`StableValues::identify`] blanks a call's other values, which leaves its [`CallIdentity`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +24,7 @@ use serde_json::Value;
 use crate::dependency::CallSummary;
 use crate::properties::properties;
 
-/// The request members that name a key, by precedence.
+/// The *members* (top-level fields) of a request that name a key. The first one present names the call's key.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "TargetKeyId", "SourceKeyId", "DestinationKeyId"];
 
 /// A request's parameters, flattened into pairs of a top-level member's name and a string in its value. For example,
@@ -45,14 +35,16 @@ pub(crate) type Parameters = BTreeSet<(String, String)>;
 /// A call as it was observed in one run, before values that vary between runs are removed. It holds no secrets.
 #[derive(Debug, Clone)]
 pub(crate) struct ObservedCall {
+    /// The call's Region, operation, key, alias and caller, which decide whether it depends on a write.
     pub(crate) summary: CallSummary,
     parameters: Parameters,
-    /// The keys that the call names and that existed before the run, by member.
+    /// The keys that the call names by ID or ARN and that existed before the run, each with the member that names it.
     fixed_keys: Parameters,
     /// The client's user agent, without the parts that vary between its requests.
     pub(crate) agent: String,
     pub(crate) exchange: Exchange,
-    /// The latest write that the call depends on, as its position in the run and its operation.
+    /// The latest write that can affect the call's result and may not have propagated, so that the `stale-read` fault
+    /// can hide it. Holds the write's *position* (its index among the calls of the run) and its operation.
     pub(crate) depends_on: Option<(usize, ApiAction)>,
 }
 
@@ -67,29 +59,29 @@ pub(crate) struct Exchange {
     pub(crate) body_hash: Vec<u8>,
     /// The hash of the plaintext or message in the request, if it has one. It is never shown.
     pub(crate) data_hash: Option<Vec<u8>>,
-    /// The connection, if the client is an SDK that keeps it open.
+    /// A number for the client's connection, if the client is an SDK that keeps it open.
     pub(crate) connection: Option<u64>,
-    /// The position of the first call since the command last reset the cluster, which identifies a test.
+    /// The position of the first call since the command last reset the cluster. The calls of one test share it.
     pub(crate) test_start: usize,
-    /// Whether the previous call was still in progress.
+    /// Whether the previous call was still in progress when this one arrived.
     pub(crate) overlaps: bool,
-    /// Whether the explorer must not inject a fault here, because the command has read the cluster's list of calls,
-    /// which a fault would change, or may have injected its own fault.
+    /// Whether the explorer must not inject a fault here. Either the command may have injected its own fault, or it has
+    /// read the cluster's list of received calls, for example to count them, and a fault would change that list.
     pub(crate) is_self_managed: bool,
     /// Whether the response has been sent, or the client has stopped waiting for it.
     pub(crate) has_ended: bool,
     /// Whether the client received a result, or the write took effect.
     pub(crate) succeeded: bool,
-    /// Whether the response is a page that the `short-page` fault can shorten.
+    /// Whether the response is a page of a list, from which the `short-page` fault can withhold items.
     pub(crate) has_items: bool,
 }
 
-/// A call's *shape*: its identity with `depends_on` cleared, paired with its variant. A retry has the shape of its
-/// call.
+/// A call's *shape*: its identity without `depends_on`, and its [variant](StableValues::variant). Calls of one shape
+/// ask for the same thing whichever writes precede them, as a call and its retry do.
 pub(crate) type CallShape = (CallIdentity, Parameters);
 
 impl ObservedCall {
-    /// Returns whether another call has exactly the same parameters.
+    /// Returns whether another call has the same target and the same flattened parameters.
     pub(crate) fn has_parameters_of(&self, other: &Self) -> bool {
         self.has_target_of(other) && self.parameters == other.parameters
     }
@@ -104,7 +96,7 @@ impl ObservedCall {
         self.has_target_of(earlier) && (is_sdk_retry || has_same_result)
     }
 
-    /// Returns whether another call has the same Region, operation, key and alias, as a retry does.
+    /// Returns whether another call has the same *target*: Region, operation, key and alias.
     pub(crate) fn has_target_of(&self, other: &Self) -> bool {
         let own = &self.summary;
         let other = &other.summary;
@@ -118,9 +110,10 @@ impl ObservedCall {
 /// Tracks the keys, aliases and writes of one run, to resolve the keys and dependencies of later calls.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RunTracker {
-    /// The parameters with which the run created each key.
+    /// The CreateKey parameters of each key that the run created, by key ID.
     created: BTreeMap<String, Parameters>,
-    /// The keys that the set-up command and the run created, in that order. Their IDs differ between explorations.
+    /// The IDs of all created keys, oldest first. The first are those of the *set-up command* (`--setup`), a separate
+    /// program that runs once per exploration, and creates the state from which all runs start.
     key_order: Vec<String>,
     /// The key ID of each alias, by Region and name.
     aliases: BTreeMap<(String, String), String>,
@@ -129,7 +122,8 @@ pub(crate) struct RunTracker {
 }
 
 impl RunTracker {
-    /// Describes a request. The secrets in `input` must already be redacted.
+    /// Describes a request, except for `agent` and `exchange`, which the caller fills in. The secrets in `input` must
+    /// already be redacted.
     pub(crate) fn observe(&self, region: &str, operation: ApiAction, access_key: &str, input: &Value) -> ObservedCall {
         // Summarize the call, with an alias resolved to its key.
         let key_name = KEY_MEMBERS.iter().find_map(|member| input[member].as_str()).map(resource);
@@ -147,7 +141,8 @@ impl RunTracker {
             has_grant_token: input["GrantToken"].is_string() || input["GrantTokens"][0].is_string(),
         };
 
-        // Flatten the request. Keys that existed before the run are kept apart, and count only for the variant.
+        // Flatten the request. Keys that existed before the run go to `fixed_keys`, so that the same call on two such
+        // keys has one identity.
         let mut parameters = Parameters::new();
         let mut fixed_keys = Parameters::new();
         for (member, value) in input.as_object().into_iter().flatten() {
@@ -169,6 +164,7 @@ impl RunTracker {
             }
         }
 
+        // Find the latest write that affects this call.
         let dependency = self.writes.iter().rev().find(|(_, write)| summary.depends_on(write));
         ObservedCall {
             depends_on: dependency.map(|(position, write)| (*position, write.operation)),
@@ -189,12 +185,15 @@ impl RunTracker {
         }
     }
 
-    /// Records a successful call. `position` is `None` for a set-up call, whose write counts as propagated.
+    /// Records a successful call. `position` is `None` for a call that the command has marked as only preparing a test.
+    /// Such a call gets no fault, and its write counts as propagated.
     pub(crate) fn record_success(&mut self, position: Option<usize>, observed: &ObservedCall, response: &Value) {
+        // Prefer the key in the response: CreateKey names none in its request, and an alias may have been unknown.
         let mut summary = observed.summary.clone();
         let returned_key = response["KeyMetadata"]["KeyId"].as_str().or(response["KeyId"].as_str());
         summary.key = returned_key.map(|key| resource(key).to_owned()).or(summary.key);
 
+        // Remember what later calls need: the alias's key, a new key's parameters, and the write.
         if let (Some(alias), Some(key)) = (&summary.alias, &summary.key) {
             self.aliases.insert((summary.region.clone(), alias.clone()), key.clone());
         }
@@ -210,8 +209,8 @@ impl RunTracker {
         }
     }
 
-    /// Treats all keys created so far as having always existed. This is for the set-up command, which runs only once,
-    /// so its stable parameters cannot be determined.
+    /// Treats all keys created so far as having always existed. This follows the set-up command, which runs only once,
+    /// so there is no second run to show which of its CreateKey parameters are stable.
     pub(crate) fn forget_creations(&mut self) {
         self.created.clear();
         self.mark_propagated();
@@ -255,31 +254,34 @@ fn collect_parameters(member: &str, value: &Value, parameters: &mut Parameters) 
 pub(crate) struct CallIdentity {
     pub(crate) region: String,
     pub(crate) operation: ApiAction,
+    /// The call's parameters, with variable words masked and unstable values blank.
     parameters: Parameters,
     /// The operation of the write that the call depends on.
     pub(crate) depends_on: Option<ApiAction>,
 }
 
 impl CallIdentity {
-    /// Returns the call's ID without any suffix: `REGION/OPERATION/HASH`.
+    /// Returns the ID by which users name the call: `REGION/OPERATION/HASH`, with a hash of four digits. The `plan`
+    /// module adds a suffix where calls would share an ID.
     pub(crate) fn id(&self) -> String {
         format!("{}/{}/{}", self.region, self.operation, self.hash(2))
     }
 
-    /// Returns a hash of this many bytes, in hexadecimal.
+    /// Returns the first `bytes` bytes of the hash of the dependency and the parameters, in hexadecimal.
     pub(crate) fn hash(&self, bytes: usize) -> String {
         let depends_on = self.depends_on.map_or("", ApiAction::name);
         short_hash(depends_on, &self.parameters, bytes)
     }
 
-    /// Returns a short description that distinguishes the call from other calls of the same operation. `details` are
-    /// the values that distinguish it from calls with the same identity.
+    /// Returns a short label that tells the call from others of its operation, such as `orders, after DisableKey`.
+    /// `details` is the part of its [variant](StableValues::variant) to show, and replaces the same members' values.
     pub(crate) fn detail(&self, details: &Parameters) -> String {
         const SHOWN: [&str; 6] =
             ["RoleName", "AliasName", "KeyId", "Description", "KeyId.Description", "ReplicaRegion"];
         const CHARACTERS_MAX: usize = 32;
 
         let is_in_details = |member: &String| details.iter().any(|(other, _)| other == member);
+        // The length test drops blank values and a lone `*`, which tell the reader nothing.
         let shown = self
             .parameters
             .iter()
@@ -302,9 +304,9 @@ pub(crate) fn short_hash(prefix: &str, parameters: &Parameters, bytes: usize) ->
 /// The parameter values that do not change from run to run.
 #[derive(Debug, Default)]
 pub(crate) struct StableValues {
-    /// The values that count for an identity, after [`mask_variable_words`].
+    /// The values that count for an identity, after [`mask_variable_words`]. Any member may have them.
     masked: BTreeSet<String>,
-    /// The values that count for a variant.
+    /// The pairs from [`details`] that count for a variant.
     details: Parameters,
 }
 
@@ -314,6 +316,7 @@ impl StableValues {
         let of_run = |run: &[ObservedCall]| run.iter().flat_map(details).collect::<Parameters>();
         let details = &of_run(first) & &of_run(second);
 
+        // Intersect before masking, so that two different random values do not become one stable `*`.
         let in_both = &all_parameters(first) & &all_parameters(second);
         let masked = in_both.into_iter().map(|(member, value)| mask_variable_words(member, value)).collect();
         Self { masked, details }
@@ -325,7 +328,8 @@ impl StableValues {
         (identity, self.variant(observed))
     }
 
-    /// Returns the stable details of a call, which tell apart calls with one identity.
+    /// Returns a call's *variant*: those of its [`details`] that occur in both baseline runs. It tells apart calls with
+    /// one identity, such as the same Encrypt from two clients, or with two keys that existed before the run.
     pub(crate) fn variant(&self, observed: &ObservedCall) -> Parameters {
         let is_stable = |pair: &(String, String)| self.details.contains(pair);
         details(observed).filter(is_stable).collect()
@@ -346,8 +350,8 @@ impl StableValues {
     }
 }
 
-/// Returns a call's *details*, from which its variant is chosen: its keys, client and parameters. Numbers, also
-/// hexadecimal ones, count only in the names of keys, because elsewhere they usually identify the items of a loop.
+/// Returns a call's *details*: its parameters, the keys that existed before the run, and its client. Numbers are
+/// removed from parameters other than alias names, because they usually identify the items of a loop.
 fn details(call: &ObservedCall) -> impl Iterator<Item = (String, String)> {
     let parameters = call.parameters.iter().map(|(member, value)| {
         let value = if value.starts_with("alias/") { value.clone() } else { without_numbers(value) };
@@ -377,8 +381,9 @@ fn all_parameters(calls: &[ObservedCall]) -> BTreeSet<&(String, String)> {
 }
 
 /// Replaces the words that resemble counters, dates or random IDs with `*`, because two runs can agree on them by
-/// coincidence.
+/// coincidence. For example, `item-0` becomes `item-*`.
 fn mask_variable_words(member: &str, value: &str) -> String {
+    // The digit in a name such as `eu-west-1` is no counter.
     if member.ends_with("Region") {
         return value.to_owned();
     }

@@ -1,13 +1,13 @@
 //! Works out which keys, principals and operations the user wants `keyrum failover check` to examine. That command
 //! finds the requests that would stop working if a Region were lost.
 //!
-//! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`. `check` resolves
-//! them all into a [`Selection`] against the state of each Region (its *site*), and `key_check` consults the result. A
-//! selector that matches nothing is an error, so that a misspelled name cannot make the check pass.
+//! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`.
+//! [`Selection::resolve`] looks them all up in the state of each Region (its [`Site`]), and the `key_check` module
+//! consults the result. A selector that matches nothing is an error, so that a misspelled name cannot make the check
+//! pass.
 //!
-//! A *use* is a request that succeeds in a Region before it is lost. The user can *accept* that some uses break, so
-//! that they do not fail the check. A *standby role* takes over from another role in a failover. A *logical ID* is a
-//! resource's name in a CloudFormation template.
+//! A *use* is a KMS request that succeeds in a Region before that Region is lost. It *breaks* if it then works in no
+//! surviving Region. The user can *accept* that some uses break, so that they do not fail the check.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,13 +37,13 @@ pub struct Request {
     pub principals: Vec<String>,
     /// The operations to check. By default, all cryptographic ones.
     pub operations: Vec<String>,
-    /// The keys that may break.
+    /// The keys whose uses may break without failing the check.
     pub accept_keys: Vec<String>,
     /// The aliases that need not work in another Region.
     pub accept_aliases: Vec<String>,
-    /// The principals whose uses may break.
+    /// The principals whose uses may break without failing the check.
     pub accept_principals: Vec<String>,
-    /// The role that takes over from each of these roles.
+    /// Maps a role to its *standby role*, which makes its requests after a failover, as in `role/app` to `role/app-dr`.
     pub standby: BTreeMap<String, String>,
 }
 
@@ -59,7 +59,7 @@ pub enum CheckError {
 }
 
 impl CheckError {
-    /// Adds that a selector might match something in an unreachable Region.
+    /// Appends the unreachable Regions to the message, because a selector might have matched something there.
     pub(crate) fn mentioning(self, unreachable: &[Unreachable]) -> Self {
         match unreachable {
             [] => self,
@@ -73,7 +73,7 @@ fn invalid(error: impl ToString) -> CheckError {
 }
 
 impl Request {
-    /// Returns the Regions whose loss is checked.
+    /// Returns the Regions whose loss is checked, one at a time: `lose`, or by default all of them, but never `to`.
     pub(crate) fn lost_regions<'r>(&self, regions: &'r [Region]) -> Result<Vec<&'r Region>, CheckError> {
         if let Some(unknown) = self.lose.iter().chain(&self.to).find(|region| !regions.contains(region)) {
             let known = Vec::from_iter(regions.iter().map(Region::as_str)).join(", ");
@@ -90,9 +90,11 @@ impl Request {
         Ok(lost)
     }
 
-    /// Rejects a check that would pass only because it has looked at nothing.
+    /// Rejects a check that would pass only because it has looked at nothing. `outages` has the results for each lost
+    /// Region.
     pub(crate) fn require_results(&self, outages: &[Outage]) -> Result<(), CheckError> {
         let keys = Vec::from_iter(outages.iter().flat_map(|outage| &outage.keys));
+        // `Unused` means that no selected principal could use the key even before the outage.
         let all_unused = keys.iter().all(|key| key.status == Status::Unused);
         let regions = list(outages.iter().map(|outage| &outage.lost));
         let is_narrowed = !self.principals.is_empty() || !self.operations.is_empty();
@@ -121,19 +123,22 @@ pub(crate) struct Selection {
     accepted_keys: BTreeSet<KeyRef>,
     accepted_aliases: BTreeSet<String>,
     accepted_principals: BTreeSet<String>,
+    /// The standby role of each role that has one.
     standby: BTreeMap<String, String>,
-    /// Whether the request names the lost Region, and so the direction in which `standby` applies.
+    /// Whether `--lose` is set. Only then is it certain that the failover goes from a role to its standby role.
     has_direction: bool,
 }
 
 impl Selection {
-    /// Resolves every selector of a request. Fails if one matches nothing.
+    /// Resolves every selector of a request. Fails if one matches nothing. `calls` are the KMS calls that the cluster
+    /// has recorded, whose callers can be selected too.
     pub(crate) fn resolve(request: &Request, sites: &[Site<'_>], calls: &RecordedCalls) -> Result<Self, CheckError> {
+        // Listing the principals reads every key's rules, so do it only if a selector needs them.
         let known = std::cell::LazyCell::new(|| known_principals(sites, calls));
         let principals = |selector: &str| select_principals(selector, &known, sites);
         let keys = |selector: &str| select_keys(selector, sites);
-        // A standby mapping needs exactly one role or user on each side. Only their ARNs have a slash, apart from those
-        // of sessions.
+        // Each half of a standby mapping must match exactly one role or user. Sessions are dropped first. Of the
+        // remaining names, only those of roles and users have a slash.
         let one_principal = |selector: &str| {
             let mut found = principals(selector)?;
             found.retain(|name| !name.contains(":assumed-role/"));
@@ -185,16 +190,20 @@ impl Selection {
             || self.accepted_principals.contains(principal)
     }
 
-    /// Returns the principals that can make a principal's requests in a surviving Region, the expected one first.
+    /// Returns the principals that may make the requests of `name` in a surviving Region, the expected one first.
+    /// `has_primary` says whether that Region has the primary key.
     ///
-    /// `has_primary` says whether the surviving Region has the primary key. If `app-dr` is the standby role of `app`:
+    /// If `app-dr` is the standby role of `app`, the results are:
     ///
-    /// - For `app`, the result is `app-dr`. Without `--lose`, `app` itself comes first where the primary key is.
-    /// - For `app-dr`, it is `app` and then `app-dr`, because the work returns to the original role.
-    /// - For any other principal, it is that principal.
+    /// | `name` | Result | Reason |
+    /// |---|---|---|
+    /// | `app` | `app-dr` | The standby role takes over. |
+    /// | `app`, with `has_primary` and no `--lose` | `app`, `app-dr` | That Region may be where `app` normally runs. |
+    /// | `app-dr` | `app`, `app-dr` | The work may return to the original role. |
+    /// | Any other principal | That principal | Nothing takes over from it. |
     pub(crate) fn successors<'a>(&'a self, name: &'a String, has_primary: bool) -> impl Iterator<Item = &'a String> {
         let standby = self.standby.get(name);
-        // Without `--lose`, the primary key's Region may be where the role itself works.
+        // Whether `name` itself may be at work in the surviving Region.
         let stays = standby.is_none() || (has_primary && !self.has_direction);
         // The roles for which `name` is the standby.
         let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name).map(|(role, _)| role);
@@ -217,6 +226,7 @@ fn select_all<T: Ord>(
 /// Returns the operations that match a selector such as `Decrypt`, `kms:Generate*` or `re-encrypt`.
 fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>, CheckError> {
     let pattern = selector.to_ascii_lowercase().replace('-', "");
+    // ReEncrypt is authorized as two operations, ReEncryptFrom and ReEncryptTo.
     let pattern = match pattern.trim_start_matches("kms:") {
         "reencrypt" => "reencrypt*",
         pattern => pattern,
@@ -232,13 +242,15 @@ fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>
     Ok(found)
 }
 
-/// Returns the keys whose ID, ARN, alias, alias ARN or logical ID matches a selector in any Region.
+/// Returns the keys that a selector matches in any Region, by ID, ARN, alias, alias ARN or *logical ID* (a resource's
+/// name in a CloudFormation template).
 fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckError> {
     let mut found = Vec::new();
     let mut all_aliases = BTreeSet::new();
     for site in sites {
         let state = site.state;
         let region = site.region();
+        // `None` prefers no Region, because any member of a multi-Region key gives the same key ID.
         let by_logical_id = state.stacks().key(selector, None).map_err(invalid)?.and_then(|resource| resource.key_id());
         for key in state.all_keys() {
             let mut names = vec![key.id.to_string(), key_arn(region, key.account, key.id)];
@@ -275,8 +287,8 @@ fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, Che
     Ok(found)
 }
 
-/// Returns the principals that a selector can match: the existing users and roles, those that a key names, and recorded
-/// callers.
+/// Returns the principals that a selector can match: the existing users and roles, those that a key's policy or grants
+/// name, and the other recorded callers of a key (root users, services and roles that nobody has created).
 fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
     let mut known = BTreeSet::new();
     for site in sites {
@@ -291,13 +303,14 @@ fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
 
 /// Returns those of the `known` principals that a selector matches.
 fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
-    // The selector may be a logical ID from a template.
+    // Read the selector as an exact name. If it is the logical ID of a role or user, `expand` gives the real name.
     let mut name = selector.parse::<PrincipalName>().ok();
     if let Some(site) = sites.first() {
         name = name.map(|name| site.state.stacks().expand(name, known)).transpose().map_err(invalid)?;
     }
 
-    // A pattern can match the ARN, or a shorter form such as `111122223333:role/orders`, `role/orders` or `orders`.
+    // Match it as that name, or as a pattern. The `forms` that a pattern can match are, in order, the ARN,
+    // `111122223333:role/orders`, `role/orders` and `orders`.
     let is_selected = |principal: &&String| {
         let short = principal.parse::<PrincipalName>().map_or_else(|_| (*principal).clone(), |name| name.to_string());
         let forms = [Some(principal.as_str()), Some(&short), short.rsplit(':').next(), short.split('/').nth(1)];
@@ -307,6 +320,7 @@ fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Re
     let found = Vec::from_iter(known.iter().filter(is_selected).cloned());
 
     if found.is_empty() {
+        // Resolve the name only for the similar names in its error.
         let hint = match name.map(|name| name.resolve(known)) {
             Some(Err(PrincipalError::Unknown(_, similar))) if !similar.is_empty() => {
                 format!("did you mean {}?", similar.join(" or "))

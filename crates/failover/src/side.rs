@@ -1,5 +1,6 @@
-//! Collects the rules that decide whether one principal may use one key in one Region, and evaluates requests there.
-//! `keyrum failover check` compares the answers between Regions, to find what breaks if one is lost.
+//! Defines a [`Side`]: one principal's access to one key in one Region. A side collects the *rules* (policy statements
+//! and grants) that decide this access, and evaluates requests. `keyrum failover check` compares the sides of different
+//! Regions, to find what breaks if a Region is lost.
 //!
 //! For example, a multi-Region key is in us-east-1 and eu-west-1. In both key policies, statement 1 allows everything
 //! to the account. Only in us-east-1, statement 2 allows Decrypt to `role/orders`, which has no policy of its own. That
@@ -10,14 +11,9 @@
 //! | The key in us-east-1 | Statement 1 (the account), statement 2 (the role) | Yes |
 //! | The key in eu-west-1 | Statement 1 (the account) | No: the role would need an identity policy |
 //!
-//! - A [`Member`] is a key in one Region: a primary key, a replica or a single-Region key.
-//! - A [`Side`] is one principal's access to one member. The *lost* side is in the Region whose loss is checked.
-//! - A *rule* is a policy statement or a grant. A *probe* is a request without its principal, operation and key.
-//! - A rule's *layer* is the key (its policy and grants), the identity policies or the permissions boundary.
-//! - An *actor* is a principal as one Region knows it, and a *site* is that Region's state.
-//!
-//! `key_check` builds the members and sides. `derive` reads their rules to choose probes, `compare` tries each probe on
-//! every side, and `diagnose` asks which rules applied.
+//! The `key_check` module builds the sides. `derive` reads their rules to choose *probes*: the details of trial
+//! requests, such as an encryption context, without a principal, operation or key. `compare` tries each probe on every
+//! side, and `diagnose` asks which rules applied.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,9 +34,9 @@ use crate::rule::{Body, Condition, Layer, Operations, Rule};
 use crate::site::{Actor, Site, Standing};
 use crate::values::{OTHER_ACCOUNT, instance};
 
-/// A key in one Region.
+/// A key in one Region: a primary key, a replica or, unlike the glossary's member, a single-Region key.
 pub(crate) struct Member<'s> {
-    /// The member's Region.
+    /// The state of the member's Region.
     pub(crate) site: &'s Site<'s>,
     pub(crate) key: &'s Key,
     pub(crate) arn: String,
@@ -54,6 +50,7 @@ pub(crate) struct Member<'s> {
 }
 
 impl<'s> Member<'s> {
+    /// Collects a key's rules and aliases. The `None` arguments are page markers, and list from the start.
     pub(crate) fn new(site: &'s Site<'s>, key: &'s Key) -> Self {
         let state = site.state;
         let region = site.region();
@@ -91,14 +88,14 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// Returns the name and value of the tag that a lowercase condition key refers to.
+    /// Returns the name and value of the key's tag for a lowercase condition key such as `aws:resourcetag/team`.
     pub(crate) fn tag(&self, condition_key: &str) -> Option<(&'s String, &'s String)> {
         let wanted = condition_key.strip_prefix("aws:resourcetag/")?;
         self.key.tags.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))
     }
 
-    /// Returns the owner's root user, and the principals that are named by the rules for which `is_chosen` holds. A
-    /// principal that only a condition names is left out if it is *unresolved*: no request can be authorized as it.
+    /// Returns the principals worth checking, as ARNs or service names: the root user of the key's account, and those
+    /// that the rules for which `is_chosen` holds name or test in a condition.
     pub(crate) fn principals(&self, is_chosen: impl Fn(&Rule) -> bool) -> BTreeSet<String> {
         let owner = self.key.account;
         let is_resolved = |name: &String| self.site.actor(name, owner).standing != Standing::Unresolved;
@@ -111,6 +108,8 @@ impl<'s> Member<'s> {
                     names.extend(statement.named_principals().iter().filter_map(|named| self.principal_name(named)));
                 }
             }
+            // A condition may yield a principal that can make no request, such as a user that does not exist. Such an
+            // `Unresolved` one is left out.
             for condition in &rule.conditions {
                 let tested = condition.values.iter().filter_map(|value| self.tested_principal(&condition.key, value));
                 names.extend(tested.filter(is_resolved));
@@ -123,7 +122,7 @@ impl<'s> Member<'s> {
         Caller::root(self.region(), account).arn
     }
 
-    /// Returns a grantee's ARN, or its service name without the Region.
+    /// Returns a grantee's ARN, or its service name without the Region. A grant may store a unique ID for the ARN.
     fn grantee_name(&self, grantee: &GrantPrincipal) -> Option<String> {
         match grantee {
             GrantPrincipal::Aws(arn) if arn.starts_with("arn:") => Some(arn.clone()),
@@ -132,7 +131,7 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// Returns the ARN or service name for an entry of `Principal`. Another account's root user stands for `*`.
+    /// Returns the ARN or service name for an entry of `Principal`. `*` is represented by another account's root user.
     fn principal_name(&self, named: &NamedPrincipal) -> Option<String> {
         match named {
             NamedPrincipal::Anyone => OTHER_ACCOUNT.parse().ok().map(|account| self.root_arn(account)),
@@ -143,10 +142,12 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// Returns a principal that exercises one value of a condition, if the lowercase condition key is about the caller.
+    /// Returns a principal with which to try one value of a condition, if the lowercase condition key is about the
+    /// caller. For a pattern, [`instance`] makes up a name that matches it.
     fn tested_principal(&self, condition_key: &str, value: &str) -> Option<String> {
         match condition_key {
             "kms:calleraccount" | "aws:principalaccount" => value.parse().ok().map(|account| self.root_arn(account)),
+            // Any service will do, so the name is made up.
             "aws:principalisawsservice" => Some("example.amazonaws.com".to_owned()),
             "aws:principalarn" | "aws:principalservicename" | "aws:principalservicenameslist" => {
                 Some(instance(value, self.region(), &self.key.account.to_string()))
@@ -161,6 +162,7 @@ impl<'s> Member<'s> {
         match &rule.body {
             Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
             Body::Grant(grant) => match &grant.terms.grantee {
+                // `true` selects the matching rules of current feature levels, which also compare partitions.
                 GrantPrincipal::Aws(name) => match_grant_principal(name, &actor.requester(), true),
                 GrantPrincipal::Service(name)
                     if actor.is_service() && *name == regional_service_name(self.region(), &actor.name) =>
@@ -178,13 +180,16 @@ pub(crate) struct Side<'s> {
     pub(crate) member: &'s Member<'s>,
     /// The principal, as the member's Region knows it.
     pub(crate) actor: Rc<Actor>,
-    /// The rules that concern both, each with the way in which it names the principal.
+    /// The rules that name this principal and may cover this key, each with how directly it names the principal. A
+    /// rule's *layer* says where it is from: the key (its policy or a grant), an identity policy or the permissions
+    /// boundary.
     pub(crate) rules: Vec<(Rc<Rule>, PrincipalMatch)>,
 }
 
 impl<'s> Side<'s> {
     pub(crate) fn new(member: &'s Member<'s>, actor: Rc<Actor>) -> Self {
         let of_key = member.rules.iter().map(|rule| (rule, member.principal_match(rule, &actor)));
+        // The principal's own policies have no `Principal` element, and apply to it directly.
         let of_principal = actor.rules.iter().map(|rule| (rule, PrincipalMatch::Direct));
         let rules = of_key
             .chain(of_principal)
@@ -194,7 +199,8 @@ impl<'s> Side<'s> {
         Self { member, actor, rules }
     }
 
-    /// Returns false if there are too few Allow rules for any request to succeed, as for most principals and keys.
+    /// Returns false if the Allow rules cannot permit any of the operations, whatever the request. This is a cheap test
+    /// that ignores conditions and Deny rules, and rules out most pairs of a principal and a key.
     pub(crate) fn may_allow(&self, operations: Operations) -> bool {
         let strongest_match = |layer| {
             self.rules
@@ -207,14 +213,16 @@ impl<'s> Side<'s> {
             return false;
         };
 
-        // If the key names only the account, the principal's own policies may have to allow the request too.
+        // A key rule that names the role or the principal itself may suffice. One that names only the account also
+        // needs an identity policy, possibly one that Keyrum lacks. Root users, services and roles that nobody has
+        // created need none.
         named_by_key > PrincipalMatch::Account
             || !self.actor.needs_identity_policy()
             || strongest_match(Layer::Identity).is_some()
             || self.unevaluated(operations).next().is_some()
     }
 
-    /// Returns the principal's AWS managed policies that Keyrum lacks, and that may allow one of the operations.
+    /// Returns the principal's AWS managed policies whose text Keyrum lacks, and that may allow one of the operations.
     pub(crate) fn unevaluated(&self, operations: Operations) -> impl Iterator<Item = &UnevaluatedPolicy> {
         self.actor.unevaluated.iter().filter(move |policy| !(policy.operations & operations).is_empty())
     }
@@ -242,13 +250,15 @@ impl<'s> Side<'s> {
         self.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys())
     }
 
-    /// Returns the member's properties that the rules read and in which members can differ, by condition key.
+    /// Returns the member's values for those condition keys that the rules read and that can differ between Regions:
+    /// its aliases, its type (primary or replica), its Region and its tags. For example, `aws:resourcetag/team` maps to
+    /// the value of the tag `team`.
     pub(crate) fn tested_properties(&self) -> BTreeMap<&str, String> {
         let member = self.member;
         let mut properties = BTreeMap::new();
         for (rule, _) in &self.rules {
             if rule.has_variable_resource {
-                // The rule reads the ARN, which has no condition key.
+                // A resource with a policy variable is matched against the ARN. That has no condition key, so use `""`.
                 properties.insert("", member.arn.clone());
             }
             for key in rule.condition_keys() {
@@ -268,18 +278,21 @@ impl<'s> Side<'s> {
     /// signatures decide alike, so `compare` uses them as the key of its cache.
     pub(crate) fn write_signature(&self, signature: &mut Vec<usize>) {
         let properties = self.tested_properties();
+        // `usize::MAX` stands for no properties.
         let properties_id =
             if properties.is_empty() { usize::MAX } else { self.member.site.interner.id(format!("{properties:?}")) };
         signature.extend([self.member.kind_id, self.actor.id, properties_id, self.rules.len()]);
+        // Rules share an `effect_id` if they act alike on the principals and keys that they cover.
         signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.effect_id, *named as usize]));
     }
 
-    /// Returns the request that this side receives in a failover, in place of a request to the side `from`.
+    /// Translates a probe for the side `from` into the one that this side's Region would receive after a failover.
     pub(crate) fn equivalent_probe(&self, probe: &Probe, from: &Side<'_>) -> Probe {
         probe.moved(from.member.region(), self.member.region(), self.actor.is_service())
     }
 
-    /// Returns the caller of a probe, or `None` if the server would reject the service or source ARN that it claims.
+    /// Returns the principal as the caller of a probe, which may claim to come through an AWS service or on behalf of a
+    /// source ARN. Returns `None` if the server would reject that claim.
     fn caller(&self, probe: &Probe) -> Option<Cow<'_, Caller>> {
         let call = ServiceCall {
             via: probe.via_service.as_deref(),
@@ -301,6 +314,7 @@ impl<'s> Side<'s> {
 
     /// Calls `inspect` with the request as the authorizer sees it, and with the key's owner.
     fn inspect<T>(&self, probe: &Probe, inspect: impl FnOnce(&AuthorizationRequest<'_>, AccountId) -> T) -> T {
+        // `inspect` needs a request even if the probe's claim is rejected, so fall back to the plain principal.
         let caller = self.caller(probe).unwrap_or(Cow::Borrowed(&self.actor.caller));
         let state = self.member.site.state;
         let key = self.member.key;
@@ -313,7 +327,7 @@ impl<'s> Side<'s> {
         self.inspect(probe, |request, owner| request.value_of(key, owner))
     }
 
-    /// Returns whether a rule's resources include this member.
+    /// Returns whether a rule's resources include this member. The probe supplies the values of policy variables.
     pub(crate) fn is_covered_by(&self, rule: &Rule, probe: &Probe) -> bool {
         match rule.statement() {
             Some(statement) if rule.has_variable_resource => {
@@ -344,6 +358,7 @@ impl<'s> Side<'s> {
                     context_subset: stored.context_subset.as_ref(),
                     source_arn: stored.source_arn.as_deref(),
                 };
+                // One operation stands for all: constraints apply alike to each of them, except GetPublicKey.
                 let operation = rule.operations.first();
                 let is_met =
                     constraints_met(&constraints, operation, &probe.encryption_context, probe.source_arn.as_deref());

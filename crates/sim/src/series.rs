@@ -1,8 +1,7 @@
-//! Aggregates the verdicts of many runs, one for each seed.
+//! Sums up many simulation runs, one for each seed.
 //!
-//! `keyrum lab sim --seeds` adds each run's verdict to a [`Series`] as it arrives, and prints the series at the end. A
-//! *verdict* is the result of one run, and a *finding* is a reason why it did not pass. An *effect* of a fault is one
-//! occasion on which it acted, such as a partition dropping data.
+//! `keyrum lab sim --seeds` adds each run's result, its [`Verdict`], to a [`Series`] as it arrives, and prints the
+//! series at the end. A [`FaultTable`] shows how often each kind of fault was injected, and how often it did anything.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,21 +18,24 @@ use crate::verdict::{Verdict, write_metrics, write_unchecked};
 /// The combined results of runs that differ only in their seeds. `Display` prints the summary.
 #[derive(Debug, Clone, Default)]
 pub struct Series {
+    /// The largest number of Regions in a run.
     regions: usize,
+    /// The runs by outcome: passed, inconclusive, failed or aborted.
     tally: SeedTally,
     simulated_ms: u64,
-    /// The longest time that a cluster took to recover after its faults had ended.
+    /// The longest *healing* time of a run: from the end of its last fault until all Regions had recovered.
     longest_healing_ms: u64,
+    /// The sums of the runs' counters, such as calls and faults. Verdicts and the JSON call them `figures`.
     metrics: RunMetrics,
-    /// The parts of responses that no checker verified, by operation.
+    /// The parts of KMS responses whose correctness the runs did not verify, by operation.
     unchecked: BTreeMap<String, Unchecked>,
-    /// The total wall-clock time of the runs.
+    /// The real time that the whole series took. The caller sets it after the last run.
     pub wall_time: Duration,
 }
 
 impl Series {
-    /// Adds the verdict of a run. If the run did not pass, returns a line to print with its first finding and its
-    /// replay command.
+    /// Adds the verdict of a run. If it has *findings* (reasons why the run did not pass), returns a line to print with
+    /// the first one and the command that replays the run.
     pub fn add_verdict(&mut self, verdict: &Verdict) -> Option<String> {
         self.regions = self.regions.max(verdict.regions);
         self.simulated_ms += verdict.simulated_ms;
@@ -54,7 +56,7 @@ impl Series {
         Some(format!("seed {} {}: {first}{more}; replay: {}", verdict.seed, verdict.status, verdict.replay_command()))
     }
 
-    /// Adds a run that ended without a verdict.
+    /// Adds an *aborted* run: one that ended without a verdict. The JSON lists such runs as `broken`.
     pub fn add_aborted(&mut self, seed: u64) {
         self.tally.add(seed, None);
     }
@@ -101,12 +103,14 @@ pub struct FaultTable {
 /// The counts of one kind of fault. Rows sort by component, and then by kind.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct FaultRow {
-    /// The affected component.
+    /// The part of Keyrum that the fault affects, such as `consensus`. Empty if the kind is unknown.
     component: &'static str,
+    /// The name of the kind of fault, such as `isolate`.
     kind: String,
     /// The number of faults that were injected.
     began: u64,
-    /// The number of faults that had at least one effect.
+    /// The number of those faults that had at least one *effect*: an occasion on which the fault acted, such as a
+    /// partition dropping data. A partition of an idle link has none.
     took_effect: u64,
     /// The total number of their effects.
     effects: u64,
@@ -162,7 +166,7 @@ fn sum(one: &RunMetrics, other: &RunMetrics) -> RunMetrics {
     serde_json::from_value(total).expect("summed metrics keep their JSON shape")
 }
 
-/// Adds the numbers in `more` to those in `total`, recursing into objects.
+/// Adds the numbers in `more` to those in `total`, recursing into objects. A number that `total` lacks starts at 0.
 fn add_numbers(total: &mut Value, more: &Value) {
     match (total, more) {
         (Value::Object(total), Value::Object(more)) => {
@@ -203,8 +207,8 @@ mod tests {
     use keyrum_lab::experiment::Status;
     use keyrum_lab::state_checks::Finding;
 
-    /// Returns a verdict with one finding for each named check. It has `seed` faults, two of them without effect, and a
-    /// recovery time of `seed` ms.
+    /// Returns a verdict with one finding for each check named in `findings`. So that verdicts differ, `seed` is also
+    /// the number of faults, two of which have no effect, and the healing time in milliseconds.
     fn verdict(seed: u64, findings: &[&'static str]) -> Verdict {
         let mut metrics = RunMetrics { calls: 10, ..RunMetrics::default() };
         metrics.faults.insert("isolate".into(), seed);

@@ -1,17 +1,16 @@
-//! Executes the requests of a scenario's script between two simulation steps: injecting and clearing faults, waiting
-//! for events, waiting for the nodes to catch up (*settling*) and inspecting nodes.
+//! Executes those lines of a script that control the simulated cluster, such as injecting a fault or advancing a clock.
+//! The *script* is part of a *scenario*, the TOML file that describes a run.
 //!
-//! The script runs as a client task, which cannot reach the `Run`. It therefore sends each such line as a
-//! `ControlRequest`, and waits for the reply. While faults are being injected, the main loop calls `serve_script`
-//! before each step.
+//! The script runs as a client task, which cannot reach the simulator's state, the `Run`. It therefore sends each such
+//! line as a `ControlRequest`, and waits for the reply. During the run's fault phase, the main loop calls
+//! `serve_script` before each simulation step.
 //!
 //! For example, the line `fault cut $old` partitions the node in the variable `old`, and arrives as
 //! `ControlRequest::Inject`. The fault is injected and appended to the *plan*, the run's list of faults. The reply is
-//! its *number*, which is its index there. A line that must wait, such as one that adds a node, leaves its reply
-//! channel in `ActiveScript` or with a task on the *operator's machine*, the simulated host that runs admin procedures.
+//! its *number*, which is its index there.
 //!
-//! A *scenario* is the TOML file that describes a run. Its *script* has one request, fault or expectation on each line,
-//! and its *listed* faults are those of its `[[fault]]` tables.
+//! `serve_script` cannot block, because the simulation stands still while it runs. A line that must wait leaves its
+//! reply channel in `ActiveScript`, or with a task on the *operator's machine*, the simulated host for admin commands.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,16 +37,17 @@ use crate::operator::admin;
 
 /// A script that is running.
 pub(crate) struct ActiveScript {
+    /// The progress of the script's task. This is not the simulator's `Run`.
     pub(crate) run: Rc<ScriptRun>,
     pub(crate) requests: ControlRequests,
     /// The functions that the script's `inspect` lines call, by name.
     pub(crate) inspections: BTreeMap<String, Inspection>,
-    /// The lines that wait for an event.
+    /// The lines that wait for an event, such as an election. They are answered where the run detects events.
     pub(crate) awaiting: Vec<AwaitedEvent>,
     /// The lines that wait for a fault, such as a membership change, to take effect, each with the fault's number.
     pub(crate) completing: Vec<(usize, ControlReply)>,
-    /// The `fault heal` lines that wait for the nodes to complete the key rotations that the fault held back. Each node
-    /// holds a clone of one `Arc`, the *token*, until it is done, so the wait ends when the `Weak` is dead.
+    /// The `fault heal` lines that wait for the nodes to complete the key rotations that the fault held back, each with
+    /// its token from `finish_rotations`.
     pub(crate) healing: Vec<(Weak<()>, ControlReply)>,
 }
 
@@ -59,30 +59,36 @@ pub(crate) struct AwaitedEvent {
     pub(crate) reply: ControlReply,
 }
 
-/// Returns whether a fault is acknowledged only once it has taken effect, as a membership change is.
+/// Returns whether the reply to a fault's line waits until the fault has acted. That holds for one-time actions, such
+/// as a membership change, as opposed to faults that last for a duration.
 fn waits_for_effect(injected: &InjectedFault) -> bool {
-    // A half-open connection has an effect only once it is used, which may take the script's next line.
+    // An `Effect` is a change that makes up the fault. A half-open connection acts only once it is used, which may take
+    // the script's next line, so waiting for it could block the script forever.
     let needs_traffic = |effect: &Effect| matches!(effect, Effect::HalfOpen(_));
     !injected.fault.kind.has_duration() && !injected.effects.iter().any(needs_traffic)
 }
 
 impl Run {
-    /// Returns whether the script has ended and the faults that its scenario lists are over, or `None` without a
-    /// script. A script that stopped early does not wait for those faults.
+    /// Returns whether the script has ended and the scenario's *listed* faults (its `[[fault]]` tables) are over, or
+    /// `None` without a script. A script that has failed does not wait for those faults.
     pub(crate) fn is_script_over(&self) -> Option<bool> {
         let script = &self.script.as_ref()?.run;
+        // The schedule holds the injections and clearings that are still to come.
         let has_listed_faults_left =
             || self.schedule.iter().any(|(_, number, _)| self.plan[*number].origin == Origin::Listed);
         Some(script.is_over() && (script.has_failed() || !has_listed_faults_left()))
     }
 
-    /// Clears the script's fault with this number, or all of them. Returns whether one of them held back key rotations.
+    /// Clears the script's fault with the number `only`, or all of its faults for `None`. Returns whether one of them
+    /// held back key rotations.
     fn heal_script_faults(&mut self, only: Option<usize>) -> bool {
         let should_clear =
             |number: &usize| self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number);
         let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
 
+        // Cancel the faults that still wait for their event, so that they cannot begin later.
         self.armed.retain(|number| !to_clear.contains(number));
+        // Ask before clearing, because only active faults count.
         let releases_rotations = self.keeps_rotations_pending(&to_clear);
         for number in to_clear {
             self.clear_fault(number);
@@ -92,10 +98,12 @@ impl Run {
 
     /// Replies to the script lines whose faults have completed, and executes the script's new requests.
     pub(crate) fn serve_script(&mut self) {
+        // Take the script out until the end, so that the methods below can borrow all of `self`.
         let Some(mut script) = self.script.take() else {
             return;
         };
 
+        // Answer the lines whose wait is over. `self.effects` counts how often each fault has acted.
         for (number, reply) in script.completing.extract_if(.., |(number, _)| self.effects.count(*number) > 0) {
             let _ = reply.send(Ok(number.into()));
         }
@@ -103,7 +111,7 @@ impl Run {
             let _ = reply.send(Ok(Value::Null));
         }
 
-        // A request whose reply comes later takes the reply channel with it, and continues the loop.
+        // Execute the new requests. An arm that must reply later hands `reply` on, and uses `continue`.
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
                 ControlRequest::Inject(fault) => match self.inject_script_fault(*fault) {
@@ -133,6 +141,7 @@ impl Run {
                     continue;
                 }
                 ControlRequest::ReadRaft(node, member) => {
+                    // `member` is a field of the node's Raft status, not a member of the group.
                     let Nodes(views) = self.node_views();
                     let mut statuses = views.iter().map(|view| &view.status);
                     member
@@ -164,18 +173,20 @@ impl Run {
             .any(|(_, part)| matches!(part, Fault::Hold { pending_rotations: true, .. }))
     }
 
-    /// Makes every node complete the released rotations, as a real node does before it confirms `keyrum fault heal`.
-    /// Returns a token, of which each node holds a clone until it has finished.
+    /// Tells every running node to complete the rotations that a cleared fault held back, as a real node does before it
+    /// confirms `keyrum fault heal`. Returns a *token*: each node holds a strong reference to it until it has finished,
+    /// so all are done when its strong count is 0.
     fn finish_rotations(&self) -> Weak<()> {
         let token = Arc::new(());
+        // The roster here lists the nodes of all Regions. `None` means that the action belongs to no fault.
         for node in self.roster.all() {
             self.send_to_node(node, None, AdminAction::FinishRotations(token.clone()));
         }
         Arc::downgrade(&token)
     }
 
-    /// Adds a script's fault to the plan, and injects it, or *arms* it to wait for its event. Returns the fault's
-    /// number.
+    /// Adds a script's fault to the plan, and returns its number. The fault is injected now, unless its `when` names an
+    /// event: then it is *armed*, and begins at that event.
     fn inject_script_fault(&mut self, mut fault: FaultPlan) -> Result<usize, String> {
         let number = self.plan.len();
         fault.at = Duration::from_millis(self.time.ms());
@@ -187,7 +198,8 @@ impl Run {
         Ok(number)
     }
 
-    /// Runs `keyrum clock advance` on the operator's machine, through each Region's leader.
+    /// Runs `keyrum clock advance` on the operator's machine, through each Region's leader. `moves` has the
+    /// milliseconds by which to advance each Region's clock.
     fn advance_clocks(&mut self, moves: Vec<(Region, u64)>, reply: ControlReply) {
         let to_move = |(region, by_ms): (Region, u64)| {
             let leader = cluster::region_index(region.as_str()).and_then(|index| self.leader_of(index));
@@ -198,15 +210,18 @@ impl Run {
         };
         let moves = moves.into_iter().map(to_move).collect();
 
+        // The task sends the reply itself. Dropping the channel of its result does not stop it.
         drop(self.operator.start(&mut self.hosts, async move {
-            // Nobody waits for simulated time, so only the number of steps is limited.
+            // The clocks stop at each key rotation that falls due. `Duration::MAX` lifts the limit on the time spent on
+            // those stops, because nobody waits for simulated time.
             let report = advance_in_steps(moves, Duration::MAX).await;
             let problem = report.error().or(report.warning);
             reply.send(problem.map_or(Ok(Value::Null), Err))
         }));
     }
 
-    /// Runs `keyrum settle` on the operator's machine. Without active faults, every node must catch up.
+    /// Runs `keyrum settle` on the operator's machine, which waits until all changes have propagated. A node that has
+    /// not caught up is an error only if no fault is active.
     fn settle(&mut self, reply: ControlReply) {
         let nodes = self.roster.all();
         let admins: BTreeMap<_, _> =
@@ -214,7 +229,7 @@ impl Run {
         let running =
             nodes.into_iter().filter(|node| self.machine(*node).is_running()).map(cluster::node_name).collect();
 
-        // Settling needs the active faults in the form in which real nodes would report them.
+        // Settling refuses to wait under some faults, so list the active ones as real nodes would report them.
         let mut faults = Vec::new();
         for (number, injected) in self.active_faults() {
             for (node, fault) in node_faults(&injected.effects) {
@@ -235,12 +250,13 @@ impl Run {
         }));
     }
 
-    /// Returns the status and state of every running node, for an inspection.
+    /// Returns the Raft status and the state of every running node.
     fn node_views(&self) -> Nodes {
         let view = |machine: &Rc<Machine>| {
             let process = machine.process.borrow();
             let group = &process.running.as_ref()?.group;
             Some(NodeView {
+                // This runs outside the simulated hosts, so the node's own clock has to be selected.
                 status: self.hosts.with_clock_of(&machine.location.host(), || group.status()),
                 state: group.state(),
             })

@@ -4,7 +4,7 @@
 //! `template.yaml`, so two rules keep separate applications (*services*) from sharing a key:
 //!
 //! - Files of one name that are loaded together also get a directory's name, as in `orders-template`.
-//! - A data directory records each stack's file. That file keeps its name, and another project's file cannot take it.
+//! - The data directory remembers each stack's file. That file keeps its stack, and another service cannot take it.
 //!
 //! For example, `orders/template.yaml` alone gets the stack `template`. A later start that also loads
 //! `billing/template.yaml` keeps that name, and calls the new stack `billing-template`.
@@ -15,12 +15,11 @@
 //! 2. The name of a recorded file that seems to have moved here.
 //! 3. The shortest name that sets the file apart from the others that are being loaded.
 //!
-//! The last two are a [`Guess`], because a move cannot be proved and version 1.4 recorded no files.
-//! `install::guessed_names` checks each guess against the resources that exist.
+//! The last two are a [`Guess`]: a move cannot be proved, and a data directory from Keyrum 1.4 has stacks whose files
+//! were never recorded. `install::guessed_names` checks each guess against the resources that exist.
 //!
-//! A template's *project* is its directory, and a stack's *place* is its account and Region. The *record* here is
-//! `stack-files.json`, which backups include. It is a file rather than replicated state, because templates are
-//! evaluated before any node runs.
+//! The *record* is the file `stack-files.json`, with one *entry* for each stack. It is not replicated state, because
+//! templates are evaluated before any node runs. Backups include it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,11 +37,12 @@ use super::stacks::Target;
 /// The directory to which `sam build` writes its copy of a template.
 const SAM_BUILD: &str = ".aws-sam";
 
-/// A template that needs a stack name.
+/// A template that is being loaded, and so lays claim to a stack name.
 pub(super) struct Claim<'a> {
     pub(super) file: &'a Path,
     pub(super) text: &'a str,
-    /// The stack, which has the user's or the default name until [`StackFiles::assign`] gives it the final one.
+    /// The stack's account, Region and name. The name is the user's or the [`default_name`] until
+    /// [`StackFiles::assign`] sets the final one.
     pub(super) target: Target,
     /// Whether the user has chosen the target's name.
     pub(super) is_named: bool,
@@ -73,10 +73,11 @@ pub(super) struct Guess {
     pub(super) target: Target,
     /// The file from which a stack of this name was last loaded, if that is known.
     pub(super) earlier_file: Option<PathBuf>,
-    /// Whether the file has moved with the data directory, or has no path to record, as with a pipe. Resources that
-    /// differ from the stack's then count as an edit, and not as a sign of another service.
+    /// Whether the file is taken to be the stack's own, because it has moved together with the data directory, or has
+    /// no path to compare, as with a pipe. Resources that differ from the stack's then count as an edit, and not as a
+    /// sign of another service.
     pub(super) is_in_place: bool,
-    /// The other names under which the file may have been loaded before.
+    /// The other stack names under which the file may have been loaded before.
     pub(super) other_names: Vec<String>,
 }
 
@@ -89,6 +90,7 @@ pub(in crate::seed) struct StackFiles {
     parameters: String,
     /// The entries of earlier starts and, after [`assign`](Self::assign), of this one.
     stacks: Vec<StackFile>,
+    /// This start's guesses, from [`assign`](Self::assign).
     guesses: Vec<Guess>,
     /// Whether this start has stored the record.
     is_written: AtomicBool,
@@ -101,14 +103,15 @@ pub(super) fn default_name(file: &Path) -> String {
     stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
-/// Returns an absolute path. Only the directory's links are resolved, because services may link to one template.
+/// Returns an absolute path, with the symbolic links in its directory resolved. A link to the file itself is kept, so
+/// that two services that link to one template stay separate.
 fn absolute(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolved = path.parent().and_then(|dir| Some(dir.canonicalize().ok()?.join(path.file_name()?)));
     resolved.unwrap_or(path)
 }
 
-/// Returns the directory of a template, or that of its source if `sam build` has written it.
+/// Returns a template's *project*: its directory, or for a copy below `.aws-sam`, the directory that holds that one.
 fn project(file: &Path) -> PathBuf {
     let file = absolute(file);
     file.parent().into_iter().flatten().take_while(|part| *part != SAM_BUILD).collect()
@@ -124,7 +127,7 @@ fn checkout(dir: &Path) -> Option<&Path> {
     dir.ancestors().find(|root| root.join(".git").exists())
 }
 
-/// Returns a stack's account and Region, as the record stores them.
+/// Returns a stack's *place*: its account and Region, as the record stores them.
 fn place(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
@@ -136,8 +139,11 @@ fn checksum(text: &str) -> String {
 
 impl StackFile {
     /// Returns whether a claim is probably this file at a new path. That takes two of three signs, because another
-    /// service's file can show any one: the old file is gone, the directories have the same name, and the text and seed
-    /// parameters are the same.
+    /// service's file can show any one:
+    ///
+    /// - The old file is gone.
+    /// - The two project directories have the same name.
+    /// - The text and the seed parameters are the same. `parameters` is the checksum of this start's.
     fn resembles(&self, claim: &Claim<'_>, parameters: &str) -> bool {
         let old = project(&self.file);
         let new = project(claim.file);
@@ -149,6 +155,7 @@ impl StackFile {
         }
 
         let has_same_directory_name = old.file_name() == new.file_name();
+        // The old file may have been edited since it was recorded, so compare with its current text too.
         let has_same_text = self.checksum == checksum(claim.text)
             || (!is_gone && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes()));
         let has_same_input = has_same_text && self.parameters == parameters;
@@ -182,6 +189,7 @@ impl StackFiles {
         let mut stacks = Vec::new();
         if let Some(file) = data_dir.map(|dir| dir.join(STACK_FILES)).filter(|file| file.exists()) {
             let read = std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+            // An error needs a line number, and line 1 stands for the whole file.
             stacks = read.map_err(|cause| position(&file, 1).problem(format!(
                 "cannot read this record of earlier stacks ({cause}); delete it, and name each stack with --seed-file STACK=FILE"
             )))?;
@@ -195,7 +203,8 @@ impl StackFiles {
         })
     }
 
-    /// Returns the guesses that no installation has checked yet.
+    /// Returns the guesses that `install` still has to check. There are none once the record is written, or with a
+    /// temporary data directory, which has no earlier stacks.
     pub(super) fn guesses(&self) -> &[Guess] {
         if self.data_dir.is_none() || self.is_written.load(Ordering::Relaxed) {
             return &[];
@@ -203,7 +212,7 @@ impl StackFiles {
         &self.guesses
     }
 
-    /// Stores the record in the data directory, which settles the guesses.
+    /// Stores the record in the data directory, once per start. The guessed names are known names from then on.
     pub(in crate::seed) fn write(&self) -> Result<(), String> {
         if !self.is_written.load(Ordering::Relaxed) {
             self.write_file().map_err(|cause| {
@@ -232,18 +241,19 @@ impl StackFiles {
         Some(absolute(file).strip_prefix(base).ok()?.to_owned())
     }
 
-    /// Returns whether `file` has the same path from the data directory as the `earlier` file had.
+    /// Returns whether `file` has the same path from the data directory's parent as the `earlier` file had.
     fn has_moved_with_data(&self, earlier: &StackFile, file: &Path) -> bool {
         earlier.relative.is_some() && earlier.relative == self.relative(file)
     }
 
     /// Gives each claim its final name, and records its file.
     pub(super) fn assign(&mut self, claims: &mut [Claim<'_>]) -> Result<()> {
+        // Choose all names before changing a claim, because the choice compares the claims' default names.
         let targets = Vec::from_iter(
             claims.iter().map(|claim| Target { name: self.choose_name(claim, claims), ..claim.target.clone() }),
         );
 
-        // The guesses need the record of earlier starts, so they come before any change to it.
+        // Note which names are guesses. This reads the entries of earlier starts, which the next step replaces.
         for (claim, target) in claims.iter().zip(&targets) {
             if self.known_name(claim).is_none() {
                 let guess = self.guess(claim, target, &targets)?;
@@ -251,6 +261,7 @@ impl StackFiles {
             }
         }
 
+        // Apply the names, and update the record in memory.
         for (claim, target) in claims.iter_mut().zip(targets) {
             claim.target = target;
             self.record(claim);
@@ -290,8 +301,8 @@ impl StackFiles {
         self.stacks.iter().find(|earlier| earlier.stack == name && earlier.place == place(target))
     }
 
-    /// Returns the recorded stacks whose names a file of this name could have received, such as `template` and
-    /// `orders-template` for `template.yaml`.
+    /// Returns a claim's *namesakes*: the entries in its account and Region whose stack names a file of its name could
+    /// have received, such as `template` and `orders-template` for `template.yaml`.
     fn namesakes(&self, claim: &Claim<'_>) -> Vec<&StackFile> {
         let default = &claim.target.name;
         let place = place(&claim.target);
@@ -307,12 +318,13 @@ impl StackFiles {
         if claim.is_named {
             return Some(claim.target.name.clone());
         }
+        // If the file has had several stacks, the last entry is the most recent.
         let own = self.namesakes(claim).into_iter().rfind(|earlier| earlier.is_from(claim.file))?;
         Some(own.stack.clone())
     }
 
-    /// Returns the name that the file had in another checkout: that of the stack whose path ends most like its own,
-    /// unless another claim's path is as close.
+    /// Returns the stack name that the file seems to have had before it moved: that of the unclaimed namesake with the
+    /// highest [`likeness`](Self::likeness). Returns `None` if another claim fits that entry at least as well.
     fn moved_name(&self, claim: &Claim<'_>, claims: &[Claim<'_>]) -> Option<String> {
         let default = &claim.target.name;
         let best = self
@@ -322,15 +334,18 @@ impl StackFiles {
             .max_by_key(|earlier| self.likeness(earlier, claim.file, default))?;
         let score = self.likeness(best, claim.file, default);
 
-        // The claim is always one of the contenders.
+        // The contenders have the same default name and place. They include this claim, so a count of 1 means no rival.
         let contenders = claims.iter().filter(|other| {
             other.target.is_same_stack(&claim.target) && self.likeness(best, other.file, default) >= score
         });
         (score > 0 && contenders.count() == 1).then(|| best.stack.clone())
     }
 
-    /// Scores how much `file`, whose stack has the `default` name, looks like the `earlier` file in a new place. The
-    /// score is the number of innermost directories that have equal names, or 0 if `file` could not get that stack.
+    /// Scores how likely it is that the `earlier` file has moved to `file`, whose default stack name is `default`.
+    ///
+    /// The score is the number of innermost directories with equal names: 2 for `/a/src/orders` and `/b/src/orders`. A
+    /// move together with the data directory beats any such score. Otherwise, it is 0 if the entry's stack name is not
+    /// one that `file` could get.
     fn likeness(&self, earlier: &StackFile, file: &Path, default: &str) -> usize {
         let old = project(&earlier.file);
         let new = project(file);
@@ -347,6 +362,7 @@ impl StackFiles {
     /// `loaded` has the new targets of all claims.
     fn guess(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> Result<Guess> {
         let Target { name, region, .. } = target;
+        // The holder is the entry that has this stack name now. The claim may replace it only if it is the same file.
         let holder = self.entry(name, target);
         let has_moved_with_data = holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
 
@@ -367,12 +383,13 @@ impl StackFiles {
             target: target.clone(),
             earlier_file: holder.map(|holder| holder.file.clone()),
             is_in_place: has_moved_with_data || !is_recordable(claim.file),
+            // Only a name without an entry raises the question whether the file had another one.
             other_names: if holder.is_none() { self.other_names(claim, loaded) } else { Vec::new() },
         })
     }
 
-    /// Returns the names under which a claim's file may have been loaded before: those of the namesakes whose files are
-    /// gone, and the default name if the record lacks it. The names of the `loaded` stacks are left out.
+    /// Returns the stack names under which a claim's file may have been loaded before: those of the namesakes whose
+    /// files are gone, and the default name if it has no entry, as after Keyrum 1.4. Names in `loaded` are left out.
     fn other_names(&self, claim: &Claim<'_>, loaded: &[Target]) -> Vec<String> {
         let gone = self.namesakes(claim).into_iter().filter(|earlier| !earlier.file.is_file());
         let mut names = Vec::from_iter(gone.map(|earlier| earlier.stack.clone()));
@@ -404,7 +421,8 @@ fn is_qualified(stack: &str, default: &str, project: &Path) -> bool {
     qualified_names(default, project).any(|name| name == stack)
 }
 
-/// Returns the shortest name that no other project's claim could have.
+/// Returns the default name, unless a claim from another project has it too. In that case, returns the shortest of the
+/// [`qualified_names`] that no such rival could get.
 fn distinct_name(claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
     let default = &claim.target.name;
     let own_project = project(claim.file);
