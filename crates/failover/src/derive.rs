@@ -1,19 +1,15 @@
 //! Derives the requests, or *probes*, that can show a difference in one principal's access to a key and its replicas.
-//! `compare` calls [`probes`], and tries each probe on every *side*, which is that access in one Region.
+//! `compare` calls [`probes`], and tries each probe on every *side*: the principal (`actor`) together with the key in
+//! one Region (`member`). The check assumes that one Region is *lost*, and the other sides are the *survivors*.
 //!
 //! For example, a statement requires the encryption context `tenant=a` in one Region, and `tenant=b` in the other.
 //! There are then four probes: one without a context, and one each with `tenant=a`, `tenant=any-other` and `tenant=b`.
 //!
 //! A *rule* is a policy statement or a grant. A *field* is a part of the request that a rule can test, such as the
 //! alias or one pair of the encryption context. Each tested field gets the values that any side names, a value that
-//! none names, and no value. The probes are all combinations of these. For equality conditions and for nested or
-//! disjoint patterns, every possible request is decided like one of the probes. In every other case, the result has a
-//! [`Doubt`].
-//!
-//! A field is *local* if its value depends on where the client runs, as `aws:SourceVpce` does. All others are
-//! *portable*. A rule's *witness* is a probe that is built to meet its conditions. A condition key's [`Origin`] says
-//! what supplies its value, such as the client or the service through which it calls. The *lost* side is in the Region
-//! whose loss is checked, and the *survivors* are the other sides.
+//! none names, and no value. The probes are all combinations of these. If the rules test only for equality, or with
+//! patterns that are nested (`a*`, `ab*`) or disjoint (`a*`, `b*`), every possible request is decided like one of the
+//! probes. Otherwise the probes may miss a difference, and the result has a [`Doubt`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +27,8 @@ use crate::values::{
 /// The most combinations that are tried for one principal, key and operation.
 const COMBINATIONS_MAX: usize = 4096;
 
-/// The reason why the check cannot decide whether a request survives. Each `String` is a lowercase condition key.
+/// The reason why the check cannot decide whether a request would still succeed after a failover. Each `String` is a
+/// lowercase condition key. This module raises the first three, and the rest of the check raises the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Doubt {
     /// The value depends on where the client runs.
@@ -40,21 +37,23 @@ pub(crate) enum Doubt {
     Values(String),
     /// There are more than [`COMBINATIONS_MAX`] combinations.
     Combinations,
-    /// Keyrum does not have the principal's policies.
+    /// The answer depends on identity policies or a permissions boundary that Keyrum does not have.
     Principal,
-    /// An AWS managed policy may allow requests that the authorizer denies.
+    /// The principal has an AWS managed policy that Keyrum does not evaluate, and that may allow a denied request.
     ManagedPolicy(UnevaluatedPolicy),
-    /// The surviving Region allows the request for another AWS resource, which may be the one that takes over.
+    /// The surviving Region allows the request only if it names another AWS resource, such as another bucket. That may
+    /// be the resource that takes over.
     Resource(String),
     /// A recorded call had session policies, which the record omits.
     SessionPolicy,
 }
 
-/// The requests to try.
+/// The requests to try. Each portable probe is to be tried together with each local one.
 pub(crate) struct Probes {
-    /// The combinations of all fields but the local ones, simplest first.
+    /// The combinations of the *portable* fields, which keep their values in a failover, simplest first.
     pub(crate) portable: Vec<Probe>,
-    /// The combinations of the local fields. There is at least one.
+    /// The combinations of the *local* fields, which depend on where the client runs, as `aws:SourceVpce` does. There
+    /// is at least one, which may be empty.
     pub(crate) local: Vec<Probe>,
     /// Why the probes may miss a request that matters.
     pub(crate) doubt: Option<Doubt>,
@@ -73,8 +72,10 @@ struct Derivation<'a> {
     choices: Choices,
     /// The wildcard patterns that the rules compare with each field.
     patterns: BTreeMap<Field, BTreeSet<String>>,
-    /// For each rule, a request that meets its conditions. They replace the combinations if there are too many.
+    /// Each rule's *witness*, a probe built to meet its conditions. They replace the combinations if those are too
+    /// many.
     witnesses: BTreeSet<Probe>,
+    /// The latest doubt. One is enough to make the result uncertain, so each overwrites the previous one.
     doubt: Option<Doubt>,
 }
 
@@ -108,12 +109,17 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
 
 /// Returns whether the condition key `key`, in lowercase, can have different values in the principal's requests.
 pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
+    // A key's `Origin` says what supplies its value.
     match origin(key) {
+        // The authorizer supplies these, but a role's `aws:userid` ends with a session name that the caller chooses.
         Origin::Fixed => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
         Origin::PrincipalTag => side.actor.may_tag_sessions,
+        // A service principal belongs to no organization.
         Origin::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
-        // If Keyrum does not know the organization, it may be any.
+        // If Keyrum does not know the organization, it may be any. Its ID tells, so `aws:principalorgpaths` is looked
+        // up as `aws:principalorgid`.
         Origin::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
+        // Only symmetric encryption keys take an encryption context.
         Origin::Context | Origin::ContextKeys => side.member.key.spec == KeySpec::SymmetricDefault,
         _ => true,
     }
@@ -122,6 +128,8 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
 impl Derivation<'_> {
     /// Adds the values that a rule's conditions name, and the rule's witness.
     fn add_rule(&mut self, side: &Side<'_>, rule: &Rule) {
+        // If a policy variable such as `${aws:userid}` varies, the rule compares with no fixed value that could be
+        // tried.
         if let Some(key) = rule.variables.iter().find(|key| is_variable(side, key)) {
             self.doubt = Some(Doubt::Values(key.clone()));
         }
@@ -132,6 +140,8 @@ impl Derivation<'_> {
                 continue;
             };
             let values = self.values_of(side, condition, &field);
+            // A condition's first value meets it, unless the operator is negated, as in `StringNotEquals`. Witnesses
+            // have no local fields, because those are combined separately.
             let helps_witness = !condition.operator_has("not") && !matches!(field, Field::Local(_));
             if helps_witness && let Some(value) = values.first() {
                 witness.set(&field, value);
@@ -141,51 +151,60 @@ impl Derivation<'_> {
         self.witnesses.insert(witness);
     }
 
-    /// Returns the field that takes a condition's values. If a request cannot choose them freely, adds the values that
-    /// are possible instead, and returns `None`.
+    /// Returns the field to which the caller should add the values that a condition names. Returns `None` if a request
+    /// cannot choose the value freely, and then adds the possible values itself.
     fn field_of(&mut self, condition: &Condition) -> Option<Field> {
         use GrantOperation::{Decrypt, DeriveSharedSecret, GenerateDataKey, GenerateDataKeyPair};
         let member = self.lost.member;
         let portable = Field::Portable(condition.key.clone());
 
         match origin(&condition.key) {
+            // `Via` is the service through which the principal calls, and `Context` is a pair of the encryption
+            // context.
             Origin::Via => return Some(Field::Via),
             Origin::Context => return Some(context_field(condition)),
             Origin::Location => return Some(Field::Local(condition.key.clone())),
             Origin::Client | Origin::Organization | Origin::PrincipalTag => return Some(portable),
+            // Only an operation with a `Recipient` can carry an enclave's attestation.
             Origin::Attestation => {
                 let has_recipient =
                     matches!(self.operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair);
                 return has_recipient.then_some(portable);
             }
             kind @ (Origin::SourceArn | Origin::SourceAccount) => {
-                // Only a call by or through a service has a source.
+                // Only a call by or through a service has a source. Calling `choices_for` makes the probes vary a
+                // field, even if no rule tests it.
                 if !self.lost.actor.is_service() {
                     self.choices_for(Field::Via);
                 }
                 self.choices_for(Field::SourceArn);
                 return Some(if kind == Origin::SourceArn { Field::SourceArn } else { portable });
             }
+            // The remaining arms return `None`. A request can use only an alias that the key has.
             Origin::Alias => self.choices_for(Field::Alias).extend(member.aliases.iter().cloned().map(Some)),
+            // The condition's values are the names of context pairs, and each name becomes a field.
             Origin::ContextKeys => {
                 let names = self.values_of(self.lost, condition, &portable);
                 for name in names.into_iter().chain([OTHER.to_owned()]) {
                     self.choices_for(Field::Context(name));
                 }
             }
+            // A parameter such as the algorithm. Bypass `choices_for`, because it cannot be absent or invented.
             Origin::Parameter => {
                 for value in parameter_values(&condition.key, self.operation, member.key.spec) {
                     self.choices.entry(portable.clone()).or_default().insert(Some(value));
                 }
             }
-            // Only `aws:userid` gets here. It ends with the session's name.
+            // Only `aws:userid` gets here, and no probe varies its session name. That is harmless if every value
+            // accepts any session, as `AROA...:*` does.
             Origin::Fixed if condition.values.iter().all(|value| value.ends_with(":*")) => {}
             Origin::Fixed => self.doubt = Some(Doubt::Values(condition.key.clone())),
         }
         None
     }
 
-    /// Returns a field's values. A new field starts with no value, and with a value that no rule names.
+    /// Returns a field's values, and adds the field if it is new. It starts with two choices: absent, and a well-formed
+    /// value that is meant to match no rule. An alias cannot be invented, so it starts only as absent.
     fn choices_for(&mut self, field: Field) -> &mut BTreeSet<Option<String>> {
         let other = match &field {
             Field::Alias => None,
@@ -199,20 +218,22 @@ impl Derivation<'_> {
         self.choices.entry(field).or_insert_with(|| [None, other].into())
     }
 
-    /// Returns the values that a request to the lost Region needs in order to exercise a condition of `side`. Records a
-    /// doubt if they do not represent all values.
+    /// Returns the values to try for a condition of `side`, in requests to the lost Region. Records a doubt if some
+    /// other value could be decided differently from all of them.
     fn values_of(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) -> Vec<String> {
-        // Without a value, the authorizer supplies `false` where a request can have it.
+        // These booleans need no samples. `false` comes from the authorizer when the probe lacks the field, and `true`
+        // from the second choice that `choices_for` adds.
         if matches!(condition.key.as_str(), "aws:securetransport" | "aws:viaawsservice") {
             return Vec::new();
         }
 
         let region = self.lost.member.region();
         let mut values = Vec::new();
-        // The values are *exact* if they represent all others. Ranges, `?` and partly overlapping patterns prevent
-        // that.
+        // The values are *exact* if every other value is decided like one of them. Ranges, `?` and partly overlapping
+        // patterns, such as `a*` and `*z`, prevent that.
         let mut is_exact = !["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
         for written in &condition.values {
+            // Bring the value into the form that a probe has, with the lost Region's name in an ARN or a service name.
             let mut value = substitute(side, written);
             if *field == Field::Via {
                 // A probe has only the `s3` of `s3.us-east-1.amazonaws.com`.
@@ -220,6 +241,7 @@ impl Derivation<'_> {
             }
             let in_lost_region = translate(&value, side.member.region(), region);
 
+            // Compare a new pattern with the field's earlier ones, and remember it.
             if condition.has_wildcards() && value.contains(['*', '?']) {
                 let patterns = self.patterns.entry(field.clone()).or_default();
                 if !patterns.contains(&in_lost_region) {
@@ -245,8 +267,8 @@ impl Derivation<'_> {
         values
     }
 
-    /// Adds other spellings of the invented value `any-other` where a pattern tells them apart. For example, it matches
-    /// `*-*` only by accident, so a spelling without a hyphen is needed too.
+    /// Adds other spellings of the invented value `any-other` where a pattern tells them apart. For example,
+    /// `any-other` matches `*-*` by accident, so `x` is added as a value that does not match.
     fn add_spellings(&mut self) {
         for (field, patterns) in &self.patterns {
             let Some(values) = self.choices.get_mut(field) else {
@@ -274,7 +296,8 @@ impl Derivation<'_> {
             self.doubt = Some(Doubt::Combinations);
             // Each witness still needs the fields that a request cannot omit.
             let required = Choices::from_iter(portable.into_iter().filter(|(_, values)| !values.contains(&None)));
-            // Unless every combination of the local fields is tried, no denial is certain, so drop the witnesses.
+            // The witnesses do not vary the local fields. If there are any, a witness could be denied only for lack of
+            // the right location, so drop all witnesses.
             let witnesses = self.witnesses.into_iter().filter(|_| local.is_empty());
             (combine(witnesses.collect(), &required), vec![Probe::default()])
         };

@@ -1,5 +1,5 @@
-//! The checks at the end of a run, on the final states, the event histories and the audit records. Also completes the
-//! verdict. The main loop calls `check_final_state` after the clients' final reads, and `complete_verdict` last of all.
+//! Runs the checks at the end of a simulated run, and completes its result, the *verdict*. The main loop calls
+//! `check_final_state` after the clients' final reads, and `complete_verdict` last of all.
 //!
 //! A node's *event history* holds the events of the log entries that it has applied. A *finding* is a violated check,
 //! and fails the run. A *gap* is something that the run should have tested but did not, and makes the run inconclusive.
@@ -7,11 +7,6 @@
 //! No single node need have a Region's whole history. For example, a node that was removed has the entries 1 to 80, and
 //! one that joined later may have only 60 to 200. Their histories must agree where they overlap, and are *merged* into
 //! one. The checks that need every entry read that merged history.
-//!
-//! The *verdict* is the run's result, and the *experiment* is its record of calls and faults. A *family* is a
-//! multi-Region key with its replicas. A state's *digest* is its hash. The *plan* lists the run's faults, and a fault's
-//! *number* is its index there. A *scenario* is the TOML file that describes a run, and may have a *script* of requests
-//! and faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -39,14 +34,15 @@ use crate::{Verdict, cluster};
 type History = BTreeMap<LogIndex, HistoryEntry>;
 
 impl Run {
-    /// Checks every Region's final state and event history. The checks that need every entry, such as that no request
-    /// or message was applied twice, are skipped if part of a history was lost.
+    /// Checks every Region's final state and event history, and the nodes' audit records. The checks that need every
+    /// entry, such as that no request or message was applied twice, are skipped if part of a history was lost.
     pub(crate) fn check_final_state(&mut self) {
-        // First check each Region on its own.
+        // First check each Region on its own. `monitors` has one entry, the running checkers, for each Region.
         let mut histories = Vec::new();
         let mut are_all_complete = true;
         for region in 0..self.monitors.len() {
             let (merged, is_complete) = self.merged_history(region);
+            // The label of this Region's lines in the trace. The first Region's lines appear under the run itself.
             let trace_source = match region {
                 0 => "run".to_owned(),
                 other => cluster::region(other).to_string(),
@@ -57,7 +53,8 @@ impl Run {
             };
 
             if is_complete {
-                // Check that no request was applied twice. The entries of the initial installation do not count.
+                // Check that no request was applied twice. Skip the entries that installed the initial keys and
+                // identities, which no client caused. `with_calls` returns `None` if not all calls were recorded.
                 let findings = self.recording.recorder.with_calls(|calls| {
                     never_twice::check(
                         calls.iter().filter(|call| call.region == state.region().as_str()),
@@ -71,7 +68,7 @@ impl Run {
                 self.trace.line(&trace_source, "a part of the history went with the nodes that had it");
             }
 
-            // Update the metrics and the trace.
+            // Update the metrics and the trace. A *family* is a multi-Region key with its replicas.
             self.count_domain_keys(&state);
             if self.has_families() {
                 count_multi_region_events(&merged, self.seeded.first_own_index(region), &mut self.metrics);
@@ -82,7 +79,7 @@ impl Run {
         }
         self.check_audit_trails();
 
-        // Then check the multi-Region keys, which needs the histories of all Regions.
+        // Then check across Regions: each message was applied exactly once, and deletions kept their waiting periods.
         if self.has_families() && are_all_complete {
             let by_region = || histories.iter().map(|(state, history)| (state.region().clone(), history.values()));
             let final_states: Vec<&State> = histories.iter().map(|(state, _)| &**state).collect();
@@ -108,7 +105,8 @@ impl Run {
 
         let has_writes =
             |calls: &[Call]| calls.iter().any(|call| call.outcome.response().is_some() && is_write(&call.operation));
-        // A short script can end before a restarted node has written its records again.
+        // A run with a *script*, a fixed sequence of requests and faults, is exempt. It can end before a restarted node
+        // has written its records again.
         if total == 0 && self.script.is_none() && self.recording.recorder.with_calls(has_writes) == Some(true) {
             let message = "clients sent requests, but no node wrote an audit record";
             self.findings.push(Finding::new("audit", message));
@@ -124,6 +122,7 @@ impl Run {
     /// Compares the digests and histories of a Region's nodes. Returns the merged history and whether it is complete.
     /// It is incomplete if all nodes that held some part of it have been replaced.
     fn merged_history(&mut self, region: usize) -> (History, bool) {
+        // Start with the histories that `archive_history` saved for removed nodes.
         let mut histories = self.archived_histories[region].clone();
         let mut findings = Vec::new();
         for machine in self.machines.iter().filter(|machine| machine.location.region == region) {
@@ -133,8 +132,8 @@ impl Run {
                 continue;
             };
 
-            // A state updates its digest with each change. Both that digest and one computed from scratch must match
-            // those of the other nodes at the same log index.
+            // A state updates its *digest*, a hash of its contents, with each change. Both that digest and one computed
+            // from scratch must match those of the other nodes at the same log index.
             let state = running.group.state();
             let index = *running.applied.borrow();
             for digest in [state.digest(), state.recompute_digest()] {
@@ -142,7 +141,7 @@ impl Run {
                 findings.extend(digests.observe(node, index, digest).err());
             }
 
-            // Collect the node's history. Those of removed nodes were archived earlier.
+            // Collect the node's history.
             let damage = self.damaged_disks.get(&machine.location);
             match read_history(node, running) {
                 Ok(node_history) => histories.push(node_history),
@@ -182,37 +181,43 @@ impl Run {
         })
     }
 
-    /// Returns the faults and operations that the run should have exercised but did not.
+    /// Returns the gaps in the faults and operations that the run exercised. They have the type `Finding`, but the
+    /// caller takes only their messages. `nodes` is the number of nodes per Region, not an ID.
     fn not_exercised(&self, nodes: NodeId) -> Vec<Finding> {
-        // Without a scenario, the metrics alone show whether the run did enough.
+        // A *scenario* is a TOML file that describes a run. Without one, the metrics alone show whether the run did
+        // enough.
         let Some(scenario) = &self.scenario else {
             let mut findings = exercised::check(&self.metrics, nodes);
             if self.has_families() {
+                // Clients that pause longer make fewer calls, so the factor lowers what is required of them.
                 findings.extend(exercised::check_families(&self.metrics, self.multi_region_pause_factor));
             }
             return findings;
         };
 
-        // Every fault that the scenario schedules must begin.
+        // Every fault that the scenario schedules must begin. `plan` lists all faults, and a fault's number is its
+        // index there.
         let is_scheduled = |number: &usize| self.plan[*number].origin != Origin::Random;
         let (scheduled, random_faults): (Vec<usize>, Vec<usize>) = (0..self.plan.len()).partition(is_scheduled);
         let describe_missed =
             |number: usize| format!("#{number} {}: the run ended before its time", describe(&self.plan[number]));
         let missed_faults: Vec<String> = scheduled
             .into_iter()
-            // The `exercised` checker covers the faults that began.
+            // Keep those that never began. One that still waits for an event, its *trigger*, is reported below.
             .filter(|number| !self.recording.has_fault(*number) && !self.is_unfired(*number))
             .map(describe_missed)
             .collect();
 
-        // If the run has random faults, at least one of them must take effect.
+        // If the run has random faults, at least one of them must have acted, for example by stopping a node.
         let had_no_effect = |number: &usize| self.effects.count(*number) == 0;
         let has_random_faults = scenario.random.is_some() || !random_faults.is_empty();
         let no_random_fault_took_effect = has_random_faults && random_faults.iter().all(had_no_effect);
+
+        // If the scenario lets random faults wait for events, at least one such trigger must fire.
         let has_random_triggers =
             scenario.random.as_ref().is_some_and(|random| !random.events(&scenario.topology).is_empty());
 
-        // A fault that waits for an event, its *trigger*, is a gap if it never fired.
+        // Collect the gaps: unfired triggers, missed faults and, unless a script chose the requests, too little load.
         let mut findings = self.unfired_triggers(has_random_triggers);
         findings.extend(exercised::check_faults(&missed_faults, no_random_fault_took_effect));
         if self.script.is_none() {
@@ -221,7 +226,8 @@ impl Run {
         findings
     }
 
-    /// Moves the run's findings and metrics into the verdict, and adds the run's gaps to the experiment.
+    /// Moves the run's findings and metrics into the verdict, and adds the run's gaps to the *experiment*, which is its
+    /// record of calls and faults.
     pub(crate) fn complete_verdict(mut self, verdict: &mut Verdict, experiment: &mut Experiment) {
         self.complete_metrics(&experiment.calls);
         for client in &self.clients {
@@ -229,6 +235,7 @@ impl Run {
         }
         self.add_gaps(verdict, experiment);
 
+        // `without` has the safety mechanisms that were switched off for this run.
         verdict.without.clone_from(&experiment.without);
         verdict.findings = self.findings;
         verdict.figures = self.metrics;
@@ -238,6 +245,7 @@ impl Run {
     /// Adds the counts of the clients, the network, the checkers and the faults to the metrics.
     fn complete_metrics(&mut self, calls: &[Call]) {
         self.metrics.count_calls(calls);
+        // Acknowledged changes to IAM policies are not among the recorded calls.
         for client in &self.clients {
             self.metrics.acknowledged += client.identity_writes.get();
         }
@@ -249,6 +257,8 @@ impl Run {
         self.metrics.lost_between = counts.lost_between_regions;
         self.metrics.digests_compared = self.monitors.iter().map(|monitor| monitor.digests.compared()).sum();
 
+        // For each kind of fault, `took_effect` counts the faults that acted at all, and `effects` how often they
+        // acted.
         for (number, injected) in &self.injected {
             let (kind, effects) = (injected.fault.kind.name(), self.effects.count(*number));
             let metrics = &mut self.metrics;
@@ -259,15 +269,16 @@ impl Run {
 
     /// Adds everything that the run failed to test to the experiment's gaps.
     fn add_gaps(&mut self, verdict: &Verdict, experiment: &mut Experiment) {
-        // If the scenario's timing cannot keep a stable leader, a failure to heal is only a gap. The `healed` check
-        // requires the cluster to recover once the faults have ended.
+        // The `healed` check requires the cluster to recover once the faults have ended. If the scenario's timing
+        // cannot keep a stable leader, turn that check's findings into gaps. This comes first, because the next step
+        // asks whether any findings are left.
         if let Some(instability) = self.instability() {
             let unhealed = self.findings.extract_if(.., |finding| finding.check == "healed");
             experiment.gaps.extend(unhealed.map(|finding| format!("{instability}: {}", finding.message)));
         }
 
-        // A run that failed for another reason may have ended before its faults were injected, and one with `--faults`
-        // omits some on purpose. Neither has to exercise everything.
+        // A run that has failed may have ended before its faults were injected, and one with `--faults`
+        // (`verdict.faults`) omits some on purpose. Neither has to exercise everything.
         let script_has_failed = self.script.as_ref().is_some_and(|script| script.run.has_failed());
         if self.findings.is_empty() && verdict.faults.is_none() && !script_has_failed {
             let untested = self.scenario.as_ref().map(|scenario| untested_settings(scenario, experiment));
@@ -275,7 +286,8 @@ impl Run {
             experiment.gaps.extend(self.not_exercised(verdict.nodes).into_iter().map(|gap| gap.message));
         }
 
-        // Report the options that had no effect. `without` counts how often each disabled mechanism would have acted.
+        // Report the options that had no effect: a `--faults` number beyond the plan, and a safety mechanism that was
+        // switched off needlessly. `without` counts how often each such mechanism would have acted.
         experiment.gaps.extend(unplanned_faults(verdict));
         let unexercised = experiment.without.iter().filter(|(_, skips)| **skips == 0);
         experiment.gaps.extend(unexercised.map(|(mechanism, _)| {
@@ -314,6 +326,7 @@ fn count_multi_region_events(history: &History, first: LogIndex, metrics: &mut R
     for event in history.range(first..).flat_map(|(_, entry)| &entry.events) {
         match event {
             Event::MessageApplied { .. } => metrics.messages += 1,
+            // A *move* is a change of the primary Region. It is complete when a replica steps up to be the primary.
             Event::FamilyChanged { change, .. } => match change {
                 FamilyChange::SteppedUp => metrics.moves += 1,
                 FamilyChange::MoveRejected { .. } => metrics.moves_refused += 1,
@@ -321,6 +334,7 @@ fn count_multi_region_events(history: &History, first: LogIndex, metrics: &mut R
             },
             Event::KeyReplicated { key, .. } => {
                 metrics.replicas += 1;
+                // The key has been replicated before, according to this history.
                 metrics.replicas_again += u64::from(!replicated_keys.insert(key.id));
             }
             Event::KeyRotationStarted { kind, .. } => {

@@ -7,14 +7,14 @@
 //! `Effect::Stop` of that node. The node goes down, and starts again when the run's schedule clears the fault 2 s
 //! later.
 //!
-//! A fault's *number* is its index in the plan. `Run::effects` holds no `Effect`s: it counts how often each fault *took
-//! effect*, for example by stopping a node, because a fault that never did has tested nothing. `Run::roster` lists the
-//! current nodes, unlike the glossary's roster. A write is *torn* if a power loss leaves it partly corrupted.
+//! A fault's *number* is its index in the plan. Each fault also has an *effect count*, which is unrelated to its list
+//! of `Effect`s. The count says how often the fault really acted, such as the nodes that it stopped or the responses
+//! that it replaced. A fault whose count stays 0 has tested nothing. `self.effects` holds these counts.
 //!
 //! Some faults need a closer description:
 //!
-//! - A scheduled two-way partition holds traffic, like one between real processes. A random or one-way partition drops
-//!   it.
+//! - A two-way partition that a scenario schedules holds traffic until it ends, as in a run on real processes. A random
+//!   or one-way partition drops traffic.
 //! - When a node's process is killed, its machine stays on and refuses connections.
 //! - `lost-writes` and `torn-writes` wait for a sync, and cut the power during it. Any other power loss finds a sync in
 //!   progress only if syncs take time, as on a slow disk.
@@ -59,7 +59,7 @@ const UNSUPPORTED: &str = "the simulator does not support this fault; use `keyru
 /// The fault number under which `cut_power` briefly silences a machine. No fault of a plan has this number.
 const POWER_CUT_FAULT: usize = usize::MAX;
 
-/// How a fault brings a node down.
+/// How a fault brings a node down. With `is_torn`, unsynced writes may be partly written instead of lost.
 #[derive(Clone, Copy)]
 enum Crash {
     /// The process dies, and the machine stays on.
@@ -81,12 +81,13 @@ pub(crate) struct InjectedFault {
     pub(crate) since_ms: u64,
     /// Whether the fault has not been cleared yet.
     pub(crate) is_active: bool,
+    /// What `apply_effects` executes, and `undo` ends.
     pub(crate) effects: Vec<Effect>,
-    /// The change, if all that the fault does is to change the links between its whole Region and other Regions.
+    /// Set if the fault only changes the links between its whole Region and other Regions. Says how they change.
     pub(crate) between_regions: Option<LinkChange>,
-    /// What happens if the fault brings a node down.
+    /// How a node goes down under this fault. It is `Process` unless `stop` or `fail_disk` sets another kind.
     crash: Crash,
-    /// The ID of the corresponding API fault, if this fault injects API errors.
+    /// If this fault replaces or delays API responses, the ID by which `api_faults` clears it.
     api_fault_id: Option<u64>,
     /// The copy that an `old-disk` fault restores.
     disk_copy: Option<SimDisk>,
@@ -136,7 +137,7 @@ impl Run {
             .map(|(fault_number, injected)| (*fault_number, injected))
     }
 
-    /// Sends an action to a Region's leader, if it has one.
+    /// Sends an action to a Region's leader, if it has one. `fault` is the number of the fault that causes it, if any.
     pub(crate) fn send_to_leader(&self, region: usize, fault: Option<usize>, action: AdminAction) {
         if let Some(leader) = self.leader_of(region) {
             self.send_to_node(leader, fault, action);
@@ -161,10 +162,11 @@ impl Run {
             self.recording.record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
 
-        // Record the fault's start. Its `window` is the period that the run's report shows for it.
+        // Record the fault's start. Its `window` is its entry in the run's report, with its period and the cut links.
         let fault = injected.fault.clone();
         let region = injected.region;
         self.trace.line("fault", format_args!("#{fault_number} {fault}"));
+        // `self.roster` lists the cluster's current nodes. It is not the glossary's roster of a multi-Region key.
         let nodes: Vec<_> = self.roster.all().into_iter().map(cluster::node_name).collect();
         let window = FaultWindow { cut_links: cut_links(&injected.effects, &nodes), ..fault.window(from_us) };
         self.recording.record_fault_start(fault_number, window);
@@ -178,10 +180,12 @@ impl Run {
             self.schedule.insert((until_ms, fault_number, FaultAction::Clear));
         }
 
+        // Store the fault first, because its effects read and update the stored entry.
         self.injected.insert(fault_number, injected);
         self.apply_effects(fault_number)?;
 
-        // The statistics count the operations that a partition between Regions delays.
+        // Note the unfinished multi-Region operations that cross this partition. `clear_fault` counts those that are
+        // still unfinished then.
         if self.injected[&fault_number].separates_regions() {
             let other_region = fault.targets.other_region().and_then(cluster::region_index);
             self.record_interrupted_operations(fault_number, region, other_region);
@@ -189,7 +193,7 @@ impl Run {
         Ok(())
     }
 
-    /// Resolves targets such as "leader" to nodes, and translates the fault. It changes nothing yet.
+    /// Resolves targets such as "leader" to nodes, and translates the fault into `Effect`s. It changes nothing yet.
     fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
         let region = cluster::region_index(fault.targets.region().as_str()).unwrap_or_default();
         // In a Region without a leader, "leader" means the first node.
@@ -199,7 +203,7 @@ impl Run {
         };
         let nodes: Vec<NodeName> = self.roster.all().into_iter().map(cluster::node_name).collect();
         let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
-        // Resolve the names in the fault against the identities and logical IDs that were installed before the run.
+        // A fault may name principals, or resources of a template. Look them up in what was installed before the run.
         if let Some((mut names, known)) = fault.names().zip(self.seeded.identities.as_ref()) {
             names.resolve_names(known)?;
             fault.set_names(names);
@@ -225,12 +229,14 @@ impl Run {
 
     /// Executes the effects of the fault with this number.
     fn apply_effects(&mut self, number: usize) -> Result<(), String> {
+        // The actions and membership changes below carry the number of the fault that causes them.
         let cause = Some(number);
         // The changes to links are collected, and made together at the end.
         let mut links = Vec::new();
         for effect in self.injected[&number].effects.clone() {
             match effect {
                 Effect::Link(link) => links.push(link),
+                // The node's existing connections to its peers stay open, but drop their data.
                 Effect::HalfOpen(node) => {
                     let node = location_of(&node);
                     for other in self.roster.peers_of(node) {
@@ -243,6 +249,7 @@ impl Run {
                     }
                 }
                 Effect::Disk(node, change) => self.change_disk(location_of(&node), number, change)?,
+                // `None` leaves the choice of the file to the simulator, which cannot corrupt a named one.
                 Effect::Corrupt(node, Corruption::Flip, None) => {
                     self.crash(location_of(&node), number);
                     self.flip_bit(location_of(&node), number);
@@ -250,16 +257,20 @@ impl Run {
                 Effect::Corrupt(_, Corruption::Tear, _) | Effect::Corrupt(_, _, Some(_)) => {
                     return Err(UNSUPPORTED.to_owned());
                 }
+                // Only copy the disk now. `undo` puts the copy back, which loses all writes in between.
                 Effect::RestoreDisk(node) => {
                     let copy = self.machine(location_of(&node)).disk.borrow().copy();
                     self.injected_mut(number).disk_copy = Some(copy);
                 }
+                // A node that detects the empty disk must exit with an error that contains "no data".
                 Effect::EraseDisk(node) => self.swap_disk(location_of(&node), number, SimDisk::new(), "no data"),
                 Effect::Api(fault) => {
                     let id = self.cluster_map.api_faults.inject(fault).map_err(|error| error.to_string())?;
                     self.injected_mut(number).api_fault_id = Some(id);
                 }
+                // A lag, hold or outage inside the KMS service, whereas `Api` replaces or delays responses.
                 Effect::Service(nodes, fault) => self.inject_into_service(number, &nodes, &fault)?,
+                // Breaks the mock key store `only`, or both mocks if that is `None`.
                 Effect::KeyStore(fault, only) => {
                     if let Some(key_stores) = &self.key_stores {
                         key_stores.inject(number, &fault, only);
@@ -268,6 +279,7 @@ impl Run {
                 Effect::AdvanceClock(region, by_ms) => {
                     self.send_to_leader(index_of(&region), cause, AdminAction::AdvanceClock { by_ms })
                 }
+                // The script advances the clock itself, so there is nothing to do but to count it.
                 Effect::RecordClockAdvance(..) => self.effects.add(number, 1),
                 Effect::AddMember(region) => {
                     self.request_membership_change(index_of(&region), cause, ChangeKind::Added)
@@ -277,18 +289,20 @@ impl Run {
                     self.request_membership_change(node.region, cause, ChangeKind::Removed(node));
                 }
                 Effect::Snapshot(node) => self.send_to_node(location_of(&node), cause, AdminAction::Snapshot),
+                // `ForgetPast` takes a snapshot, and purges the log up to it.
                 Effect::Purge(node) => self.send_to_node(location_of(&node), cause, AdminAction::ForgetPast),
                 Effect::SecondStart(node) => self.start_second_process(location_of(&node), number),
                 Effect::RotateDomainKey(region) => {
                     self.send_to_leader(index_of(&region), cause, AdminAction::TurnDomainKey)
                 }
-                // `skew_clocks` applies these at each step.
+                // `skew_clocks` applies these at each step of the main loop.
                 Effect::Clock(..) | Effect::AdvanceClocksAtEnd(_) => {}
-                // The certificates were issued to expire now.
+                // The certificates were issued in advance so that they expire at this moment.
                 Effect::ExpireCertificates(_) => {}
             }
         }
 
+        // The origin, scheduled or random, decides whether a two-way partition holds or drops traffic.
         self.change_links(number, self.injected[&number].fault.origin, &links);
         Ok(())
     }
@@ -299,6 +313,7 @@ impl Run {
             StopMode::Pause => return Err(UNSUPPORTED.to_owned()),
             StopMode::Kill => Crash::Process,
             StopMode::PowerLoss { is_torn, after_syncs: None } => Crash::Power { is_torn },
+            // Let `after` more syncs succeed. The next one fails, which stands for the power loss.
             StopMode::PowerLoss { is_torn, after_syncs: Some(after) } => {
                 let crash = Crash::PowerAtSync { is_torn };
                 self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after));
@@ -317,6 +332,7 @@ impl Run {
         let crash = Crash::DiskError;
         match change {
             DiskChange::SyncFails(after) => self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after)),
+            // The number is how many more writes succeed. Only a disk that is full at once is supported.
             DiskChange::Full(0) => self.fail_disk(node, number, crash, |disk| disk.set_full(true)),
             DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(UNSUPPORTED.to_owned()),
             DiskChange::Slow(ms) => self.slow_down_disk(node, number, ms),
@@ -324,7 +340,8 @@ impl Run {
         Ok(())
     }
 
-    /// Makes a running node's disk fail. `crash` follows once the node has noticed.
+    /// Makes a running node's disk fail by calling `fail` on it. The node goes down in the manner of `crash` once it
+    /// has noticed the failure, or else when the fault is cleared.
     fn fail_disk(&mut self, node: NodeLocation, number: usize, crash: Crash, fail: impl FnOnce(&SimDisk)) {
         if !self.machine(node).is_running() {
             return;
@@ -354,7 +371,7 @@ impl Run {
         }
     }
 
-    /// Clears a fault if it is active, counts its effects, and restarts the nodes that it brought down.
+    /// Clears a fault if it is active, completes its effect count, and restarts the nodes that it brought down.
     pub(crate) fn clear_fault(&mut self, fault_number: usize) {
         let Some(injected) = self.injected.get_mut(&fault_number).filter(|injected| injected.is_active) else {
             return;
@@ -362,11 +379,13 @@ impl Run {
         injected.is_active = false;
         let effects = injected.effects.clone();
 
+        // Record the fault's end, and restart the measurement of the time to recovery, which is in microseconds.
         self.trace.line("fault", format_args!("#{fault_number} is over"));
         self.recovery.clear_fault(self.time.ms() * 1_000, &self.members_by_region());
         self.count_delayed_operations(fault_number);
         self.recording.record_fault_end(fault_number);
 
+        // Undo before restarting, because restoring an old disk crashes its node.
         for effect in &effects {
             let count = self.undo(fault_number, effect);
             self.effects.add(fault_number, count);
@@ -374,7 +393,8 @@ impl Run {
         self.restart_nodes_of_fault(fault_number);
     }
 
-    /// Ends one effect of a fault. Returns how often it acted, if that becomes known only now, and otherwise 0.
+    /// Ends one `Effect` of a fault. Returns what to add to the effect count, such as the responses that were replaced
+    /// or the reads of a wrong clock. That is 0 if it is counted elsewhere.
     fn undo(&mut self, number: usize, effect: &Effect) -> u64 {
         // A node may have been removed since the fault began.
         let members = self.roster.all();
@@ -399,6 +419,7 @@ impl Run {
             Effect::RestoreDisk(node) => {
                 let copy = self.injected_mut(number).disk_copy.take();
                 if let (Some(node), Some(copy)) = (if_still_member(node), copy) {
+                    // The text is part of the error with which the node must exit if it detects the old disk.
                     self.swap_disk(node, number, copy, "is older than the node");
                 }
                 0
@@ -438,7 +459,7 @@ impl Run {
             nodes.iter().filter(|(_, fault)| **fault == fault_number).map(|(node, _)| *node).collect()
         };
 
-        // Clearing a disk fault always crashes the node, even if it has not noticed the failure.
+        // A node that is still running on its failing disk crashes now, so that the next loop restarts it too.
         for node in nodes_of_fault(&self.failing_disks) {
             self.crash(node, fault_number);
         }
@@ -447,6 +468,7 @@ impl Run {
             self.down.remove(&node);
             self.trace.line(&node.host(), "starts again");
             self.metrics.restarts += 1;
+            // A restart with lost data and no reachable leader is more than Raft tolerates, so the run notes it.
             self.record_undetectable_loss(node);
             self.machine(node).is_killed.set(false);
             self.hosts.restart(&node.host());
@@ -458,11 +480,13 @@ impl Run {
         if self.down.contains_key(&node) {
             return;
         }
+        // The node's disk may be failing because of this fault, or because of another one.
         let disk_fault = self.failing_disks.remove(&node);
         let host = node.host();
         let crash = self.injected[&fault_number].crash;
 
-        // Decide what happens to the writes that have not been synced.
+        // Decide what happens to the unsynced writes. `Seeded` loses, keeps or tears them at random, and `Torn` also
+        // makes sure that some are corrupted.
         let crash_mode = match crash {
             Crash::Process => CrashMode::KeepAll,
             Crash::Power { is_torn: false } | Crash::PowerAtSync { is_torn: false } => CrashMode::DropUnsynced,
@@ -488,8 +512,8 @@ impl Run {
         self.metrics.writes_lost += damage.lost;
         self.metrics.writes_torn += damage.torn;
 
-        // If the disk was failing, count the effects of that disk fault. A power loss during a sync counts the writes
-        // that it lost or tore, unless another fault crashed the node first.
+        // If operations on the disk have failed, add them to the disk fault's effect count. A power loss during a sync
+        // counts the writes that it lost or tore instead, or nothing if another fault crashed the node first.
         if let Some(disk_fault) = disk_fault
             && failures > 0
         {
@@ -502,13 +526,14 @@ impl Run {
             self.effects.add(disk_fault, effects);
         }
 
-        // This planted bug wipes the disk of node 1 of the first Region.
+        // A planted bug is a deliberate defect that the checks must find. This one wipes the disk of one node.
         if self.planted_bug == Some(PlantedBug::ForgetfulNode) && (node.region, node.node) == (0, 1) {
             machine.replace_disk(SimDisk::new());
         }
 
         if matches!(crash, Crash::Process | Crash::DiskError) {
-            // The machine stays on, so it closes the node's connections and refuses new ones.
+            // The machine stays on, so it closes the node's connections and refuses new ones. `restart` ends the host's
+            // tasks, and `is_killed` keeps the node from starting again.
             machine.is_killed.set(true);
             self.hosts.restart(&host);
         } else {

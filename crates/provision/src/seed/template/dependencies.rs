@@ -6,9 +6,8 @@
 //! `template` calls [`check`] once it has translated the templates into keys and identities. Values that cannot be
 //! evaluated are ignored here.
 //!
-//! A `Node` is a value in a template, and not a Raft node. A `Scope` evaluates the values of one stack. A stack's
-//! *place* is its account and Region, and its *source* is the seed file (`--seed-file`) from which it comes. A value is
-//! *supplied* if `--seed-parameter` sets it.
+//! A `Node` is a value in a template, and not a Raft node. A `Scope` evaluates the values of one stack. SAM, the
+//! Serverless Application Model, expands one definition, such as a function, into several resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,16 +19,16 @@ use super::report::Report;
 use super::resource::check_declaration;
 use super::stacks::{Resource, Stack};
 
-/// The properties that SAM moves to the role that it generates.
+/// The properties of a function or state machine that SAM moves to the role that it generates, separated by spaces.
 const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Policies RolePath";
 /// The properties that SAM moves to other generated resources.
 const DETACHED_PROPERTIES: &str =
     "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
 
-/// The resources or stacks that each resource or stack depends on.
+/// Maps each resource or stack to those that it depends on, which must be created first.
 type Graph<T> = BTreeMap<T, BTreeSet<T>>;
 
-/// The indexes of the stacks that have an export, by their account and Region and the export's name.
+/// The indexes of the stacks that have an export, by their *place* (account and Region) and the export's name.
 type Exporters<'a> = BTreeMap<((AccountId, &'a Region), String), Vec<usize>>;
 
 /// The names that a resource refers to.
@@ -41,7 +40,8 @@ struct References<'a> {
     imports: BTreeSet<String>,
 }
 
-/// Checks the dependencies within and between the stacks. Fails if an import depends on the order of the seed files.
+/// Checks the dependencies within and between the stacks, and adds warnings to `report`. The only error is an import
+/// that stacks of different seed files (`--seed-file`) export, because the order of the files would decide its value.
 pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<()> {
     let stacks = evaluator.stacks;
     let exporters = find_exporters(evaluator, report);
@@ -49,17 +49,19 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
     // Check each stack, and link it to the stacks whose exports it imports.
     let mut graph = Graph::new();
     for (index, scope) in evaluator.scopes().enumerate() {
-        // A stack's exports exist only once its nested stacks are complete.
+        // A parent depends on its nested stack, because the parent's exports exist only once that stack is complete.
         if let Some((parent, _)) = scope.stack.parent {
             graph.entry(parent).or_default().insert(index);
         }
 
         let imports = check_stack(scope, report);
         for name in imports {
+            // An import that no loaded stack exports adds no dependency.
             let Some(found) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
                 continue;
             };
-            // Exporters in different seed files make the import ambiguous, unless the user supplies its value.
+            // A stack's `source` is its seed file. Exporters in different files make the import ambiguous, unless the
+            // user supplies its value with `--seed-parameter`.
             let first = &stacks[found[0]];
             let in_other_file = found.iter().map(|&other| &stacks[other]).find(|other| other.source != first.source);
             if let Some(other) = in_other_file
@@ -70,10 +72,12 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
                     first.target.name, other.target.name
                 )));
             }
+            // Of several exporters, the import takes the first. `find_exporters` has warned about the others.
             graph.entry(index).or_default().insert(found[0]);
         }
     }
 
+    // Report the cycles between stacks.
     for cycle in cycles(&graph) {
         let names = Vec::from_iter(cycle.iter().map(|&index| stacks[index].target.name.as_str())).join(" -> ");
         let warning = format!(
@@ -108,21 +112,24 @@ fn find_exporters<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Expo
     exporters
 }
 
-/// Checks the dependencies between a stack's resources, and returns the names that they import.
+/// Checks each resource of a stack and the dependencies between them. Returns the names that they import.
 fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
     let Stack { resources, template, .. } = scope.stack;
-    // A transform generates further resources, so any name may be defined.
+    // A transform, such as SAM, generates further resources, so an unknown name need not be a mistake.
     let has_transform = template.find(&["Transform"]).is_some();
     let is_defined = |name: &str| {
+        // `AWS::` starts a pseudo parameter, such as `AWS::Region`.
         name.starts_with("AWS::") || resources.contains_key(name) || template.find(&["Parameters", name]).is_some()
     };
 
+    // Check each resource whose `Condition` is known to be true, and link it to the names that it refers to.
     let mut graph = Graph::new();
     let mut imports = BTreeSet::new();
     for (id, resource) in resources {
         if !scope.is_deployed(&resource.node).unwrap_or(false) {
             continue;
         }
+        // Check the form of its logical ID and type.
         check_declaration(scope, resource, report);
         check_nested_parameters(scope, resource, report);
 
@@ -139,6 +146,7 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
         imports.extend(references.imports);
     }
 
+    // Report the cycles. A parameter or unknown name has no edges, so a cycle consists of resources.
     for cycle in cycles(&graph) {
         let warning = format!(
             "CloudFormation would reject the circular dependency {}; remove one reference, or move a role's policy to an AWS::IAM::Policy",
@@ -151,13 +159,14 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
 
 /// Compares the parameters that a resource passes to its nested stack with those that the stack declares.
 fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut Report) {
+    // Only a resource that creates a nested stack from a local template has a `child`.
     let Some(child) = resource.child else {
         return;
     };
     let id = &resource.id;
     let template = &scope.evaluator.stacks[child].template;
 
-    // A value that is only `AWS::NoValue` is not passed.
+    // Evaluate the passed parameters, which drops those that are `AWS::NoValue`. No `Parameters` means none.
     let Ok(passed) = scope.property(resource, "Parameters") else {
         return;
     };
@@ -166,6 +175,7 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
         return;
     };
 
+    // Every passed parameter must be declared.
     for name in values.keys() {
         if template.find(&["Parameters", name]).is_none() {
             let warning = format!(
@@ -175,6 +185,7 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
         }
     }
 
+    // Every declared parameter without a default must be passed.
     for (name, definition) in template.entries_of("Parameters").into_iter().flatten() {
         if definition.find(&["Default"]).is_none() && !values.contains_key(name) {
             let warning = format!(
@@ -186,13 +197,14 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
 }
 
 /// Returns whether a property stays with this resource once SAM has split a definition into several resources. For
-/// example, a function's `Policies` move to its generated role, so the role depends on what they name. Such a role has
-/// a `sam_owner`, and shares the definition of that function or state machine.
+/// example, a function's `Policies` move to its generated role, so the role depends on what they name.
 fn keeps_property(resource: &Resource, name: &str) -> bool {
+    // Only a generated role has a `sam_owner`. It shares the whole definition of its function or state machine.
     if resource.sam_owner.is_some() {
         return is_listed(ROLE_PROPERTIES, name);
     }
     match resource.kind.strip_prefix("AWS::Serverless::") {
+        // SAM does not split these. `None` is a type that is not SAM's.
         None | Some("Application" | "SimpleTable") => true,
         Some("Function" | "StateMachine") => !is_listed(ROLE_PROPERTIES, name) && !is_listed(DETACHED_PROPERTIES, name),
         // Keyrum does not know how SAM splits its other types.
@@ -204,12 +216,14 @@ impl<'a> References<'a> {
     /// Collects the names in a resource's `DependsOn` and properties.
     fn of(scope: Scope<'a>, resource: &'a Resource) -> Self {
         let mut references = Self::default();
+        // A generated role shares its owner's definition, but the `DependsOn` there counts only for the owner.
         if resource.sam_owner.is_none() {
             let explicit = resource.node.one_or_many_of("DependsOn");
             references.names.extend(explicit.iter().filter_map(|name| name.text().ok()));
         }
 
-        // A function or state machine depends on the role that SAM generates for it.
+        // A function or state machine depends on the role that SAM generates for it, `<ID>Role`. If the shared
+        // definition has a `Role` property, that role may not be generated at all.
         if let Some(role) = scope.stack.resources.get(&format!("{}Role", resource.id))
             && role.sam_owner.is_some()
             && role.node.find(&["Properties", "Role"]).is_none()
@@ -227,12 +241,14 @@ impl<'a> References<'a> {
 
     /// Adds the names that the functions in a value refer to, at any depth.
     fn add(&mut self, scope: Scope<'a>, node: &'a Node) {
+        // The logical ID in `Key.Arn` is `Key`. A function is a mapping with one field.
         let logical_id = |name: &'a str| name.trim().split('.').next();
         let function = node.map().ok().filter(|fields| fields.len() == 1).and_then(|fields| fields.first_key_value());
 
         match function.map(|(name, argument)| (name.as_str(), argument.one_or_many())) {
             Some(("Ref" | "Fn::GetAtt", [name, ..])) => self.names.extend(name.text().ok().and_then(logical_id)),
             Some(("Fn::ImportValue", [name])) => self.imports.extend(scope.text(name).ok()),
+            // Each `${NAME}` is a reference, unless it is one of the function's variables or the literal `${!NAME}`.
             Some(("Fn::Sub", [text, variables @ ..])) => {
                 let parts = text.text().unwrap_or_default().split("${").skip(1);
                 for (name, _) in parts.filter_map(|part| part.split_once('}')) {
@@ -242,7 +258,7 @@ impl<'a> References<'a> {
                     }
                 }
             }
-            // Only the branch that the condition selects counts.
+            // Only the branch that the condition selects counts, and neither does if the condition is unknown.
             Some(("Fn::If", [condition, then, otherwise])) => {
                 if let Ok(is_true) = scope.condition(condition) {
                     self.add(scope, if is_true { then } else { otherwise });
@@ -252,6 +268,7 @@ impl<'a> References<'a> {
             _ => {}
         }
 
+        // Search the items or fields too, which include a function's arguments.
         node.children().for_each(|child| self.add(scope, child));
     }
 }

@@ -6,13 +6,11 @@
 //! Every module that reads a resource's properties evaluates them here.
 //!
 //! Evaluation is lazy: a value is computed when it is needed, so stacks need no order. A value is *missing* if only a
-//! deployment would know it. A function that depends on one returns [`Value::Unknown`], which lists its *needs*: the
-//! values that the user would have to supply with `--seed-parameter`. The values supplied that way are the *overrides*.
+//! deployment would know it, as with a parameter that has no default. Whatever is computed from it is *unknown*, and
+//! lists its *needs*: the values that the user would have to supply with `--seed-parameter`.
 //!
-//! For example, if `Stage` is missing, the text above is unknown and needs `Stage`. It keeps its *pattern*,
-//! `alias/${Stage}`, and its known start or *prefix*, `alias/`. A need is *conditional* if another missing value may
-//! make it unnecessary, as in a branch of an `Fn::If` whose condition is unknown. A text is *derived* if Keyrum
-//! computed part of it for a resource that it does not create, such as a queue's ARN.
+//! An unknown value has two forms. Inside a function, it is an `Err` whose `missing` is set. [`Scope::evaluate`] wraps
+//! that in a [`Value::Unknown`], and reading the contents, as with [`Node::text`], makes it an `Err` again.
 //!
 //! Source: AWS CloudFormation Template Reference, "Intrinsic functions".
 
@@ -29,15 +27,16 @@ use super::stacks::{Resource, Stack};
 
 /// How deeply values and references may nest, which also ends a circular reference.
 const DEPTH_MAX: usize = 50;
-/// The size of all intermediate results together. A value counts as its text plus [`VALUE_BYTES`].
+/// The limit on the size of all intermediate results together. A value counts as its text plus [`VALUE_BYTES`].
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// The reason why the value of a `{{resolve:...}}` is missing.
 const DYNAMIC_REFERENCE: &str = "is a dynamic reference";
 
-/// The stacks and overrides, and the work that their evaluation has taken.
+/// The state that the evaluation of all stacks shares.
 pub(super) struct Evaluator<'a> {
     pub(super) stacks: &'a [Stack],
+    /// The values that the user has supplied with `--seed-parameter`.
     pub(super) overrides: &'a Overrides<'a>,
     /// Whether `references` is searching the stacks for a Parameter Store parameter. The search evaluates each
     /// parameter's name, which must not start another search.
@@ -77,7 +76,7 @@ impl<'a> Evaluator<'a> {
 }
 
 impl Scope<'_> {
-    /// Counts `bytes` toward [`RESULT_BYTES_MAX`].
+    /// Counts `bytes` toward [`RESULT_BYTES_MAX`], and fails at the line `at` once that is exceeded.
     pub(super) fn charge(self, at: &Position, bytes: usize) -> Result<()> {
         let total = self.evaluator.bytes.get().saturating_add(bytes);
         self.evaluator.bytes.set(total);
@@ -95,9 +94,10 @@ impl Scope<'_> {
         if depth > DEPTH_MAX {
             return Err(node.at.problem("this value refers to itself, or is nested too deeply"));
         }
-        // Fail early, because some callers continue after an error.
+        // Charge before the work too. Some callers continue after an error, and must then fail at once.
         self.charge(&node.at, VALUE_BYTES)?;
 
+        // Evaluate the functions first, because they may assemble a `{{resolve:...}}`.
         self.evaluator.depth.set(depth + 1);
         let result = self.evaluate_value(node).and_then(|result| self.resolve_dynamic_references(result));
         self.evaluator.depth.set(depth);
@@ -108,6 +108,7 @@ impl Scope<'_> {
             result => result?,
         };
 
+        // Charge for the result's contents. `evaluate_value` has already charged for a mapping's fields.
         let bytes = match &result.value {
             Value::Text(text) => text.len(),
             Value::List(items) => items.len() * VALUE_BYTES,
@@ -130,7 +131,9 @@ impl Scope<'_> {
         Ok(values.try_into().expect("each operand has a value"))
     }
 
-    /// If `problem` is a missing value that selects among `choices`, adds the needs of all choices as conditional ones.
+    /// Extends the problem that an unknown value selects among `choices`, such as the branches of an `Fn::If`. Adds the
+    /// needs of all choices as *conditional* ones, which may vanish once the selecting value is supplied. Any other
+    /// problem is returned unchanged.
     fn with_needs_of_choices(self, problem: Problem, choices: &[&Node]) -> Problem {
         if problem.missing.is_none() {
             return problem;
@@ -171,14 +174,16 @@ impl Scope<'_> {
         Ok(node.at.node(value))
     }
 
-    /// Evaluates one function.
+    /// Evaluates one function. A condition's result is the text `true` or `false`.
     fn call(self, name: &str, argument: &Node) -> Result<Node> {
         let at = &argument.at;
         let truth = |is_true: bool| at.text(is_true.to_string());
 
+        // An argument that is not a list matches as a list of one item.
         match (name, argument.one_or_many()) {
             // References
             ("Ref", [name]) => self.reference(&self.text(name)?, at),
+            // Either `Key.Arn` or `[Key, Arn]`.
             ("Fn::GetAtt", [name]) if name.text()?.contains('.') => self.reference(name.text()?, at),
             ("Fn::GetAtt", [_, _, ..]) => {
                 let name = self.join(".", &self.evaluate(argument)?)?;
@@ -213,12 +218,14 @@ impl Scope<'_> {
                 Ok(at.node(Value::List(text.split(separator).map(|part| whole.with_text(part)).collect())))
             }
             ("Fn::Select", [index, items]) => {
+                // If the index is unknown, any of the items may be needed.
                 let [index] =
                     self.operands([index]).map_err(|problem| self.with_needs_of_choices(problem, &[items]))?;
                 let items = self.evaluate(items)?;
                 let item = items.list()?.get(index.parse::<usize>("an index")?).cloned();
                 item.ok_or_else(|| at.problem("the index of Fn::Select is beyond its list"))
             }
+            // `first` and `second` are the two levels of keys. A fourth argument may have a `DefaultValue`.
             ("Fn::FindInMap", [map, first, second, options @ ..]) => {
                 let [map, first, second] = self.operands([map, first, second])?;
                 let (map, first, second) = (map.text()?, first.text()?, second.text()?);
@@ -250,10 +257,11 @@ impl Scope<'_> {
     }
 
     fn is_true(self, node: &Node) -> Result<bool> {
+        // The argument of `parse` says what was expected, for the error.
         self.evaluate(node)?.parse("a condition")
     }
 
-    /// Returns whether an operand is `wanted`. If one is, the others may be unknown.
+    /// Returns whether any operand evaluates to `wanted`. If one does, the others may be unknown.
     fn any_is(self, wanted: bool, operands: &[Node]) -> Result<bool> {
         let mut unknown = Vec::new();
         for operand in operands {
@@ -264,13 +272,15 @@ impl Scope<'_> {
                 Err(problem) => return Err(problem),
             }
         }
+        // No known operand decides the result, so fail with the needs of the unknown ones, if there are any.
         combine(unknown)?;
         Ok(false)
     }
 
-    /// Joins evaluated items. If one is unknown, so is the result, but the text before that item is its known prefix.
+    /// Joins evaluated items. If one is unknown, so is the result, which keeps its *pattern* and its known start, or
+    /// *prefix*. For `alias/` and a missing `Stage`, the pattern is `alias/${Stage}` and the prefix is `alias/`.
     fn join(self, separator: &str, items: &Node) -> Result<Node> {
-        // An unknown item contributes its pattern, such as `${Name}`.
+        // Concatenate the items. An unknown item contributes its pattern, and the first such item ends the prefix.
         let mut joined = String::new();
         let mut known_prefix = None;
         for (index, item) in items.list()?.iter().enumerate() {
@@ -282,7 +292,7 @@ impl Scope<'_> {
                     known_prefix.get_or_insert_with(|| format!("{joined}{}", missing.prefix));
                     missing.pattern.as_str()
                 }
-                // Another part is already unknown, so the result is too.
+                // The result is already unknown, so an item that is not a text is left out instead of being an error.
                 _ if known_prefix.is_some() => item.text().unwrap_or_default(),
                 _ => item.text()?,
             };
@@ -290,6 +300,8 @@ impl Scope<'_> {
             joined += text;
         }
 
+        // If all items are known, so is the result. It is *derived* if an item is, which means that Keyrum computed the
+        // item for a resource that it does not create, such as a queue's ARN.
         let name = items.first_missing_or_derived();
         let Err(mut problem) = items.require_known() else {
             return Ok(Node { derived_from: name.map(Into::into), ..items.at.text(joined) });
@@ -297,6 +309,7 @@ impl Scope<'_> {
 
         // The result is unknown. Once it is known, the dynamic references in it will need values too.
         let later_needs = self.needs_of_dynamic_references(&joined, &items.at);
+        // `problem` describes only the first unknown item. Make it describe the whole text.
         if let Some(missing) = &mut problem.missing {
             missing.name = name.unwrap_or_default().to_owned();
             missing.prefix = known_prefix.unwrap_or_default();
@@ -308,6 +321,7 @@ impl Scope<'_> {
     /// Returns a need for each `{{resolve:...}}` in a pattern that the user has not supplied.
     fn needs_of_dynamic_references(self, pattern: &str, at: &Position) -> Needs {
         let mut needs = Needs::default();
+        // Take the last `}}`, because a reference may end with an unknown part, as in `{{resolve:ssm:${Path}}}`.
         for (reference, _) in pattern.split("{{resolve:").skip(1).filter_map(|rest| rest.rsplit_once("}}")) {
             if self.supplied(reference).is_none() {
                 needs.add(&at.missing(reference, DYNAMIC_REFERENCE, String::new()));
@@ -333,11 +347,12 @@ impl Scope<'_> {
         }
         parts.push(at.text(rest));
 
+        // A variable that is `AWS::NoValue` contributes nothing.
         parts.retain(|part| !part.is_null());
         self.join("", &at.node(Value::List(parts)))
     }
 
-    /// Replaces each `{{resolve:...}}` in a text with its value.
+    /// Replaces each `{{resolve:...}}` in a text with its value. If one is missing, the text becomes unknown.
     fn resolve_dynamic_references(self, node: Node) -> Result<Node> {
         let Value::Text(text) = &node.value else {
             return Ok(node);
@@ -355,6 +370,7 @@ impl Scope<'_> {
             };
             let bytes = value.text().map_or_else(|problem| problem.bytes(), str::len);
             self.charge(at, VALUE_BYTES + bytes)?;
+            // `with_text` keeps the mark of a derived text, which `join` passes on to the result.
             parts.extend([node.with_text(before), value]);
             rest = after;
         }

@@ -8,13 +8,8 @@
 //! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
 //!   Otherwise it is *derived* from the table in `derived`, or else it is *missing*.
 //!
-//! A missing value is an error that names its *needs*, the values to supply. It also has a known *prefix*, and a
-//! *pattern* with `${NAME}` for each unknown part. For a missing `X.Arn` of an EC2 resource, these are `arn:aws:ec2:`
-//! and `${X.Arn}`. A derived value names its reference in `derived_from`.
-//!
 //! A [`Node`] is a value in a template, not a Raft node, and `at` is the line to which a result or error points. A
-//! stack's *target* has its name and its *place*, which is its account and Region. SAM, the Serverless Application
-//! Model, generates roles for functions and state machines, and such a role's `sam_owner` says for which of the two.
+//! stack's `target` says where it is deployed: under which name, and in which account and Region.
 
 use std::fmt::Display;
 
@@ -40,7 +35,7 @@ impl<'a> Scope<'a> {
         self.evaluator.overrides.get(&self.stack.target.name, name)
     }
 
-    /// Evaluates one property of a resource. A SAM function and its role also have those of `Globals`.
+    /// Evaluates one property of a resource. Returns `None` if it is absent or `AWS::NoValue`.
     pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<Node>> {
         let global = self.global(resource, name);
         let Some(node) = resource.node.find(&["Properties", name]).or(global) else {
@@ -50,7 +45,8 @@ impl<'a> Scope<'a> {
         Ok(if value.is_null() { None } else { Some(value) })
     }
 
-    /// Returns a property in `Globals` that applies to a SAM function or its role.
+    /// Returns a property's default from the `Globals` section of SAM, the Serverless Application Model. It applies to
+    /// a SAM function, and to the role that SAM generates for it. Such a role's `sam_owner` is its owner's type.
     pub(super) fn global(self, resource: &Resource, name: &str) -> Option<&'a Node> {
         let is_function =
             resource.sam_owner == Some(SamOwner::Function) || resource.kind == "AWS::Serverless::Function";
@@ -73,7 +69,7 @@ impl<'a> Scope<'a> {
         Some((parent, &parent.stack.resources[id]))
     }
 
-    /// Returns whether the conditions of a resource or output, and of the stacks around it, are true.
+    /// Returns whether the `Condition` of a resource or output is true, as well as those of all its parent stacks.
     pub(super) fn is_deployed(self, definition: &Node) -> Result<bool> {
         if let Some((parent, resource)) = self.parent()
             && !parent.is_deployed(&resource.node)?
@@ -97,6 +93,7 @@ impl<'a> Scope<'a> {
             "AWS::Region" => region.to_string(),
             "AWS::StackName" => target.name.clone(),
             "AWS::StackId" => {
+                // `KeyId` serves only to format a UUID. The empty logical ID gives the hash of the stack itself.
                 let uuid = KeyId::single_region(target.hash("").to_be_bytes());
                 format!("arn:{partition}:cloudformation:{region}:{}:stack/{}/{uuid}", target.account, target.name)
             }
@@ -117,10 +114,12 @@ impl<'a> Scope<'a> {
             return self.attribute(resource, attribute, name, at);
         }
 
-        // SAM generates these APIs for the events that name none. An API's ID has 10 characters.
+        // SAM generates these APIs for a function's API events that name no API.
         let is_implicit_api = matches!(name, "ServerlessRestApi" | "ServerlessHttpApi") && self.stack.uses_sam();
         if is_implicit_api && self.supplied(name).is_none() {
+            // An API's ID has 10 characters, so keep the top 40 of the hash's 128 bits.
             let api_id = format!("{:010x}", self.stack.target.hash(name) >> 88);
+            // `derived_from` marks a value as Keyrum's own derivation, and names the reference that it stands for.
             return Ok(Node { derived_from: Some(name.into()), ..at.text(api_id) });
         }
 
@@ -128,8 +127,10 @@ impl<'a> Scope<'a> {
         self.supplied_or_missing(name, "is not a parameter or resource of the template", at)
     }
 
-    /// Returns the value of `--seed-parameter NAME`, or else the problem that it is missing for this `reason`.
+    /// Returns the value of `--seed-parameter NAME`, or else the error that it is missing. `reason` completes a
+    /// sentence that starts with the name.
     fn supplied_or_missing(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
+        // The last argument of `missing` is the known start of the value. Here, none of it is known.
         self.supplied(name).map(|text| at.text(text)).ok_or_else(|| at.missing(name, reason, String::new()))
     }
 
@@ -139,9 +140,11 @@ impl<'a> Scope<'a> {
         let is_stored = kind.starts_with("AWS::SSM::Parameter::Value");
         let is_list = kind.contains("List");
 
-        // The parent stack's value comes first, then the user's, and then the default.
+        // Choose the value. For an ordinary type, the parent stack's comes first, then the user's, and then the
+        // default.
         let value = match (self.passed_by_parent(name)?, definition.get("Default")?) {
-            // For a Parameter Store type, the template gives only the path under which the value is stored.
+            // For a Parameter Store type, the parent or the default gives only a path. The user's value comes first,
+            // and then the one that a loaded stack stores under that path.
             (passed, default) if is_stored => {
                 match self.supplied_or_missing(name, "is stored in Parameter Store", at) {
                     Ok(supplied) => supplied,
@@ -156,11 +159,12 @@ impl<'a> Scope<'a> {
             (None, _) => self.supplied_or_missing(name, "is a parameter without a default", at)?,
         };
 
-        // Split a list at its commas, and check each item against `AllowedValues`.
+        // Make the value point to the line of the reference, and split a list at its commas.
         let value = Node { at: at.clone(), ..value };
         let text = value.text()?;
         let items: Vec<_> = if is_list { text.split(',').map(str::trim).collect() } else { vec![text] };
 
+        // Check each item against `AllowedValues`. For a Parameter Store type, those restrict the path, not the value.
         let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text).collect::<Result<Vec<_>>>()?;
         // Count the comparisons toward the evaluation's size limit.
         self.charge(at, items.len() * allowed.len())?;
@@ -170,6 +174,7 @@ impl<'a> Scope<'a> {
         }
 
         if is_list {
+            // `with_text` keeps the mark of a derived value.
             Ok(at.node(Value::List(items.iter().map(|item| value.with_text(*item)).collect())))
         } else {
             Ok(value.with_text(text))
@@ -187,7 +192,8 @@ impl<'a> Scope<'a> {
 
     /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty. `name` is the whole reference.
     fn attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
-        // Version 1.4 made the user supply the role of a state machine, and existing key policies name that role.
+        // Keyrum loads the role that SAM generates for a state machine, yet a supplied value wins. Keyrum 1.4 required
+        // one, so existing key policies name the supplied role.
         if resource.sam_owner == Some(SamOwner::StateMachine)
             && let Some(text) = self.supplied(name)
         {
@@ -225,18 +231,20 @@ impl<'a> Scope<'a> {
     /// Returns an attribute of a resource that Keyrum skips, if it is supplied, comes from a stack, or can be derived.
     fn skipped_attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
         if let Some(text) = self.supplied(name) {
-            // The attribute of CDK's CfnJson is a mapping.
+            // The AWS CDK's `CfnJson` resource has a mapping as its attribute, which the user supplies as JSON.
             if text.starts_with('{') {
                 return document::parse_value(text, at);
             }
             return Ok(at.text(text));
         }
 
+        // `Outputs.NAME` of a resource that creates a nested stack, its `child`, is an output of that stack.
         if let (Some(child), Some(output)) = (resource.child, attribute.strip_prefix("Outputs.")) {
             return self.evaluator.scope(child).output(output, at);
         }
 
-        // CDK passes a value to another Region through a pair of custom resources.
+        // CDK passes a value to another Region through two custom resources. The reader's attribute is the entry of the
+        // same name in the writer's `exports`.
         if resource.kind == "Custom::CrossRegionExportReader" {
             let path = ["Properties", "WriterProps", "exports", attribute];
             for scope in self.evaluator.scopes() {
@@ -250,8 +258,8 @@ impl<'a> Scope<'a> {
         let missing = self.missing_attribute(resource, attribute, name, at);
         match derive(&self.stack.target, resource, attribute, |name| self.text_property(resource, name)) {
             Ok(Some(text)) => Ok(Node { derived_from: Some(name.into()), ..at.text(text) }),
-            // Ask for the parameter that names the resource, as a deployment would. The unknown value is still this
-            // attribute, so it keeps its own name, prefix and pattern.
+            // A property is itself missing, as with `QueueName: !Ref Name`. Ask the user for `Name`, as a deployment
+            // would, but let the error describe the unknown value as this attribute, `Queue.Arn`.
             Err(mut cause) if cause.missing.is_some() => {
                 if let (Some(cause), Some(own)) = (&mut cause.missing, missing.missing) {
                     cause.name = own.name;
@@ -260,12 +268,13 @@ impl<'a> Scope<'a> {
                 }
                 Err(cause)
             }
-            // The properties of a skipped resource may use functions that Keyrum lacks.
+            // No derivation is known, or a property uses a function that Keyrum lacks. Ask for the attribute itself.
             Ok(None) | Err(_) => Err(missing),
         }
     }
 
-    /// Returns the problem that an attribute of a skipped resource is missing.
+    /// Returns the error that an attribute of a skipped resource is missing. The error has the value's known start, or
+    /// *prefix*, such as `arn:aws:ec2:` for the ARN of an EC2 resource.
     fn missing_attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Problem {
         // A resource's own ARN names its service, even if the rest is unknown. A custom resource can return any ARN.
         let prefix = match resource.kind.split("::").collect::<Vec<_>>()[..] {
@@ -287,6 +296,7 @@ impl<'a> Scope<'a> {
         if let Some(text) = self.supplied(name) {
             return Ok(Some(at.text(text)));
         }
+        // `ssm:PATH` reads Parameter Store. Keyrum cannot look up AWS's other forms.
         let Some(output) = name.strip_prefix("output:") else {
             return Ok(name.strip_prefix("ssm:").and_then(|path| self.stored_parameter(path, name)));
         };
@@ -304,8 +314,8 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Returns the value of the `AWS::SSM::Parameter` at `path`, if exactly one in this account and Region has it. The
-    /// value counts as derived from `name`.
+    /// Returns the value of the `AWS::SSM::Parameter` resource named `path`, if there is exactly one in this stack's
+    /// *place*, which is its account and Region. The value is marked as derived for the reference `name`.
     fn stored_parameter(self, path: &str, name: &str) -> Option<Node> {
         // The search evaluates each parameter's `Name`, which must not start another search.
         let was_searching = self.evaluator.is_searching.replace(true);
@@ -335,12 +345,13 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Evaluates `Fn::GetStackOutput`.
+    /// Evaluates `Fn::GetStackOutput`, which reads an output of a stack in any account and Region.
     pub(super) fn stack_output(self, fields: &Node) -> Result<Node> {
         let own = &self.stack.target;
         let stack = fields.require("StackName")?.text()?;
         let output = fields.require("OutputName")?.text()?;
         let region = fields.text_of("Region")?.unwrap_or(own.region.as_str());
+        // The stack is in the account of `RoleArn`, if that is given.
         let account_of_role = fields.text_of("RoleArn")?.and_then(|arn| arn.split(':').nth(4)?.parse().ok());
         let account = account_of_role.unwrap_or(own.account);
 
@@ -363,7 +374,8 @@ impl<'a> Scope<'a> {
             return Ok(at.text(text));
         }
 
-        // An export whose own name has a missing part may be the wanted one.
+        // An export whose name has a missing part may be the wanted one. Collect the *needs* of such names, which are
+        // the values that the user must supply to complete them.
         let mut needs_of_export_names = Needs::default();
         let is_visible = |scope: &Scope<'a>| {
             scope.stack.target.place() == self.stack.target.place() && !std::ptr::eq(scope.stack, self.stack)
@@ -373,6 +385,7 @@ impl<'a> Scope<'a> {
                 let Some(export) = output.find(&["Export", "Name"]) else {
                     continue;
                 };
+                // Count the comparison toward the evaluation's size limit.
                 self.charge(at, 1)?;
                 let is_match = match &export.value {
                     Value::Text(text) => text == name,
@@ -387,11 +400,12 @@ impl<'a> Scope<'a> {
             }
         }
 
+        // No export matches. The collected needs are conditional, because supplying the import makes them unnecessary.
         let problem = at.missing(name, "is not exported by a loaded stack of this account and Region", String::new());
         Err(problem.needing(needs_of_export_names.conditional()))
     }
 
-    /// Returns the ID of a key, which is a hash, or that of a replica key, which is its primary key's.
+    /// Returns a key's ID, which is a hash of its stack and logical ID. A replica has the ID of its primary key.
     pub(super) fn key_id(self, resource: &Resource) -> Result<KeyId> {
         if resource.kind == REPLICA_KEY {
             let arn = self.evaluate(resource.node.require("Properties")?.require("PrimaryKeyArn")?)?;
@@ -421,6 +435,7 @@ impl<'a> Scope<'a> {
             GROUP => ("GroupName", "group", "AGPA"),
             _ => ("ManagedPolicyName", "policy", "ANPA"),
         };
+        // A role that SAM generates shares its owner's definition, where the property is called `RolePath`.
         let path_property = if resource.sam_owner.is_some() { "RolePath" } else { "Path" };
 
         let target = &self.stack.target;
