@@ -6,9 +6,7 @@
 //! For example, the response to CreateAlias is lost, the SDK retries, and the command fails on AlreadyExistsException.
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
 //!
-//! Each run is a *case*: one fault injected at one KMS call. Cases with equal causes are reported as one *finding*. An
-//! *orphan* is a key or grant that was created without the command receiving its ID. A *lasting* fault, such as an
-//! outage, can outlast a correct client's retries. The *check* is the user's `--check` command, and an *invariant* is a
+//! Each run injects one fault at one KMS call. Runs with equal causes are reported as one *finding*.
 //! condition that a test requires even when KMS fails. A run without a `status` has exceeded the timeout.
 
 use keyrum_server::ApiAction;
@@ -21,8 +19,8 @@ use crate::plan::PlannedCall;
 use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
 
-/// The reason why a run with a fault failed. The fields hold the operation, error or Region in the order
-/// in which each variant mentions them.
+/// The reason why a run with a fault failed. In each variant, "this operation" is its `ApiAction`, and "this error" is
+/// its `String`, an error name such as `NotFoundException`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// A retry of this operation created a second key or grant.
@@ -45,14 +43,15 @@ pub(crate) enum Cause {
     FailoverRejected(ApiAction, String),
     /// The command exceeded the timeout after a fault in this operation.
     Hang(ApiAction),
-    /// A lasting fault stopped this task, and the command did not fail over. The task is an operation's name, or
-    /// `encryption` for all that encrypt (see [`task`]).
+    /// A fault that can outlast a correct client's retries, such as an outage, stopped this task, and the command did
+    /// not fail over. The task is an operation's name, or `encryption` for all that encrypt (see [`task`]).
     NoFailover(&'static str),
-    /// The command failed after this change by an operator, or after an empty, truncated page that it followed.
+    /// The command failed after KMS legitimately changed its behavior: the fault is `AliasMoved`, `KeyRotated`,
+    /// `PrimaryMoved`, or `ShortPage`, an empty first page of a list after which the command did read on.
     Change(Fault),
-    /// The user's check failed after a fault in this operation.
+    /// The user's `--check` command, which looks for harm, failed after a fault in this operation.
     CheckFailed(ApiAction),
-    /// A test reported that this invariant does not hold.
+    /// A test reported that this invariant, a condition that it requires even when KMS fails, does not hold.
     Violated(String),
     /// The command reported success, although this operation never succeeded.
     Ignored(ApiAction),
@@ -67,10 +66,12 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    /// Returns the cause of a run's failure, or `None` if the run passed. `baseline` counts the keys and grants that
-    /// the command leaves behind without faults.
+    /// Returns the cause of a run's failure, or `None` if the run passed. `fault` was injected at `call`. `baseline`
+    /// counts the keys and grants that the command leaves behind without faults.
     pub(crate) fn diagnose(run: &CommandRun, call: &PlannedCall, fault: Fault, baseline: Leftovers) -> Option<Self> {
-        // Even a command that succeeded can leave keys or grants behind. They count if there are more than usual.
+        // First, look for more orphans than usual: keys or grants whose IDs the command never received. A duplicate
+        // from a retry takes precedence, and always counts. Any other orphan counts only if the command succeeded,
+        // because otherwise its failure is the cause to report.
         let leftovers = Leftovers::max_of(&[run]);
         if leftovers.orphans > baseline.orphans
             && let Some(orphan) = run.orphans.iter().max_by_key(|orphan| orphan.is_duplicate)
@@ -86,16 +87,20 @@ impl Cause {
             return Some(Self::of_failure(run, call, fault));
         }
 
+        // The command succeeded. A key that it knows of is extra only if it both created and kept more keys than usual,
+        // so one that it cleaned up does not count. In an outage, a new key can be part of a failover.
         let has_extra_key = leftovers.keys_created > baseline.keys_created && leftovers.keys_kept > baseline.keys_kept;
         (has_extra_key && !fault.is_outage()).then_some(Self::ExtraKey(call.matcher.identity.operation))
     }
 
     /// Returns why a command failed or exceeded the timeout. The first cause that fits wins.
     fn of_failure(run: &CommandRun, call: &PlannedCall, fault: Fault) -> Self {
+        // `identity` describes the call that got the fault. It is not an IAM identity.
         let identity = &call.matcher.identity;
         let operation = identity.operation;
         let observations = &run.observations;
 
+        // These faults inject no error, so the command failed on the change itself.
         if fault == Fault::ShortPage && observations.has_unread_page {
             return Self::StoppedAtPage(operation);
         }
@@ -112,15 +117,18 @@ impl Cause {
         }
 
         match fault {
+            // A run without a status exceeded the timeout. In an outage, that is a missing failover and not a hang.
             _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
             _ if fault.is_lasting() => Self::NoFailover(task(operation)),
+            // `depends_on` is the earlier write that the call needed to see.
             Fault::StaleRead => Self::Stale(identity.depends_on.unwrap_or(operation)),
             Fault::SlowTransition => Self::Transition(operation),
             _ => Self::of_retry(run, operation),
         }
     }
 
-    /// Returns why a command failed after a single error, from the first later call that repeats the faulted one.
+    /// Returns why a command failed after a single error. Its retry is the first later call with the same Region,
+    /// operation, key and alias as the faulted one.
     fn of_retry(run: &CommandRun, operation: ApiAction) -> Self {
         let calls = &run.observations.calls;
         let retry_of =
@@ -174,6 +182,7 @@ impl Cause {
             Self::Change(Fault::AliasMoved) => "the command expects an alias to keep its key".to_owned(),
             Self::Change(Fault::KeyRotated) => "the command fails after a key rotation".to_owned(),
             Self::Change(Fault::PrimaryMoved) => "the command expects the primary Region to stay the same".to_owned(),
+            // Only `ShortPage` is left.
             Self::Change(_) => "the command fails on a list with several pages".to_owned(),
             Self::CheckFailed(operation) => format!("the check fails after a fault in {operation}"),
             Self::Violated(invariant) => format!("an invariant does not hold: {invariant}"),
@@ -196,8 +205,9 @@ impl Cause {
     pub(crate) fn explanation(&self, run: &CommandRun, call: &PlannedCall, fault: Fault) -> String {
         let fault_description = describe_fault(call, fault);
 
-        // Name the last error, unless it is the injected one. The faults declared before `StaleRead` are themselves
-        // errors, which their description already names. A `position` is an index into the run's calls.
+        // Name the last error, unless the fault's description already has. That is so for the injected error of
+        // `Throttle`, `ErrorBefore`, `ErrorAfter` and `Reset`, which sort before `StaleRead`. A `position` is an index
+        // into the run's calls.
         let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault < Fault::StaleRead;
         let other_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
         let last_error = other_error.map(|(position, error)| {
@@ -211,6 +221,7 @@ impl Cause {
             Some(status) => format!("The command failed ({status})."),
             None => format!("The command was still running after {:.0} s (--timeout).", run.duration.as_secs_f64()),
         };
+
         // A call has a `parent` if the command makes it only after an earlier fault, as in a failover.
         let parent = call
             .parent
@@ -239,6 +250,7 @@ impl Cause {
                  retry the lookup before you create a key, or keep the ID of the key that you created."
             }
             Self::NoRetry => "It never repeated the call. Enable the SDK's retries, or retry with backoff.",
+            // Only `ErrorAfter` and `Reset` let the first attempt execute, and only a write then changes anything.
             Self::RetryRejected(operation, _)
                 if !operation.is_write() || !matches!(fault, Fault::ErrorAfter | Fault::Reset) =>
             {
@@ -358,8 +370,8 @@ fn describe_fault(call: &PlannedCall, fault: Fault) -> String {
     }
 }
 
-/// Returns the task that an operation is part of. A keyring encrypts with GenerateDataKey in one Region and with
-/// Encrypt in the others, and all of these calls fail for one reason.
+/// Returns the name under which an operation's missing failover is reported. An Encryption SDK keyring calls
+/// GenerateDataKey in one Region and Encrypt in the others. These fail for one reason, so they share a name.
 fn task(operation: ApiAction) -> &'static str {
     if properties(operation).work == Work::Encrypts {
         return "encryption";

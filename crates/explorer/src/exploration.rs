@@ -1,13 +1,12 @@
 //! The result of `keyrum lab explore` as data. The terminal output, HTML, JUnit, JSON and exit code all derive from it.
 //!
-//! The result is a matrix with one row for each distinct call of the explored command, and one column for each fault.
-//! The *command* is the user's program, and a *distinct call* stands for all repetitions of one of its calls. Each cell
-//! is a [`Case`] with a [`Verdict`]. Failed cases that have the same cause form one [`Finding`]. The `driver` fills in
-//! the [`Exploration`] as the cases finish.
+//! The explorer runs the user's program, the *command*, many times, each time with a fault at one of its KMS calls. The
+//! result is a matrix with one row for each distinct call, however often the command repeats it, and one column for
+//! each fault. Each cell is a [`Case`] with a [`Verdict`]. For example, the cell for Decrypt and throttling reads `FAIL
+//! 1` if the command failed there, for the cause that finding 1 describes.
 //!
-//! The *check* is the user's `--check` command, which looks for harm after each run. An *invariant* is a condition that
-//! a test requires even when KMS fails. A case is *accepted* if the user's `--accept` file lists it as a known failure.
-//! A *confirming run* repeats a failed case, to tell a real failure from a flaky one.
+//! Failed cases that have the same cause form one [`Finding`]. The `driver` fills in the [`Exploration`] as the cases
+//! finish.
 
 pub(crate) mod html;
 mod junit;
@@ -21,7 +20,8 @@ use serde::Serialize;
 
 use crate::fault::Fault;
 
-/// The result of one case, which is one fault injected at one call.
+/// The result of one case, which is one fault injected at one call. A case that fails is repeated in a *confirming
+/// run*, to tell a real failure from a flaky one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Verdict {
@@ -33,20 +33,22 @@ pub(crate) enum Verdict {
     Hung,
     /// The command left a duplicate key or grant, and also failed in a confirming run.
     Duplicate,
-    /// The check failed, or an invariant did, or the command ignored a failure or did not recover. A confirming run
-    /// failed too.
+    /// The user's `--check` command found harm, or a test reported a broken invariant (a condition that it requires
+    /// even when KMS fails), or the command ignored a failure or did not recover. A confirming run failed too.
     Harm,
-    /// The command failed under a fault that it need not survive, and did no harm.
+    /// The command failed under a fault that it need not survive, such as a disabled key, and did no harm.
     FailedSafely,
-    /// The command failed or hung in an outage that it is not required to survive.
+    /// The command failed or hung in a Region's outage, and `--must-fail-over` does not require it to survive that.
     NoFailover,
     /// The command failed in one run, but not in the confirming run.
     Flaky,
-    /// A test failed after its code had caught a KMS error. The test has detected harm, or merely expects success.
+    /// The command is a test suite, and a test failed after its code had caught a KMS error. The explorer cannot tell
+    /// whether the test has detected harm, or merely expects success.
     Unclear,
     /// The fault was never injected, usually because the command did not make the call.
     NotReached,
-    /// The command never met the fault's effect, such as a transient state.
+    /// The command made the call, but the fault changed nothing for it. For example, a key stayed in a transient state
+    /// for longer, but the command never saw that state.
     NoEffect,
     /// The case was not run, because a fault would disturb the command: it looks for the call in the cluster's call
     /// log, or injects its own fault into it.
@@ -100,7 +102,7 @@ impl Verdict {
         }
     }
 
-    /// Returns the status of a case that has this verdict and is not listed in the `--accept` file.
+    /// Returns whether a case with this verdict counts as passed, failed or inconclusive, unless it is accepted.
     pub(crate) fn status(self) -> Status {
         match self {
             Self::Passed | Self::FailedSafely | Self::NoFailover | Self::NoEffect | Self::Skipped => Status::Passed,
@@ -115,13 +117,13 @@ impl Verdict {
 pub(crate) struct Case {
     /// The result of the case.
     pub(crate) verdict: Verdict,
-    /// Whether the case did not pass and the `--accept` file lists it.
+    /// Whether the case did not pass and the user's `--accept` file lists it as a known failure.
     pub(crate) accepted: bool,
     /// The first of `findings`, which gave the case its verdict.
     pub(crate) finding: Option<usize>,
-    /// The numbers of all findings that the case belongs to.
+    /// The numbers of all findings that the case belongs to. One run can show several causes.
     pub(crate) findings: Vec<usize>,
-    /// The command that runs only this case.
+    /// The `keyrum` command line that runs only this case.
     pub(crate) replay: String,
     /// How long the case's first run took, in milliseconds.
     pub(crate) took_ms: u64,
@@ -146,7 +148,8 @@ impl Case {
 /// One row of the matrix: a distinct call.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct ExploredCall {
-    /// The call's ID, in the form `REGION/OPERATION/HASH`. The `pattern` module explains the endings that may follow.
+    /// The call's ID, as in `us-east-1/Decrypt/3fa1`. The last part is a hash of the parameters that are the same in
+    /// every run. A suffix may follow, to tell apart calls that share the hash (see the `pattern` module).
     pub(crate) id: String,
     /// A human-readable description that distinguishes the call from other calls of the same operation.
     pub(crate) detail: String,
@@ -156,9 +159,10 @@ pub(crate) struct ExploredCall {
     pub(crate) cases: BTreeMap<Fault, Case>,
 }
 
-/// A group of failed cases that have the same cause. Its *first case* is the one that the report describes: of those
-/// with exactly the cause that opened the finding, the one with the simplest fault, which comes first in
-/// [`Fault::ALL`].
+/// A group of failed cases that have the same cause.
+///
+/// The report describes one of them, the *first case*. It is the one with the simplest fault, in the order of
+/// [`Fault::ALL`], among those whose cause is exactly the one for which the finding was created.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Finding {
     /// The finding's number, counted from 1.
@@ -167,7 +171,7 @@ pub(crate) struct Finding {
     pub(crate) title: String,
     /// A description of the failure, the reason why AWS can cause it too, and the usual fix.
     pub(crate) explanation: String,
-    /// The command that reruns only the finding's first case.
+    /// The `keyrum` command line that reruns only the finding's first case.
     pub(crate) replay: String,
     /// The finding's cases as `CALL FAULT`, which is the line format of the `--accept` file.
     pub(crate) cases: Vec<String>,
@@ -177,7 +181,7 @@ pub(crate) struct Finding {
     pub(crate) calls: Vec<String>,
     /// The last lines that the command printed in the first case.
     pub(crate) output: Vec<String>,
-    /// The last lines that the check printed in the first case, if it failed.
+    /// The last lines that the `--check` command printed in the first case, if it failed.
     pub(crate) check_output: Vec<String>,
 }
 
@@ -187,6 +191,7 @@ impl Finding {
         let output = self.output.iter().map(|line| format!("| {line}"));
         let check = self.check_output.iter().map(|line| format!("Check:  {line}"));
         let location = self.location.iter().map(|place| format!("Code:   {place}"));
+        // Only the first call gets the heading. The others are indented to match.
         let headings = ["Calls:"].into_iter().chain(std::iter::repeat(""));
         let calls = headings.zip(&self.calls).map(|(heading, call)| format!("{heading:7} {call}"));
         output.chain(check).chain(location).chain(calls).collect()
@@ -223,7 +228,7 @@ pub(crate) struct Exploration {
     pub(crate) reasons: Vec<String>,
     /// Remarks that do not affect the result.
     pub(crate) notes: Vec<String>,
-    /// Each pattern, fault and accepted finding that the options name, and whether it matched anything.
+    /// Each call pattern, fault and `--accept` entry that the user named, and whether it matched anything.
     pub(crate) selectors: BTreeMap<String, bool>,
     /// The number of runs of the command.
     pub(crate) runs: usize,
@@ -257,7 +262,7 @@ impl Exploration {
         Fault::ALL.into_iter().filter(has_case).collect()
     }
 
-    /// Returns the verdicts in the matrix that need an explanation.
+    /// Returns the verdicts that the legend explains: each one in the matrix except `Passed`, ignoring accepted cases.
     pub(crate) fn unusual_verdicts(&self) -> Vec<Verdict> {
         let shown = self.cases().filter(|(_, _, case)| !case.accepted);
         let mut verdicts: Vec<_> = shown.map(|(_, _, case)| case.verdict).collect();

@@ -9,9 +9,8 @@
 //! command -> CurrentRun -> RecordingEndpoint -> Interceptor -> cluster
 //! ```
 //!
-//! The middle two are new in each run: the first records its calls, and the second injects its fault. Here, unlike in
-//! the glossary, the *history* is that list of calls. It reveals *orphans*, which are keys and grants that were created
-//! without the command receiving their IDs.
+//! The middle two are new in each run: `RecordingEndpoint` records the calls, and `Interceptor` injects the fault.
+//! Here, unlike in the glossary, the *history* is that list of calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -83,13 +82,15 @@ pub(crate) struct CommandRun {
     pub(crate) output: Vec<OutputLine>,
     /// The output of the check, if it failed.
     pub(crate) failed_check: Option<Vec<OutputLine>>,
+    /// What the interceptor saw: the calls, their errors, and which call met the fault.
     pub(crate) observations: RunObservations,
     /// The keys and grants that were created without the command receiving their IDs.
     pub(crate) orphans: Vec<Orphan>,
+    /// The recorded calls, after those of the set-up command.
     history: Vec<Call>,
 }
 
-/// A key or grant whose creator never learned the outcome of its call.
+/// A key or grant that was created without the command receiving its ID, as when CreateKey's response is lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Orphan {
     /// The operation that created the orphan: CreateKey or CreateGrant.
@@ -127,7 +128,8 @@ impl CommandRun {
         self.status.is_some_and(|status| status.success())
     }
 
-    /// Returns how long the command ran after its last call. If a test made that call, the time ends with the test.
+    /// Returns how long the command ran after its last call. If the command is a test suite that reports its tests to
+    /// the explorer, the time ends with the test that made that call.
     pub(crate) fn tail(&self) -> Duration {
         let RunObservations { calls, tests, .. } = &self.observations;
         let last_call = calls.last().map(|call| call.exchange.at);
@@ -136,7 +138,8 @@ impl CommandRun {
         end.saturating_sub(last_call.unwrap_or_default())
     }
 
-    /// Returns whether the command succeeded, or the test that met the fault has passed.
+    /// Returns whether the test that made the faulted call has passed. If no reported test made it, returns whether the
+    /// whole command succeeded.
     pub(crate) fn reports_success(&self) -> bool {
         let faulted = self.observations.faulted_call;
         match faulted.and_then(|position| self.observations.tests.test_of(position)) {
@@ -174,7 +177,8 @@ impl Handler for CurrentRun {
         let is_reset = request.parts.uri.path() == LOCALSTACK_RESET;
         Box::pin(async move {
             match run {
-                // The session serves a reset itself, so the cluster never sees it and cannot pass it upstream.
+                // The cluster would pass a reset on to the upstream emulator, but never sees this one: `wait` restores
+                // the snapshot instead. So empty the upstream here.
                 Some(run) if is_reset && let Some(upstream) = &self.upstream => {
                     upstream.follow_reset(run.handle(request).await).await
                 }
@@ -190,6 +194,7 @@ pub(crate) struct ExploreSession {
     job: usize,
     world: World,
     cluster: ClusterAddress,
+    /// What a command's environment tells its AWS clients. Its `session` is an IAM role session, set by `act_as`.
     environment: ClientEnvironment,
     /// The file from which Keyrum's client libraries learn the endpoint and the Regions.
     ready_file: PathBuf,
@@ -200,7 +205,7 @@ pub(crate) struct ExploreSession {
     accounts: BTreeMap<String, String>,
     default_account: Option<keyrum_types::AccountId>,
     initial_state: InitialState,
-    /// The time that the explorer added to each run.
+    /// The time that the explorer added to each run, by restoring the snapshot and looking for orphans.
     pub(crate) overheads: Vec<Duration>,
 }
 
@@ -227,6 +232,7 @@ impl ExploreSession {
             .map_err(|error| format!("cannot listen on {address}: {error}; choose another --port or --bind"))?;
 
         // Describe the endpoint for clients, which cannot connect to an unspecified address such as 0.0.0.0.
+        // `with_first_use` adds the Regions in the user's environment that the cluster starts only on demand.
         let mut address: SocketAddr = server.local_addr().to_string().parse()?;
         match bind {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
@@ -263,9 +269,11 @@ impl ExploreSession {
     /// state.
     pub(crate) async fn save(&mut self, setup: Option<CommandRun>) -> Result<(), Failure> {
         let controller = self.cluster.controller();
+        // Wait until every write has reached every node and Region.
         controller.settle().await?;
 
         let (mut tracker, history) = setup.map(|run| (run.observations.tracker, run.history)).unwrap_or_default();
+        // Later runs treat the set-up command's keys as having always existed.
         tracker.forget_creations();
         self.initial_state = InitialState {
             snapshot: Some(controller.snapshot().await?.snapshot),
@@ -280,26 +288,30 @@ impl ExploreSession {
     /// Makes later commands run as a role of the saved state.
     pub(crate) async fn act_as(&mut self, role: &SessionRequest) -> Result<(), Failure> {
         let session = role.send(&self.cluster.url.to_string()).await?;
+        // The ARN has the form `arn:aws:sts::ACCOUNT:assumed-role/...`.
         let account = session.arn.split(':').nth(4).unwrap_or_default();
         self.accounts.insert(session.access_key.clone(), account.to_owned());
         self.environment.session = Some(session);
         Ok(())
     }
 
-    /// Restores the saved state, and runs a command and its check.
+    /// Restores the saved state, and runs a command and its check. The set-up command runs before there is a saved
+    /// state, so it finds the cluster as it is.
     pub(crate) async fn run(&mut self, command: &[OsString], settings: RunSettings<'_>) -> Result<CommandRun, Failure> {
         let started_at = Instant::now();
         if self.initial_state.snapshot.is_some() {
             self.restore().await?;
         }
 
-        // Give the run its own recorder and interceptor.
+        // Give the run its own recorder and interceptor. When the command asks for a reset of the cluster, the
+        // interceptor hands that to `wait` over the channel, with a sender on which to report completion.
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*self.world.entropy);
         let (resets, mut reset_requests) = mpsc::unbounded_channel();
         let interceptor = self.install_interceptor(&recorder, resets, settings.case);
 
-        // Run the command, and copy the observations before the check can change them.
+        // Run the command, and copy the observations before the check can change them. `end` then stops injecting
+        // faults, and releases the calls that a fault still holds.
         let mut running = self.start(command, &self.environment, &recorder, settings.echo_output)?;
         let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
         let duration = interceptor.started_at.elapsed();
@@ -307,7 +319,8 @@ impl ExploreSession {
         let output = running.finish().await?;
         interceptor.end();
 
-        // Take the recording endpoint out of the path, so that the check's calls are not recorded.
+        // Take the recording endpoint out of the path, so that the check's calls are not recorded. Look for orphans
+        // now, before the check can change the cluster.
         *lock(&self.current.handler) = Some(interceptor.clone());
         self.record_possible_orphans(&recorder).await?;
         self.overheads.push(started_at.elapsed().saturating_sub(duration));
@@ -317,7 +330,7 @@ impl ExploreSession {
         if let Some(check) = settings.check {
             interceptor.heal().await;
             lock(&interceptor.observations).timeout_start = interceptor.started_at.elapsed();
-            // The check must see all harm, whatever the command's role may see.
+            // Run the check without the command's role, which may not be allowed to see all harm.
             let environment = ClientEnvironment { session: None, ..self.environment.clone() };
             let mut running = self.start(&shell(check), &environment, &recorder, settings.echo_output)?;
             let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
@@ -385,7 +398,7 @@ impl ExploreSession {
             let Some(timeout) = timeout else {
                 return pending().await;
             };
-            // A fault can postpone the deadline.
+            // A fault that forces the command to wait moves `timeout_start`, so read it again after each sleep.
             let deadline = || interceptor.started_at + lock(&interceptor.observations).timeout_start + timeout;
             while Instant::now() < deadline() {
                 sleep_until(deadline()).await;
@@ -438,7 +451,8 @@ impl ExploreSession {
             ..Experiment::default()
         };
 
-        // A finding consists of the creating call, its retry if there is one, and the call that found the orphan.
+        // A finding about an orphan lists two or three calls: the creating call, its retry if there is one, and the
+        // read that found the orphan. One with fewer calls is skipped.
         let findings = history_checks::left_behind(&experiment).findings.into_iter();
         let orphans = findings.filter(|finding| finding.calls.len() > 1).filter_map(|finding| {
             Some(Orphan {

@@ -1,27 +1,19 @@
 //! The main loop of a simulation, from the start of the nodes to the verdict.
 //!
 //! `keyrum lab sim` and the tests call [`run`] or [`record`]. Both create a `Run`, which holds all state of one run. It
-//! advances simulated time in *steps* of 2 ms, and checks the nodes' invariants after each step. The submodules add the
-//! methods for setup, fault injection and each group of checks.
+//! advances simulated time in *steps* of 2 ms. After each step it checks the *invariants*, which are rules about the
+//! nodes' internal state, such as that no vote goes back. The submodules add setup, fault injection and the checks.
 //!
 //! A run may follow a *scenario*, a TOML file whose optional *script* lists requests, faults and expectations. Without
 //! one, the seed draws the faults. Either way, the *plan* is the list of faults, and the run has three phases:
 //!
-//! 1. In the *fault phase*, clients send requests while the faults of the *plan* are injected and cleared.
+//! 1. In the *fault phase*, clients send requests while the faults are injected and cleared.
 //! 2. All faults are cleared, and the cluster must *heal*, which means recover fully.
 //! 3. In the *final reads*, the clients read back their data. The checks of the final state follow.
 //!
-//! A *finding* reports a violated check. A run produces the `Experiment`, its record of requests and faults, which the
-//! *checkers* examine afterwards and the HTML report shows. It also produces the *trace*, a log of everything that
-//! happened, and the `Verdict`, its result.
-//!
-//! Other terms:
-//!
-//! - A *mechanism* is a safety feature that `--without` turns off.
-//! - A *planted bug* is a deliberate defect that the checks must detect.
-//! - A *disaster* is an optional loss of data after the last phase.
-//! - A *family* is a multi-Region primary key together with its replicas.
-//! - A state's *digest* is its hash.
+//! A run produces an `Experiment`, which records its requests and faults. The *checkers* examine it afterwards, and the
+//! HTML report shows it. The result is a `Verdict`, with a *finding* for each violated check. The *trace* is a text log
+//! of everything that happened.
 
 mod clocks;
 mod disaster;
@@ -104,8 +96,8 @@ const CHECK_EVERY_MS: u64 = 50;
 /// The resolution of the reported recovery time.
 const RECOVERY_EVERY_MS: u64 = 10;
 
-/// The shortest fault phase of a run without a scenario. It leaves time for the crash and the isolation that the
-/// standard plan always includes.
+/// The shortest fault phase of a run without a scenario. It leaves time for the crash and the isolation of a node that
+/// such a run always includes.
 const MINUTES_MIN: f64 = 0.25;
 
 /// The name under which a report shows the checks on the nodes' internal state.
@@ -141,7 +133,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     let trace = Trace::new(time.clone(), options.trace.take());
     let mut verdict = initial_verdict(&options);
 
-    // The planted bug stays enabled for as long as the guard lives.
+    // A planted bug is a deliberate defect that the checks must detect. Its switches turn on the defective code for as
+    // long as the guard lives.
     let switches = options.planted_bug.map(PlantedBug::switches).unwrap_or_default();
     let planted_bug_guard = planted::plant(&switches);
     if planted_bug_guard.is_none() && !switches.is_empty() {
@@ -150,7 +143,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         return (verdict, Experiment::default());
     }
 
-    // Gather the run's inputs. `adopt` makes this thread use the deployment's Regions and account.
+    // Gather the run's inputs. The deployment names the Regions, the account, and the initial keys and identities,
+    // which `provision` installs. `adopt` makes this thread use the deployment's Regions and account.
     let deployment = seeding::deployment_of(&options);
     keyrum_lab::names::adopt(&deployment);
     let setup = RunSetup {
@@ -200,8 +194,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     (verdict, experiment)
 }
 
-/// Brings the options within their limits, and adds the built-in workloads. A scenario overrides the topology and
-/// supplies the workloads.
+/// Brings the options within their limits, and adds the built-in workloads, which generate the clients' requests. A
+/// scenario overrides the numbers of Regions and nodes, and supplies the workloads.
 fn resolve_options(options: &mut SimOptions) {
     let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
     let topology = scenario.map(|scenario| &scenario.topology);
@@ -213,6 +207,7 @@ fn resolve_options(options: &mut SimOptions) {
     options.regions = regions.clamp(1, REGIONS_MAX);
     options.nodes = nodes.clamp(1, NODES_MAX);
 
+    // `without` lists the mechanisms, which are safety features, that the run switches off.
     options.without.extend(scenario.into_iter().flat_map(Scenario::without));
     options.workloads.extend(match scenario {
         Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
@@ -237,6 +232,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         minutes: options.minutes,
         regions: options.regions,
         nodes: options.nodes,
+        // In a swarm run, the seed draws the whole scenario. There is no file to name, only the choices it made.
         scenario: options.scenario.as_ref().filter(|_| options.swarm.is_none()).map(|(name, _)| name.clone()),
         swarm: options.swarm.is_some(),
         randomized: options.swarm.clone().unwrap_or_default(),
@@ -248,6 +244,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
             .collect(),
         deployment: options.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()).collect(),
         disaster: options.disaster,
+        // Each count is how often the mechanism would have acted.
         without: options.without.iter().map(|mechanism| (*mechanism, 0)).collect(),
         status: Status::Failed,
         measurements: None,
@@ -258,6 +255,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         findings: Vec::new(),
         unchecked: BTreeMap::new(),
         figures: RunMetrics::default(),
+        // The number of lines, and their checksum.
         trace: (0, 0),
         healed_after_ms: None,
         simulated_ms: 0,
@@ -275,14 +273,16 @@ fn simulate_catching_panics(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Expe
     })
 }
 
-/// Adds the findings of the simulation to the experiment, and runs the checkers on its recorded history.
+/// Adds the findings of the simulation to the experiment, and runs the checkers on its history. Here, unlike in the
+/// glossary, that is the record of the clients' requests.
 fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: Option<&Scenario>) {
     let results = &mut experiment.check_results;
     results.push(CheckResult::from_findings(INVARIANTS, findings));
     results.extend(scenario.and_then(Scenario::check_faults_are_reachable));
 
-    // `LIVE_CHECKS` need a running cluster, so the history cannot show that they passed. Drop that expectation: the
-    // `INVARIANTS` result already covers the checks made during the simulation.
+    // A scenario can state the outcome that it expects of each check, where `True` means passed. `LIVE_CHECKS` need a
+    // running cluster, so the history cannot show that they passed. Drop that expectation: the `INVARIANTS` result
+    // already covers the checks made during the simulation.
     let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
     expected.retain(|name, outcome| {
         let is_covered = *outcome == CheckVerdict::True && history_checks::LIVE_CHECKS.contains(&name.as_str());
@@ -324,10 +324,11 @@ fn describe(fault: &FaultPlan) -> String {
     format!("at {} ms: {fault}", fault.at.as_millis())
 }
 
-/// Runs all phases of a simulation, including the disaster, and fills in the verdict's findings and metrics.
+/// Runs all phases of a simulation and its optional disaster, and fills in the verdict's findings and metrics.
 fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     let mut run = Run::new(setup);
     verdict.plan = run.plan.iter().map(describe).collect();
+    // Report the node settings that the seed chose. They belong to the cluster, so any machine has them.
     verdict.randomized.extend(run.machines[0].cluster.tuning.randomized.clone());
 
     let result = run.install_deployment(setup.provision).and_then(|()| run.run_phases());
@@ -336,7 +337,8 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     }
     let mut experiment = run.take_experiment();
 
-    // A disaster loses acknowledged writes, so it is not part of the experiment.
+    // A disaster is a deliberate loss of data, followed by a recovery. It loses acknowledged writes, which the checkers
+    // would reject, so it comes after the experiment has been taken.
     if let Some(disaster) = verdict.disaster
         && run.findings.is_empty()
     {
@@ -364,16 +366,19 @@ pub(crate) struct Run {
     pub(crate) seed: u64,
     /// The scenario, or `None` for the standard faults and workloads.
     pub(crate) scenario: Option<Scenario>,
+    /// Runs the tasks of the simulated hosts, one step at a time.
     pub(crate) hosts: Hosts,
     pub(crate) time: SimTime,
     pub(crate) trace: Trace,
     pub(crate) network: Arc<SharedNetwork>,
+    /// One machine for each node. A machine and its disk outlast the node's crashes.
     pub(crate) machines: Vec<Rc<Machine>>,
-    /// The current nodes of all Regions.
+    /// The current nodes of all Regions. This is unrelated to the glossary's roster of a multi-Region key.
     pub(crate) roster: Roster,
     /// The number of nodes with which each Region began.
     pub(crate) initial_nodes: NodeId,
     pub(crate) operator: Operator,
+    /// The safety mechanisms that `--without` has turned off.
     pub(crate) switched_off: Arc<SwitchedOff>,
     /// The keys and identities that were installed before the run began.
     seeded: seeding::Seeded,
@@ -384,7 +389,7 @@ pub(crate) struct Run {
     pub(crate) script: Option<ActiveScript>,
     /// The phase of the run, which tells the clients what to do.
     pub(crate) phase: Rc<Cell<Phase>>,
-    /// The API addresses of the members to which workloads send requests.
+    /// The API addresses of the nodes to which the clients send requests.
     pub(crate) cluster_map: Rc<ClusterMap>,
     /// A shared copy of `machines`, through which clients find the leader.
     pub(crate) shared_machines: Rc<RefCell<Vec<Rc<Machine>>>>,
@@ -402,6 +407,7 @@ pub(crate) struct Run {
     /// When the fault phase ends. It is `u64::MAX` while a script runs.
     pub(crate) faults_until_ms: u64,
     pub(crate) link_faults: LinkFaultTable,
+    /// How often each fault has taken effect, such as how many writes to a connection a partition dropped or held.
     pub(crate) effects: EffectCounts,
     /// The machines that are down, each with the number of the fault that caused it.
     pub(crate) down: BTreeMap<NodeLocation, usize>,
@@ -415,8 +421,8 @@ pub(crate) struct Run {
     pub(crate) certificates: Option<Rc<Certificates>>,
     /// Each Region's pending membership changes.
     pub(crate) membership_changes: Vec<ChangeQueue>,
-    /// The operations that were in progress when a partition between Regions began, each with the partition's fault
-    /// number.
+    /// The changes of primary Region and the rotations that were in progress when a partition between Regions began,
+    /// each with the partition's fault number.
     pub(crate) interrupted: Vec<(usize, PendingOperation)>,
     /// Decides which unsynced writes a crash loses, and which bit a corruption flips.
     pub(crate) rng: SeededRng,
@@ -425,7 +431,7 @@ pub(crate) struct Run {
     pub(crate) next_planted_bug_ms: u64,
 
     // The checks and their results.
-    /// Each Region's checkers and latest state.
+    /// Each Region's invariant checks and latest state.
     pub(crate) monitors: Vec<RegionMonitor>,
     /// The checks of elections, readiness, leases and delivery between Regions. `None` during a disaster, whose faults
     /// are not in the plan, and whose recovery may lose changes.
@@ -434,11 +440,12 @@ pub(crate) struct Run {
     pub(crate) settling_allowance_ms: u64,
     /// For each Region, the event histories of its removed nodes.
     pub(crate) archived_histories: Vec<Vec<NodeHistory>>,
-    /// Records the nodes' changes, if the report charts their messages over time in a *space-time diagram*.
+    /// Records the nodes' changes, if the report charts them and their messages over time.
     node_observer: Option<NodeObserver>,
     /// Measures how long after the last fault every node runs, follows its leader and has caught up. Unlike healing,
     /// this does not wait for the clients.
     pub(crate) recovery: Recovery,
+    /// The requests, faults and leader changes so far, which become the experiment.
     pub(crate) recording: Recording,
     pub(crate) metrics: RunMetrics,
     pub(crate) findings: Vec<Finding>,
@@ -457,6 +464,7 @@ impl Run {
             match (action, fault.when) {
                 // Ignore the error, because the fault's record has the reason for skipping it.
                 (FaultAction::Inject, None) => drop(self.inject_fault(number, &fault)),
+                // A fault with a `when` is only armed now, and begins once that event occurs.
                 (FaultAction::Inject, Some(event)) => self.arm(number, event),
                 (FaultAction::Clear, _) => self.clear_fault(number),
             }
@@ -478,6 +486,7 @@ impl Run {
     /// pointless.
     fn run_phases(&mut self) -> Result<(), Finding> {
         self.run_fault_phase()?;
+        // The script ran on past a violated invariant. That finding is already recorded, so there is none to return.
         if !self.findings.is_empty() {
             return Ok(());
         }
@@ -493,6 +502,7 @@ impl Run {
     fn run_fault_phase(&mut self) -> Result<(), Finding> {
         while !self.is_script_over().unwrap_or(self.time.ms() >= self.faults_until_ms) {
             self.run_due_fault_actions();
+            // Do what the script has asked for since the last step, such as injecting a fault.
             self.serve_script();
             match self.step() {
                 // If a mechanism is off, the script continues, to show what a violated invariant means for clients.
@@ -568,14 +578,15 @@ impl Run {
         self.time.set_ms(self.time.ms() + STEP_MS);
     }
 
-    /// Advances simulated time by one step, and runs the checks and triggers that follow each step. Returns the
-    /// first finding.
+    /// Advances simulated time by one step, runs the checks, and begins the armed faults whose event has occurred.
+    /// Returns the first finding.
     fn step(&mut self) -> Result<(), Finding> {
         self.advance();
         self.skew_clocks();
         self.observe_nodes();
 
-        // Every check runs even if an earlier one has failed, because `and` evaluates its argument.
+        // Check the invariants. Every check runs even if an earlier one has failed, because `and` evaluates its
+        // argument. `poll_raft_events` checks the read leases, and also begins the faults that wait for a Raft event.
         let mut checked = self.check_nodes();
         self.record_policy_enforcement_start();
         checked = checked.and(self.check_damaged_nodes());
@@ -610,9 +621,9 @@ impl Run {
         regions
     }
 
-    /// Traces each node's leader and applied index, and checks its vote, its state digest and its reason for stopping.
-    /// If a Region's state has advanced, also checks the multi-Region keys. Crashes the machines whose node has exited
-    /// because of a failing disk.
+    /// Checks each node's vote, state digest (a hash of its state) and reason for stopping, and traces its leader and
+    /// applied index. Then checks across the Regions if any of them has applied a new entry. Finally, crashes the
+    /// machines whose node has exited because of a failing disk.
     fn check_nodes(&mut self) -> Result<(), Finding> {
         let mut leader_changed = false;
         let mut has_advanced = false;
@@ -625,10 +636,11 @@ impl Run {
             recorder.record_role(self.time.ms(), location, &process);
 
             let has_exited = process.exit.is_some();
+            // A node cannot have changed unless one of its tasks ran in this step.
             if machine.has_run.get()
                 && let Some(running) = &mut process.running
             {
-                // An error means that the node has stopped, which is reported elsewhere.
+                // Note a change of leader. An error means that the node has stopped, which `check_exit` covers.
                 if running.leader.has_changed().unwrap_or(false) {
                     let leader = *running.leader.borrow_and_update();
                     self.trace.line(&location.host(), format_args!("follows {leader:?}"));
@@ -637,8 +649,9 @@ impl Run {
                     leader_changed = true;
                 }
 
-                // Two cases are exempt from the vote check. A vote that a failing disk did not persist was never sent.
-                // A node on a replaced disk shows that disk's vote until it detects the loss.
+                // The node's vote must never go back, with two exceptions. If the node has exited or its disk is
+                // failing, a vote may not have been persisted, but then it was never sent. And a node on a replaced
+                // disk shows that disk's vote until it detects the loss.
                 let has_replaced_disk = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
                 if !has_exited && !has_replaced_disk && !self.failing_disks.contains_key(&location) {
                     let checked = monitor.ballots.observe(location.node, running.group.ballot());
@@ -657,8 +670,9 @@ impl Run {
                     has_advanced |= monitor.advance(index, state);
                 }
 
-                // If the disk fails while an entry's history is written, the entry is applied without a notification.
-                // It is committed, and its messages may have been sent, so the Region's latest state must include it.
+                // A node that exited may have applied an entry without updating `applied`, if the disk failed while it
+                // stored the entry's events. The entry is committed, and its messages may have reached other Regions,
+                // so the Region's latest state must include it. `digest_index` is that state's log index.
                 if has_exited {
                     let status = running.group.status();
                     has_advanced |= monitor.advance(status.digest_index, running.group.state());
@@ -670,6 +684,8 @@ impl Run {
         if leader_changed {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
         }
+        // With several Regions, check the multi-Region keys (families), and that no Region has skipped a change to the
+        // identities.
         if has_advanced && self.has_families() {
             result = result.and(self.check_families()).and(self.check_identity_order());
         }
@@ -681,6 +697,7 @@ impl Run {
     fn check_exit(&self, location: NodeLocation, exit: Option<&ExitReason>) -> Result<(), Finding> {
         let has_disk_fault = self.damaged_disks.contains_key(&location) || self.failing_disks.contains_key(&location);
         let checked = match exit {
+            // `Refused` means that the node did not start. It is unrelated to the refusal of a command.
             Some(ExitReason::Refused(reason)) if !has_disk_fault => {
                 let message = format!("node {location} failed to start: {reason}");
                 Err(Finding::new(RUN, message))
@@ -691,7 +708,8 @@ impl Run {
         checked.map_err(|finding| in_region(location.region, finding))
     }
 
-    /// Crashes the machines whose node has exited because of a failing disk.
+    /// Crashes the machines whose node has exited because of a failing disk. A node whose disk is merely full is left
+    /// up, because a real one keeps its connections while it waits for space.
     fn crash_exited_machines(&mut self) {
         let exited: Vec<_> = self
             .failing_disks
@@ -742,6 +760,7 @@ impl Run {
         self.check_membership_settled()?;
         for (region, members) in self.members_by_region().iter().enumerate() {
             healed::check(members)
+                // Uniform means that no node is still in a joint configuration.
                 .and_then(|()| self.check_ready_and_uniform(region))
                 .map_err(|finding| in_region(region, finding))?;
         }

@@ -4,8 +4,8 @@
 //! makes another member the primary. [`Family`](keyrum_state::Family) explains both. The main loop passes every state
 //! that a node applies to its Region's `RegionMonitor`, and calls `check_families` whenever one of them has advanced.
 //!
-//! A *cut* is the latest state that any node of each Region has applied at one instant. A *finding* reports a violated
-//! check. The simulator checks families in three ways:
+//! A *cut* holds one state for each Region: the latest that any of its nodes has applied at one instant. The simulator
+//! checks families in three ways:
 //!
 //! 1. While faults are active, it checks each cut. A family must have at most one primary, and each usable member must
 //!    have all key material that the others use. A Region must keep each outgoing message until the receiving Region
@@ -15,11 +15,9 @@
 //! 3. After all faults are cleared, every message between Regions must be delivered within 25 seconds. The checks
 //!    `families-agree`, `moves-complete` and `channels` then verify the result.
 //!
-//! A run's *plan* is its list of faults, and a `fault: usize` is an index into it. An *armed* fault waits for an event,
-//! its *trigger*. For example, a run without a scenario file arms one partition between Regions for a move and one for
-//! a rotation. Such a run is inconclusive, instead of passing, unless these partitions delayed both kinds of operation.
-//!
-//! This file also sets off one *planted bug*, which is a deliberate defect that the checks must detect.
+//! Some faults wait for an event, their *trigger*, and are *armed* until it occurs. For example, a run without a
+//! scenario file arms one partition between Regions for a move and one for a rotation. Such a run is inconclusive,
+//! instead of passing, unless these partitions delayed both kinds of operation.
 
 use std::sync::Arc;
 
@@ -43,7 +41,7 @@ use crate::plant::PlantedBug;
 /// The minimum time between two attempts to trigger a planted bug.
 const PLANT_EVERY_MS: u64 = 200;
 
-/// The live checkers of one Region, and its latest known leader and state.
+/// The checks that watch one Region during the run, and the Region's latest known leader and state.
 pub(crate) struct RegionMonitor {
     /// Checks that all nodes have the same state at the same log index.
     pub(crate) digests: DigestCheck,
@@ -58,7 +56,8 @@ pub(crate) struct RegionMonitor {
     /// The latest state that any node has applied, with its log index. It is committed, whatever happens to that node
     /// later.
     latest: Option<(LogIndex, Arc<State>)>,
-    /// This Region's state in the last cut that was checked. It is `None` until the Region advances beyond that cut.
+    /// The value that `latest` had at the last `check_families`, which compares the two and resets this to `None`. It
+    /// stays `None` while `latest` is unchanged.
     last_checked: Option<Arc<State>>,
     /// The finding that the Region's clock went backward, if it did.
     pub(crate) clock_regression: Option<Finding>,
@@ -84,6 +83,7 @@ impl RegionMonitor {
             return false;
         }
 
+        // This is the replicated clock in the state, not a machine's clock, so no fault may turn it back.
         let now = state.clock();
         if let Some(before) = self.state().map(State::clock)
             && now < before
@@ -93,6 +93,8 @@ impl RegionMonitor {
             self.clock_regression = Some(Finding::new(CLOCK, message).in_region(state.region()));
         }
 
+        // If the Region advances several times between two checks, keep the oldest state: it is the one that was
+        // checked.
         if let Some((_, before)) = self.latest.replace((index, state)) {
             self.last_checked.get_or_insert(before);
         }
@@ -121,7 +123,7 @@ pub(crate) struct PendingOperation {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum OperationKind {
-    /// A move, with the stage that it has reached in the Region in which it began.
+    /// A move, with its progress as the old primary sees it: `Requested` or `SteppedDown`.
     PrimaryMove(Transition),
     /// A rotation to this material.
     Rotation(MaterialId),
@@ -133,20 +135,23 @@ impl Run {
         self.monitors.len() > 1
     }
 
-    /// Returns a consistent cut: the latest state of each Region, in the order of the Regions.
+    /// Returns the current cut, in the order of the Regions. It is consistent because all states are from one instant:
+    /// none has applied a message that its sender's state has not yet sent.
     fn consistent_cut(&self) -> Vec<&State> {
         self.monitors.iter().filter_map(RegionMonitor::state).collect()
     }
 
     /// Returns the members of every family in the current cut.
     pub(crate) fn family_members(&self) -> Members<'_> {
+        // Cover the default account, and any others that were installed before the run.
         let accounts = self.seeded.other_accounts.iter().copied().chain([account()]);
         accounts.flat_map(|account| families::members(self.consistent_cut(), account)).collect()
     }
 
     /// Checks the cut and fires the triggers of multi-Region events. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
-        // `check_order` compares with the previous cut, because no member may go back to older shared properties.
+        // Check the messages between Regions, then that no member has gone back to an older version of its family's
+        // shared properties since the previous cut, and then the families themselves.
         let earlier = Vec::from_iter(self.monitors.iter_mut().filter_map(|monitor| monitor.last_checked.take()));
         let members = self.family_members();
         let checked = channels::check_cut(&self.consistent_cut())
@@ -155,6 +160,7 @@ impl Run {
         self.metrics.cuts += 1;
         self.record_family_members();
 
+        // Begin the armed faults, and resume the lines of the scenario's script, that wait for one of these events.
         let script_awaits_event = self.script.as_ref().is_some_and(|script| !script.awaiting.is_empty());
         if !self.armed.is_empty() || script_awaits_event {
             self.fire(&self.family_events());
@@ -163,7 +169,8 @@ impl Run {
         checked
     }
 
-    /// Returns the moves and rotations in progress, and the last step that each move completed.
+    /// Returns an event for each move and rotation in progress, placed in the Region that it waits for. A move adds a
+    /// second event for the last step that it completed, placed in the Region that took that step.
     fn family_events(&self) -> Vec<Occurrence> {
         let mut occurred = Vec::new();
         let mut add = |event, region| occurred.push(Occurrence { event, region, node: None });
@@ -178,7 +185,8 @@ impl Run {
             let is_reserved =
                 target_family.is_some_and(|family| matches!(family.transition, Transition::Reserved { .. }));
             // A move has four steps: the primary requests it, the target reserves the role, the primary steps down, and
-            // the target steps up, which ends its reservation.
+            // the target steps up, which ends its reservation. The old primary stays `SteppedDown` until it hears of
+            // that.
             match (transition, is_reserved) {
                 (Transition::SteppedDown, true) => add(Event::PrimarySteppedDown, from),
                 (Transition::SteppedDown, false) => add(Event::PrimarySteppedUp, to),
@@ -206,8 +214,8 @@ impl Run {
         operations
     }
 
-    /// Records the operations that a new partition interrupts. The partition separates `region` from `other_region`, or
-    /// from all other Regions if that is `None`.
+    /// Records the operations that a new partition interrupts. `fault` is the partition's index in the run's plan, its
+    /// list of faults. It separates `region` from `other_region`, or from all other Regions if that is `None`.
     pub(crate) fn record_interrupted_operations(&mut self, fault: usize, region: usize, other_region: Option<usize>) {
         let crosses = |operation: &PendingOperation| {
             let ends = [operation.from, operation.to];
@@ -220,6 +228,7 @@ impl Run {
     /// Counts the operations that are still unfinished when a partition ends, because it delayed them throughout.
     /// Rearms a partition that was triggered by such an operation but came too late to delay it.
     pub(crate) fn count_delayed_operations(&mut self, fault: usize) {
+        // A move that has progressed in the meantime no longer compares equal, so it does not count.
         let pending = self.pending_operations();
         let mut moves = 0;
         let mut rotations = 0;
@@ -234,7 +243,8 @@ impl Run {
         self.metrics.moves_held += moves;
         self.metrics.rotations_held += rotations;
 
-        // Let a partition that missed its operation wait for the next one, unless a scenario's script injected it.
+        // Let a partition that missed its operation wait for the next one. Other kinds of fault can have the same
+        // trigger and are not repeated. Nor is a fault that a line of a scenario's script injected.
         let planned = &self.plan[fault];
         let delayed_nothing = match planned.when {
             Some(Event::PrimaryMoves) => moves == 0,
@@ -252,7 +262,8 @@ impl Run {
         families::check_quiescent(&self.family_members())
     }
 
-    /// Triggers the planted `ClaimedDelivery` bug, if it is enabled.
+    /// Sets off `ClaimedDelivery`, if it is the run's planted bug: a deliberate defect that the checks must detect. It
+    /// makes a Region drop messages that have not arrived. The other planted bugs take effect elsewhere.
     fn trigger_planted_bug(&mut self) {
         if self.time.ms() < self.next_planted_bug_ms {
             return;
@@ -264,6 +275,7 @@ impl Run {
         };
         if let Some((region, command)) = proposal {
             self.next_planted_bug_ms = self.time.ms() + PLANT_EVERY_MS;
+            // `None` says that the action belongs to no fault of the plan.
             self.send_to_leader(region, None, AdminAction::Propose(Box::new(command)));
         }
     }
@@ -291,7 +303,8 @@ fn awaited_regions(state: &State, key: KeyRef) -> Vec<(Region, OperationKind)> {
         return awaited;
     };
 
-    // A move waits for the Region that is to become the primary.
+    // A move waits for the Region that is to become the primary. Once this member has stepped down, `primary` already
+    // names that Region. A `Reserved` member is a move's target, and `Recovering` is not part of a move.
     let next_primary = match &family.transition {
         Transition::Requested { to, .. } => Some(to),
         Transition::SteppedDown => Some(&family.primary),
@@ -301,7 +314,8 @@ fn awaited_regions(state: &State, key: KeyRef) -> Vec<(Region, OperationKind)> {
         awaited.push((region.clone(), OperationKind::PrimaryMove(family.transition.clone())));
     }
 
-    // A rotation waits for each replica that has not confirmed the new material.
+    // A rotation waits for each replica in the roster, the primary's list of members, that has not confirmed the new
+    // material.
     let own_region = state.region();
     if family.primary == *own_region
         && let Some(pending) = state.rotation(key).and_then(|rotation| rotation.pending.as_ref())

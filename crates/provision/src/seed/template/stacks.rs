@@ -5,12 +5,7 @@
 //! In a `cdk.out` directory, the *manifest* lists the stacks and their templates.
 //!
 //! The parent module reads all stacks into one list with a [`Loader`], and they refer to each other by their index in
-//! it. Intrinsic functions such as `!Ref` are not evaluated yet.
-//!
-//! - A *seed file* is the template or directory that one `--seed-file` argument names.
-//! - The *overrides* are the values of `--seed-parameter`.
-//! - *SAM* is the Serverless Application Model. It generates a role for a function or state machine that names none,
-//!   and that resource is the role's *owner*.
+//! it. Intrinsic functions such as `!Ref` are evaluated in a later pass.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -52,7 +47,7 @@ pub(super) struct Target {
 /// A parsed template with its target.
 pub(super) struct Stack {
     pub(super) target: Target,
-    /// The index of the seed file, which is one `--seed-file` argument, from which the stack comes.
+    /// Which seed file the stack comes from. A seed file is the template or directory that one `--seed-file` names.
     pub(super) source: usize,
     /// All sections except `Resources`.
     pub(super) template: Node,
@@ -62,7 +57,7 @@ pub(super) struct Stack {
     pub(super) parent: Option<(usize, String)>,
 }
 
-/// An entry of a template's `Resources`, or a role that SAM generates for one.
+/// An entry of a template's `Resources`, or a role that SAM, the Serverless Application Model, generates for one.
 pub(super) struct Resource {
     /// The index of the resource's stack.
     pub(super) stack: usize,
@@ -74,7 +69,8 @@ pub(super) struct Resource {
     pub(super) node: Rc<Node>,
     /// The index of the nested stack that the resource creates, if its template is a local file.
     pub(super) child: Option<usize>,
-    /// Set for a role that SAM generates. Its definition is then that of its owner.
+    /// Set for a role that SAM generates for its *owner*, a function or state machine that names no role. For example,
+    /// the function `Api` gets `ApiRole`. `node` is then the owner's definition.
     pub(super) sam_owner: Option<SamOwner>,
 }
 
@@ -110,8 +106,8 @@ impl Target {
         }
     }
 
-    /// Applies the user's overrides of `AWS::Region`, `AWS::AccountId` and `AWS::StackName`. Returns whether the name
-    /// was overridden.
+    /// Applies the `--seed-parameter` values for `AWS::Region`, `AWS::AccountId` and `AWS::StackName`. Returns whether
+    /// the name was overridden. An invalid value is reported at the line `at`.
     pub(super) fn apply_pseudo_parameters(&mut self, overrides: &Overrides<'_>, at: &Position) -> Result<bool> {
         let get = |name| overrides.get(&self.name, name);
         let [region, account, name] = ["AWS::Region", "AWS::AccountId", "AWS::StackName"].map(get);
@@ -136,13 +132,15 @@ impl Target {
 
     /// Returns the unique ID of the IAM entity with this ARN: a `prefix` such as `AROA`, and 17 hexadecimal digits.
     pub(super) fn unique_id(&self, prefix: &str, arn: &str) -> String {
+        // 17 digits take the top 68 of the hash's 128 bits.
         format!("{prefix}{:017X}", self.hash(arn) >> 60)
     }
 
     /// Returns a name in the form that CloudFormation generates, `STACK-ID-HASH`, which fits IAM's 64 characters.
     pub(super) fn generated_name(&self, id: &str) -> String {
-        // The hash and the hyphens take 14 characters. Of the other 50, each name may take what the other leaves, and
-        // at least half.
+        // The top 48 bits of the hash make 12 digits, or 14 characters with the hyphens. The stack's name and the
+        // logical ID share the other 50. Each may take 25, plus what the other leaves: a name of 10 leaves 40 for the
+        // ID.
         let id_chars = 50 - self.name.len().min(25);
         let name_chars = 50 - id.len().min(id_chars);
         format!("{:.name_chars$}-{id:.id_chars$}-{:012X}", self.name, self.hash(id) >> 80)
@@ -151,6 +149,7 @@ impl Target {
 
 /// Reads stacks into one list.
 pub(super) struct Loader<'a> {
+    /// The values of `--seed-parameter`.
     overrides: &'a Overrides<'a>,
     /// The stacks so far, each before its nested stacks.
     pub(super) stacks: Vec<Stack>,
@@ -166,7 +165,7 @@ impl<'a> Loader<'a> {
         Self { overrides, stacks: Vec::new(), files: 0, reader: Reader::default(), source: 0 }
     }
 
-    /// Reads and parses a file that the line `named_at` refers to.
+    /// Reads and parses a file. `named_at` is the line that refers to it, where a failure to read it is reported.
     fn read(&mut self, file: &Path, named_at: &Position) -> Result<Node> {
         self.files += 1;
         if self.files > FILES_MAX {
@@ -177,9 +176,11 @@ impl<'a> Loader<'a> {
         self.reader.parse(file, &document::read(file, named_at)?)
     }
 
-    /// Adds the stacks of a cloud assembly, which is the directory that `cdk synth` writes.
+    /// Adds the stacks of a cloud assembly, which is the directory that `cdk synth` writes. `defaults` supplies the
+    /// account and Region of a stack whose manifest entry leaves them open.
     pub(super) fn add_assembly(&mut self, dir: &Path, defaults: &Target, named_at: &Position) -> Result<()> {
         let manifest = self.read(&dir.join("manifest.json"), named_at)?;
+        // An artifact is an entry of the manifest. Only stacks and nested assemblies, such as CDK stages, matter here.
         for (id, artifact) in manifest.require("artifacts")?.map()? {
             let kind = artifact.require("type")?.text()?;
             if kind == "cdk:cloud-assembly" {
@@ -196,7 +197,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Adds a stack and its nested stacks, and returns its index.
+    /// Adds a stack and its nested stacks, and returns its index. `parent` is as in [`Stack::parent`].
     pub(super) fn add_stack(
         &mut self,
         mut template: Node,
@@ -222,7 +223,8 @@ impl<'a> Loader<'a> {
         Ok(index)
     }
 
-    /// Rejects a stack that another seed file has too, because the two would share their keys.
+    /// Rejects a stack whose name, account and Region also occur in another seed file. Key IDs are derived from these,
+    /// so the two stacks would share their keys.
     fn check_name(&self, target: &Target, at: &Position) -> Result<()> {
         let is_rival = |other: &&Stack| other.source != self.source && other.target.is_same_stack(target);
         let Some(other) = self.stacks.iter().find(is_rival) else {
@@ -236,7 +238,7 @@ impl<'a> Loader<'a> {
         )))
     }
 
-    /// Rejects a nested template that is also that of the stack `parent`, or of a stack around it.
+    /// Rejects a cycle: `file` must not be the template of the stack `parent`, or of any of its ancestors.
     fn check_nesting(&self, parent: usize, file: &Path, at: &Position) -> Result<()> {
         let parent_of = |stack: &&Stack| stack.parent.as_ref().map(|(index, _)| &self.stacks[*index]);
         let mut outer_files = std::iter::successors(Some(&self.stacks[parent]), parent_of)
@@ -262,6 +264,7 @@ fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
     let form = "an environment such as aws://111122223333/us-east-1";
     let (account, region) =
         environment.text()?.trim_start_matches("aws://").split_once('/').ok_or_else(|| environment.expected(form))?;
+    // CDK writes these placeholders for a stack that can be deployed anywhere. It keeps the defaults.
     if account != "unknown-account" {
         target.account = environment.at.text(account).parse(form)?;
     }
@@ -275,7 +278,7 @@ fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
     Ok(target)
 }
 
-/// Rejects unknown sections, and macros, which can rewrite any resource.
+/// Rejects unknown sections and unknown transforms. A transform is a macro, which can rewrite any resource.
 fn check_sections(template: &Node) -> Result<()> {
     template.check_fields(SECTIONS)?;
     for transform in template.one_or_many_of("Transform") {
@@ -289,7 +292,7 @@ fn check_sections(template: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Moves the resources out of a template, and adds the roles that SAM may generate.
+/// Moves the resources out of the template of the stack with this index, and adds the roles that SAM may generate.
 fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
     // Remove the `Resources` section.
     let section = match &mut template.value {
@@ -318,7 +321,8 @@ fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, 
         };
         add(id.clone(), kind, None);
 
-        // SAM generates a role unless the owner has a `Role`. With `Fn::If`, only the evaluation can tell.
+        // SAM generates a role unless the owner has a `Role`. An `Fn::If` there may yield no value, which only the
+        // later evaluation can tell, so add the role in that case too.
         let owner = match kind {
             "AWS::Serverless::Function" => Some(SamOwner::Function),
             "AWS::Serverless::StateMachine" => Some(SamOwner::StateMachine),
@@ -349,6 +353,8 @@ impl NestedTemplate {
             return None;
         }
 
+        // CDK names the local file in the metadata, so that comes first. Otherwise a stack names its template in
+        // `TemplateURL`, and a SAM application in `Location`. The path is relative to the parent's template.
         let places = [["Metadata", "aws:asset:path"], ["Properties", "TemplateURL"], ["Properties", "Location"]];
         let path = places.iter().find_map(|place| resource.node.find(place))?;
         let file = match &path.value {
