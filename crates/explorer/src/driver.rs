@@ -1,19 +1,15 @@
 //! Drives `keyrum lab explore`, which tests how a user's command, such as a test suite, copes with failing KMS calls.
 //! `explore` in the crate's root creates the [`Explorer`].
 //!
-//! It runs the user's command twice without faults (the *baseline*), then once for each *case*, which is one fault
-//! injected at one KMS call. It then does the same for the calls that appeared only under a fault, such as a Decrypt in
-//! a second Region during an outage of the first. The case that leads to such a call is its *parent*. Each parallel
-//! *job* has its own *session*, a KMS endpoint with a saved state from which each run starts, and takes the next case
-//! from a shared queue.
+//! The exploration has three phases:
 //!
-//! The results form a *matrix* of calls and faults. Failed cases with the same cause form one *finding*, unless the
-//! user has listed them in the `--accept` file.
+//! 1. Run the command twice without faults. This is the *baseline*.
+//! 2. Run it once for each *case*, which is one fault injected at one of the baseline's KMS calls.
+//! 3. Do the same for the calls that appeared only under a fault, such as a Decrypt in a second Region during an outage
+//!    of the first. The case that leads to such a call is its *parent*, whose fault is injected again.
 //!
-//! - The *set-up command* (`--setup`) prepares the state from which all runs start. The *check* (`--check`) is a shell
-//!   command that looks for harm after each run.
-//! - A *lasting* fault, such as an outage, can outlast a correct client's retries or its timeout.
-//! - A call's ID has the form `REGION/OPERATION/HASH`. It ends with `.N` for the Nth occurrence of a repeated call.
+//! The results form a *matrix*, with a row for each call and a column for each fault. Failed cases with the same cause
+//! form one *finding*, which is a problem that the report explains to the user.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -53,8 +49,9 @@ struct Parent {
 /// An exploration in progress. Its result is valid at every `await`, so the exploration can be canceled at any time.
 pub(crate) struct Explorer<'o> {
     options: &'o ExploreOptions,
+    /// The lines of the `--accept` file, which lists the cases that may fail without a finding.
     accepted: Vec<AcceptRule>,
-    /// The cause of each finding and the fault of its first case, in the order of `result.findings`.
+    /// The cause of each finding and the fault of the case that describes it, in the order of `result.findings`.
     causes: Vec<(Cause, Fault)>,
     result: Exploration,
 }
@@ -66,6 +63,9 @@ impl<'o> Explorer<'o> {
     }
 
     /// Runs the baseline, and then every case. The outcomes accumulate until [`Self::finish`] returns them.
+    ///
+    /// There is one *session* for each parallel *job* (`--jobs`). It is a KMS endpoint with a saved state, from which
+    /// each of the job's runs starts.
     pub(crate) async fn explore(&mut self, sessions: &mut [ExploreSession]) -> Result<(), Failure> {
         let Some([first, second]) = self.run_baselines(sessions).await? else {
             return Ok(());
@@ -83,6 +83,7 @@ impl<'o> Explorer<'o> {
                 "There is no case to explore: no selected fault applies to a selected call. The command called {}.",
                 list(operations.collect::<BTreeSet<_>>())
             ));
+            // Warn about flags such as `--call` that match none of the observed calls.
             selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
             return Ok(());
         }
@@ -110,16 +111,20 @@ impl<'o> Explorer<'o> {
         ));
         let mut parents = self.run_cases(sessions, &runner, &calls).await?;
 
-        // Explore the calls that appeared only under a fault. Each belongs to the first parent that led to it.
-        // An outage is the best parent, because it leaves the command no way back to the first call.
-        // The cases that `--check` or `--must-fail-over` can add come last, so that they take no call from another
-        // parent.
+        // Choose the order of the parents, because a new call belongs to the first parent that led to it:
+        // - Parents that may exist only because of a flag come last, so that the flag takes no call from another
+        //   parent. They are `outage-refused`, which needs `--check` or `--must-fail-over`, and the later occurrences
+        //   of a repeated call, whose IDs end with `.N`.
+        // - Outages come first, because they leave the command no way back to the call that failed.
+        // - The fault and the ID break ties, so that the order in which the jobs finished does not matter.
         parents.sort_by_key(|parent| {
             let PlannedCase { call, fault } = &parent.case;
             let is_repetition = call.id.contains('.');
             let is_optional = *fault == Fault::OutageRefused || is_repetition;
             (is_optional, !fault.is_outage(), *fault, call.id.clone())
         });
+
+        // Explore the calls that appeared only under a fault. Their cases do not become parents in turn.
         let calls: Vec<_> =
             parents.iter().flat_map(|parent| planner.calls_after(&parent.case, &parent.calls)).collect();
         if !calls.is_empty() {
@@ -131,14 +136,15 @@ impl<'o> Explorer<'o> {
         Ok(())
     }
 
-    /// Adds calls to the matrix, and runs their cases. Skips the *self-managed* calls, which the command counts or
-    /// injects its own faults into. Returns the cases that can lead to further calls.
+    /// Adds calls to the matrix, and runs their cases. Returns the cases that can lead to further calls.
     async fn run_cases(
         &mut self,
         sessions: &mut [ExploreSession],
         runner: &CaseRunner<'_>,
         calls: &[Arc<PlannedCall>],
     ) -> Result<Vec<Parent>, Failure> {
+        // Pair each case with its row, numbering the new rows before `add_rows` appends them. Skip the *self-managed*
+        // calls, which the command itself counts or injects faults into, so that another fault would break its test.
         let rows = (self.result.calls.len()..).zip(calls);
         self.add_rows(calls);
         let mut cases = Vec::new();
@@ -147,8 +153,9 @@ impl<'o> Explorer<'o> {
             cases.extend(call.faults.iter().map(case));
         }
 
-        // The lasting faults take longest, so they run last in case the time budget runs out. With several jobs and no
-        // budget they run first, so that no job is left waiting at the end.
+        // The *lasting* faults, such as an outage, can outlast a client's retries and take longest. They run last in
+        // case the time budget runs out. With several jobs and no budget they run first, so that no job is left waiting
+        // at the end.
         cases.sort_by_key(|(_, case)| case.fault.is_lasting().then_some(case.fault));
         if sessions.len() > 1 && self.options.budget.is_none() {
             cases.reverse();
@@ -180,11 +187,14 @@ impl<'o> Explorer<'o> {
 
                 explorer.borrow_mut().record(row, &case, &outcome, progress);
                 progress.step();
+                // The command may test a separate, long-running service. If that stays broken, no other case can run.
                 if outcome.is_service_down {
                     return Err(Failure::from("the service did not recover; restart it, and --exclude the call"));
                 }
 
-                // A finding in this case must not hide the findings of the calls that it leads to.
+                // A parent's fault must have been injected (not `NotReached`) and met by the command (not `NoEffect`).
+                // The command must exit successfully, but the case may have a finding, which must not hide those of the
+                // calls that it leads to.
                 let had_effect = !matches!(outcome.verdict, Verdict::NotReached | Verdict::NoEffect);
                 if outcome.run.succeeded() && had_effect && case.fault.can_be_parent() {
                     parents.push(Parent { case, calls: outcome.run.observations.calls });
@@ -196,12 +206,12 @@ impl<'o> Explorer<'o> {
         Ok(parents.into_iter().flatten().collect())
     }
 
-    /// Runs the set-up command, and then the command twice without faults. Returns `None` if there is nothing to
-    /// explore.
+    /// Runs the `--setup` command, which prepares the starting state, and then the user's command twice without faults.
+    /// Returns those two runs, or `None` if there is nothing to explore, with the reason in `self.result`.
     async fn run_baselines(&mut self, sessions: &mut [ExploreSession]) -> Result<Option<[CommandRun; 2]>, Failure> {
         let options = self.options;
 
-        // Prepare and save each session's starting state.
+        // Prepare and save each session's starting state. Switch to `--role` last, as the set-up may create the role.
         for session in &mut *sessions {
             let mut setup = None;
             if let Some(script) = &options.setup {
@@ -218,15 +228,17 @@ impl<'o> Explorer<'o> {
             }
         }
 
+        // Make the first run alone. It also fails if `--check`, a shell command that looks for harm after a run, does.
         output::print_stderr("keyrum: running the command twice without faults");
         let settings =
             RunSettings { timeout: options.timeout, check: options.check.as_deref(), ..RunSettings::default() };
         let has_failed = |run: &CommandRun| !run.succeeded() || run.failed_check.is_some();
-        // The last job's set-up has run most recently, in case the jobs overwrite each other's files.
+        // Use the last session: if the jobs' set-ups overwrite each other's files, the files now match that one.
         let first = sessions[sessions.len() - 1].run(&options.command, settings).await?;
         if has_failed(&first) {
             return Ok(self.fail_baseline(&first, "The command fails without any fault"));
         }
+        // A *set-up call* is one that the command marks as only preparing a test. Such calls are not in `calls`.
         if first.observations.calls.is_empty() {
             self.result.baseline = Baseline::NoCalls;
             self.result.reasons.push(
@@ -254,6 +266,7 @@ impl<'o> Explorer<'o> {
             return Ok(self.fail_baseline(failed, problem));
         }
 
+        // The baseline has passed. Any job's run can serve as the second one.
         let second = runs.swap_remove(0);
         self.result.baseline = Baseline::Passed;
         // A second run with at most half as many calls suggests that the command reused the work of the first run.
@@ -268,7 +281,7 @@ impl<'o> Explorer<'o> {
         Ok(Some([first, second]))
     }
 
-    /// Records that a run without faults failed, and returns `None`.
+    /// Records that a run without faults failed. Always returns `None`, for `run_baselines` to pass on.
     fn fail_baseline(&mut self, run: &CommandRun, problem: &str) -> Option<[CommandRun; 2]> {
         let (exit, output) = match (run.status, &run.failed_check) {
             (None, _) => ("it exceeded --timeout".to_owned(), &run.output),
@@ -280,7 +293,7 @@ impl<'o> Explorer<'o> {
         None
     }
 
-    /// Adds rows of cases that have not run yet.
+    /// Adds a row to the matrix for each call, with its cases not yet run. `record` fills them in.
     fn add_rows(&mut self, calls: &[Arc<PlannedCall>]) {
         let row = |call: &Arc<PlannedCall>| {
             let case = |fault: &Fault| Case {
@@ -325,7 +338,7 @@ impl<'o> Explorer<'o> {
             self.result.notes.push(note);
         }
 
-        // For each cause of a failed case, add the case to that cause's finding.
+        // For each cause of a failed case, add the case to that cause's finding. `findings` collects their numbers.
         let findings_before = self.result.findings.len();
         let mut findings = Vec::new();
         if outcome.verdict.status() == Status::Failed && !outcome.accepted {
@@ -337,6 +350,7 @@ impl<'o> Explorer<'o> {
             }
         }
 
+        // Fill in the case's cell. Its first finding is the one that gave it its verdict.
         if let Some(cell) = self.result.calls[row].cases.get_mut(&fault) {
             cell.verdict = outcome.verdict;
             cell.accepted = outcome.accepted;
@@ -345,6 +359,7 @@ impl<'o> Explorer<'o> {
             cell.took_ms = millis(run.duration);
         }
 
+        // Announce the findings that this case has created.
         for finding in &self.result.findings[findings_before..] {
             progress.clear();
             output::print_stderr(&format!("keyrum: finding {}: {}", finding.number, finding.title));
@@ -358,7 +373,7 @@ impl<'o> Explorer<'o> {
             _ => Vec::new(),
         };
 
-        // A check that prints the same lines has found the same harm, whichever call failed.
+        // Look for the finding. A `--check` that prints the same lines has found the same harm, whichever call failed.
         let existing = self.causes.iter().zip(&self.result.findings).position(|((other, _), finding)| {
             *other == cause || (!check_output.is_empty() && finding.check_output == check_output)
         });
@@ -382,8 +397,9 @@ impl<'o> Explorer<'o> {
             return index + 1;
         }
 
-        // The simplest fault, which sorts first, explains a finding, in whichever order the jobs finish. Advice about
-        // connection errors would mislead if a 503 fails the command too.
+        // Merge the case into the existing finding. The case with the simplest fault, which sorts first, supplies the
+        // description, in whichever order the jobs finish. For example, advice about connection errors would mislead if
+        // a 503 fails the command too.
         let (known_cause, known_fault) = &mut self.causes[index];
         let known = &mut self.result.findings[index];
         if *known_cause == cause && fault < *known_fault {
@@ -406,6 +422,7 @@ impl<'o> Explorer<'o> {
     ) -> Exploration {
         let result = &mut self.result;
         result.reasons.extend(stop_reason.map(str::to_owned));
+        // Also report the cases that neither passed nor clearly failed, unless the user has accepted them.
         for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached] {
             let cases = result.cases().filter(|(_, _, case)| case.verdict == verdict && !case.accepted).count();
             if cases > 0 {

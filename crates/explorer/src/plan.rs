@@ -1,20 +1,13 @@
 //! Decides which faults `keyrum lab explore` injects at which calls. The `driver` runs the resulting *cases*, each of
 //! which is one fault at one call.
 //!
-//! For example, a command calls Encrypt ten times in a loop. That is one *distinct call* with ten *occurrences*. The
-//! first gets every fault that applies, such as `throttle`, but not `error-after`, which is for writes. The second gets
-//! three lasting faults, in a row whose ID ends with `.2`. The other eight are *merged*, and get none.
+//! For example, the user's program (the *command*) calls Encrypt ten times in a loop. That is one *distinct call* with
+//! ten *occurrences*. The first gets every fault that applies, such as `throttle`, but not `error-after`, which is for
+//! writes. The second gets only `key-disabled`, `burst` and `outage`. The other eight are *merged*, and get none. Each
+//! occurrence with faults becomes a *row* of the report's *matrix*, which has a column for each fault.
 //!
 //! The first level of an exploration has the calls of two runs without faults (the *baseline*). The second level has
-//! the calls that appear only under a fault of the first level, their *parent*.
-//!
-//! - The *command* is the user's program, and the *check* is the shell command of `--check`, which runs after it.
-//! - A *row* is a line of the report's *matrix*, which has a column for each fault.
-//! - A call's *identity* recognizes it across runs by its Region, operation and stable parameters. Its *variant* tells
-//!   it apart from calls with the same identity, for example by its key. Its *shape* is both together, without the
-//!   write that the call depends on, so a retry has the shape of its call.
-//! - A *client* is one SDK client in the command. Its Region, access key, user agent and connection identify it.
-//! - A *position* counts all calls of a run, and an *index* counts the occurrences of one distinct call, both from 0.
+//! the calls that appear only in the run of a first-level case, their *parent*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +23,8 @@ use crate::identity::{CallIdentity, CallShape, ObservedCall, StableValues, short
 use crate::pattern::any_matches;
 use crate::properties::{Work, properties};
 
-/// The number of clients that are told apart only by their connections. A command may open one for every call.
+/// The maximum number of connections that count as separate SDK clients, which may be configured differently. There is
+/// a limit because a command may open a connection for every call.
 const CONNECTIONS_MAX: usize = 2;
 
 /// One fault at one call.
@@ -47,8 +41,9 @@ pub(crate) struct PlannedCall {
     pub(crate) id: String,
     /// A description that distinguishes the call from other calls of the same operation.
     pub(crate) detail: String,
+    /// Recognizes the call's occurrences in later runs.
     pub(crate) matcher: CallMatcher,
-    /// The number of calls that this one stands for, and that get no faults themselves.
+    /// The number of similar calls that this one stands for, and that get no faults themselves.
     pub(crate) merged: usize,
     /// The occurrence at which to inject the faults, counted from 1.
     pub(crate) nth: usize,
@@ -60,7 +55,7 @@ pub(crate) struct PlannedCall {
     pub(crate) succeeded: bool,
     /// Whether the command counts this call or injects its own fault into it, so that its cases are skipped.
     pub(crate) is_self_managed: bool,
-    /// The write that the `stale-read` fault hides from this call.
+    /// The earlier write that the `stale-read` fault hides from this call, as if it had not propagated yet.
     pub(crate) hidden_write: Option<CallIdentity>,
     /// The case without which the command does not make this call.
     pub(crate) parent: Option<PlannedCase>,
@@ -78,16 +73,18 @@ impl PlannedCall {
 pub(crate) struct Planner<'r> {
     baselines: [&'r [ObservedCall]; 2],
     options: &'r ExploreOptions,
+    /// The parameter values that both baseline runs share. Only these are used to recognize a call across runs.
     stable_values: Arc<StableValues>,
-    /// The shapes of the baseline's calls, and of those that `calls_after` has found since.
+    /// The shapes of the baseline's calls, and of those that `calls_after` has found since. A *shape* is what a call
+    /// has in common with its retries: its Region, operation, stable parameters, key and client.
     known: BTreeSet<CallShape>,
     /// The IDs that distinct calls have taken.
     ids: BTreeSet<String>,
-    /// The IDs of all calls that the options could have selected.
+    /// The IDs of all rows, selected or not, against which `selectors` detects a misspelled `--call` or `--exclude`.
     pub(crate) candidates: BTreeSet<String>,
-    /// The connections that get a silence, by Region, access key and user agent.
+    /// The connections that already have a `silence` case, by Region, access key and user agent.
     silenced: BTreeMap<[String; 3], BTreeSet<Option<u64>>>,
-    /// The keys that get a rotation, by the name that the command uses.
+    /// The keys that already have a `key-rotated` case, by alias, or else by key ID.
     rotated: BTreeSet<Option<String>>,
 }
 
@@ -107,7 +104,7 @@ impl<'r> Planner<'r> {
         }
     }
 
-    /// Returns the calls of the baseline, each with its number of successes in the run that has fewer.
+    /// Returns the shape of each baseline call, with its number of successes in the run that has fewer.
     pub(crate) fn usual_calls(&self) -> BTreeMap<CallShape, usize> {
         let mut successes: BTreeMap<CallShape, [usize; 2]> = BTreeMap::new();
         for (index, run) in self.baselines.iter().enumerate() {
@@ -126,6 +123,8 @@ impl<'r> Planner<'r> {
         for call in distinct_calls(self.baselines, &self.stable_values, self.options.repeats) {
             self.ids.insert(call.id.clone());
             let mut rows = self.plan_occurrences(&call);
+            // The first row stands for the occurrences without a row, and for the `omitted_variants`: calls that differ
+            // only in a detail such as the key, and were too many to explore.
             let merged = call.positions.len() + call.omitted_variants - rows.len();
             if let Some(first) = rows.first_mut() {
                 first.merged = merged;
@@ -137,13 +136,15 @@ impl<'r> Planner<'r> {
 
     /// Returns a row for each occurrence of a call that gets faults of its own.
     fn plan_occurrences(&mut self, call: &DistinctCall<'_>) -> Vec<PlannedCall> {
-        // Put the self-managed occurrences last, because their cases are skipped.
+        // `call.positions` lists where the occurrences are among all calls of the run, and an `index` selects one of
+        // them. Put those last that the command counts or injects its own faults into, because their cases are skipped.
         let exchange_of = |index: usize| &call.run[call.positions[index]].exchange;
         let mut order: Vec<usize> = (0..call.positions.len()).collect();
         order.sort_by_key(|index| exchange_of(*index).is_self_managed);
         let first = exchange_of(order[0]);
 
-        // A failure in the middle of a loop can leave other harm than one at its start.
+        // A failure in the middle of a loop can do different harm than one at its start. Explore that for cryptographic
+        // calls, and for all calls if the user has a `--check` command that looks for harm.
         let explores_middle =
             self.options.check.is_some() || properties(call.matcher.identity.operation).is_cryptographic();
 
@@ -152,11 +153,13 @@ impl<'r> Planner<'r> {
         let mut connections = BTreeSet::new();
         for (repetition, index) in (1..).zip(order) {
             let exchange = exchange_of(index);
-            // Another connection within one test is another client, which may be configured differently.
+            // Another connection within the first occurrence's test is another client. This also records the
+            // connection, so the first occurrence takes one of the `CONNECTIONS_MAX` places.
             let is_new_client = connections.len() < CONNECTIONS_MAX
                 && exchange.test_start == first.test_start
                 && connections.insert(connection(call.run, call.positions[index]));
 
+            // The first occurrence always gets a row. From a later self-managed one on, all the rest are self-managed.
             let (suffix, only): (_, &[Fault]) = match repetition {
                 1 => (String::new(), &Fault::ALL),
                 _ if exchange.is_self_managed => break,
@@ -187,11 +190,13 @@ impl<'r> Planner<'r> {
         let mut planned = Vec::new();
         let succeeded = run.iter().enumerate().filter(|(_, call)| call.exchange.succeeded);
         for (position, call) in succeeded {
+            // Skip a call that the baseline, an earlier parent or this run has already made.
             if !self.known.insert(self.stable_values.shape(call)) {
                 continue;
             }
 
-            // Give the call an ID, with its variant's hash as a suffix if the plain ID is taken.
+            // Give the call an ID. The plain ID comes from its *identity*: its Region, operation and stable parameters.
+            // If that is taken, append a short hash of its *variant*, the finer details such as its key.
             let identity = self.stable_values.identify(call);
             let variant = self.stable_values.variant(call);
             let mut id = identity.id();
@@ -215,9 +220,10 @@ impl<'r> Planner<'r> {
         planned
     }
 
-    /// Plans the occurrence of a call with this index, with at most the faults in `only`. Returns `None` if the options
-    /// leave it without a case.
+    /// Returns the row of the occurrence at `call.positions[index]`, with `suffix` after its ID and at most the faults
+    /// in `only`. Returns `None` if the options leave it without a case.
     fn plan(&mut self, call: &DistinctCall<'_>, index: usize, suffix: &str, only: &[Fault]) -> Option<PlannedCall> {
+        // Apply `--call` and `--exclude`.
         let options = self.options;
         let id = format!("{}{suffix}", call.id);
         self.candidates.insert(id.clone());
@@ -229,10 +235,12 @@ impl<'r> Planner<'r> {
         let run = call.run;
         let position = call.positions[index];
         let observed = &run[position];
-        // An excluded write counts as set-up, and has propagated before the test begins.
+        // Find the write that a stale read could hide, such as the CreateAlias before a call by that alias. A write
+        // that `--exclude` names counts as set-up, which has propagated before the test begins.
         let hidden_write = observed.depends_on.map(|(write, _)| &run[write]).filter(|write| !self.is_excluded(write));
 
-        // Keep the selected faults that apply. A silence or rotation that is kept here is used up for later calls.
+        // Keep the selected faults that apply, as `Fault::description` explains them. `claim_silence` and `can_change`
+        // also record a `silence` or `key-rotated` that is kept, so that later calls do not get it again.
         let mut faults = only.to_vec();
         faults.retain(|fault| {
             options.selects(*fault)
@@ -243,11 +251,14 @@ impl<'r> Planner<'r> {
                     | Fault::Burst
                     | Fault::Slow
                     | Fault::Outage => true,
+                    // This variant of `Outage` resets connections instead of answering with status 503.
                     Fault::OutageRefused => options.check.is_some() || any_matches(&options.must_fail_over, &id),
                     Fault::ErrorAfter => observed.summary.operation.is_write(),
                     Fault::StaleRead => hidden_write.is_some(),
+                    // The call must start a temporary state, such as `Creating`, that the fault can prolong.
                     Fault::SlowTransition => properties(observed.summary.operation).starts_transition,
                     Fault::SessionExpired => uses_own_session(run, position),
+                    // The response must be a page of a list, which the fault can empty.
                     Fault::ShortPage => observed.exchange.has_items,
                     Fault::Silence => !observed.exchange.is_self_managed && self.claim_silence(run, position),
                     Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::KeyDisabled => {
@@ -277,31 +288,35 @@ impl<'r> Planner<'r> {
         any_matches(&self.options.exclude, &self.stable_values.identify(call).id())
     }
 
-    /// Gives a call the one silence of its client. Returns false if an earlier call already has it.
+    /// Reserves the `silence` fault, in which no response ever comes, for a call. It is slow and tests a client's
+    /// timeout, so each SDK client gets it once. Returns false if an earlier call of this client already has it.
     fn claim_silence(&mut self, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position];
         let client = [&call.summary.region, &call.summary.access_key, &call.agent].map(String::clone);
         let connections = self.silenced.entry(client).or_default();
-        // Connections can be compared only within one run.
+        // A connection's number means something only within one run, so only the first baseline run may add a second.
         let is_comparable = std::ptr::eq(run, self.baselines[0]);
         let limit = if is_comparable { CONNECTIONS_MAX } else { 1 };
         connections.len() < limit && connections.insert(connection(run, position))
     }
 
-    /// Returns whether a fault in which an operator changes a key or alias applies to a call. No operator moves an
-    /// alias, rotates a key or moves a primary if the command *manages* such things, by calling their operations.
-    /// Each key gets only one rotation, which this function records.
+    /// Returns whether a fault in which a simulated operator changes a key or alias applies to the call at `position`
+    /// in `run`. Each key gets only one rotation, which this function records.
     fn can_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position].summary;
+        // `row` describes the operation. It is a row of the `properties` table, not of the matrix.
         let row = properties(call.operation);
+        // A command that calls the operations for aliases, rotation or primaries *manages* such things itself, so no
+        // operator would change them.
         let manages = |is_match: fn(ApiAction) -> bool| {
             run.iter().any(|other| is_match(other.summary.operation) && !self.is_excluded(other))
         };
         let uses_key = row.uses_key();
-        // Only a later call or the check can notice a change that follows the call.
+        // Only a later call or the `--check` command can notice a change that follows the call.
         let is_noticeable = position + 1 < run.len() || self.options.check.is_some();
 
         match fault {
+            // A call that `Reverses` an earlier one, such as Decrypt, needs the old key and so notices the move itself.
             Fault::AliasMoved => {
                 call.alias.is_some()
                     && (uses_key || matches!(row.work, Work::DescribesKey | Work::ExportsKey))
@@ -327,13 +342,15 @@ impl<'r> Planner<'r> {
     }
 }
 
-/// Returns whether a call uses a session that the command may have assumed itself, and could therefore renew.
+/// Returns whether a call uses a role session that the command may have assumed itself, and could therefore renew. The
+/// access keys of temporary credentials start with `ASIA`.
 fn uses_own_session(run: &[ObservedCall], position: usize) -> bool {
     let has_assumed = run[..position].iter().any(|call| properties(call.summary.operation).work == Work::AssumesRole);
     has_assumed && run[position].summary.access_key.starts_with("ASIA")
 }
 
-/// Returns the connection of a call, if it identifies a client. A client with concurrent calls has several.
+/// Returns the connection of a call, if it identifies a client. It does not if any calls of the run overlap, because
+/// one client then opens several connections.
 fn connection(run: &[ObservedCall], position: usize) -> Option<u64> {
     let is_sequential = || !run.iter().any(|call| call.exchange.overlaps);
     run[position].exchange.connection.filter(|_| is_sequential())

@@ -1,10 +1,10 @@
-//! Converts policy statements and grants to one form, the *rule*. The failover check reads the values in a rule's
-//! conditions to choose the requests that it tries in each Region.
+//! Converts policy statements and grants to one form, the *rule*. `keyrum failover check` finds the requests that would
+//! fail if they moved to another Region. It reads the values in a rule's conditions to choose which requests to try.
 //!
 //! For example, a grant of Decrypt with the constraint `EncryptionContextSubset: {"tenant": "a"}` becomes an Allow rule
 //! with one [`Condition`]: `StringEquals` of `kms:EncryptionContext:tenant` and `a`. A statement with that condition
-//! looks alike, so the `derive` module chooses requests for both in one way. A rule decides nothing: the authorizer
-//! does.
+//! yields the same `Condition`, so the `derive` module chooses requests for both in one way. A rule only suggests
+//! requests. Whether one is allowed is decided by the real authorizer, `keyrum_authz`.
 //!
 //! The `side` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
 
@@ -21,12 +21,13 @@ use serde_json::Value;
 
 use crate::report::Place;
 
-/// A set of policy actions, with one bit for each [`GrantOperation`].
+/// A set of policy actions, such as `kms:Decrypt`, with one bit for each. [`GrantOperation`] names the actions for
+/// statements too, because it has all that the check needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Operations(u32);
 
 impl Operations {
-    /// Returns the cryptographic actions, and GetPublicKey.
+    /// Returns all actions that the check examines: the cryptographic ones, and GetPublicKey.
     pub(crate) fn all() -> Self {
         use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
         Self::from_iter(GrantOperation::ALL.iter().copied()) - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
@@ -104,9 +105,9 @@ pub(crate) enum Layer {
 pub(crate) struct Condition {
     /// The operator as written, such as `ForAnyValue:StringNotLike`.
     pub(crate) operator: String,
-    /// The condition key as written.
+    /// The condition key as written, for display.
     pub(crate) name: String,
-    /// The condition key in lowercase.
+    /// The condition key in lowercase, for comparison, because IAM ignores its case.
     pub(crate) key: String,
     pub(crate) values: Vec<String>,
 }
@@ -116,7 +117,7 @@ impl Condition {
         Self { operator: operator.to_owned(), name: name.to_owned(), key: name.to_ascii_lowercase(), values }
     }
 
-    /// Returns whether the operator's name contains a lowercase word, such as `not`.
+    /// Returns whether the operator's name contains `word` in any case, as `StringNotLike` contains `not`.
     pub(crate) fn operator_has(&self, word: &str) -> bool {
         let mut windows = self.operator.as_bytes().windows(word.len());
         windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
@@ -128,17 +129,18 @@ impl Condition {
     }
 }
 
-/// The statement or grant that a rule presents.
+/// The statement or grant from which a rule was made.
 pub(crate) enum Body {
     Statement(Box<Statement>),
     Grant(Arc<Grant>),
 }
 
-/// A statement or a grant that covers a cryptographic action.
+/// A statement or a grant that covers at least one of [`Operations::all`].
 pub(crate) struct Rule {
     pub(crate) body: Body,
     pub(crate) layer: Layer,
     pub(crate) is_deny: bool,
+    /// The examined actions that the rule covers.
     pub(crate) operations: Operations,
     pub(crate) conditions: Vec<Condition>,
     /// The entries of `Resource`, or `None` if there is no such element.
@@ -146,12 +148,12 @@ pub(crate) struct Rule {
     /// The key IDs in `resources`, or `None` unless every entry ends with one. With this set, `may_cover` can exclude a
     /// key without scanning a long list, which would take quadratic time over all keys.
     key_ids: Option<HashSet<KeyId>>,
-    /// The lowercase condition keys that the statement uses as policy variables.
+    /// The lowercase names of the policy variables in the conditions and resources, such as `aws:username`.
     pub(crate) variables: Vec<String>,
     /// Whether `Resource` or `NotResource` has a policy variable.
     pub(crate) has_variable_resource: bool,
-    /// A number from the [`Interner`]. Rules share it if they have the same effect on the principals and resources that
-    /// they cover.
+    /// A number from the [`Interner`] that rules share if they differ at most in their principals and resources, as a
+    /// statement and its copy in another Region do. It covers the actions and conditions, not just IAM's `Effect`.
     pub(crate) effect_id: usize,
     /// The resource that holds the rule, and for a statement its position in the policy.
     pub(crate) place: Place,
@@ -160,7 +162,7 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
-    /// Returns the rules of the policy at `place`, whose name in a sentence is `title`.
+    /// Returns the rules of the policy at `place`, whose name in a sentence is `title`. An invalid policy has none.
     pub(crate) fn of_policy(
         policy: &StoredPolicy,
         layer: Layer,
@@ -168,12 +170,14 @@ impl Rule {
         title: &str,
         interner: &Interner,
     ) -> Vec<Rc<Self>> {
+        // Each examined operation with its action name in lowercase, such as `kms:decrypt`.
         static ACTIONS: LazyLock<Vec<(GrantOperation, String)>> = LazyLock::new(|| {
             let with_action = |operation| (operation, format!("kms:{operation}").to_ascii_lowercase());
             Operations::all().iter().map(with_action).collect()
         });
 
-        // The parsed statements do not show their values, so read those from the JSON.
+        // Parse the policy twice. The authorizer's statements can match actions and resources, but do not expose their
+        // conditions and values, which come from the plain JSON. `index` pairs the two forms of a statement.
         let parsed = policy.parsed(match layer {
             Layer::Key => PolicyKind::Key,
             Layer::Identity => PolicyKind::Identity,
@@ -183,13 +187,15 @@ impl Rule {
 
         let mut rules = Vec::new();
         for (index, statement) in parsed.iter().flat_map(|policy| policy.statements()).enumerate() {
+            // Skip a statement that covers no examined action.
             let covered = ACTIONS.iter().filter(|(_, action)| statement.covers_action(action));
             let operations = Operations::from_iter(covered.map(|(operation, _)| *operation));
             if operations.is_empty() {
                 continue;
             }
 
-            // `effect` has all that decides the statement's effect, except its principals and resources.
+            // Build the rule. `effect` is the text behind `effect_id`. It includes the policy's `Version`, which
+            // decides whether `${...}` is a variable or literal text.
             let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
             let is_deny = statement.is_deny();
             let condition_json = json["Condition"].to_string();
@@ -217,12 +223,13 @@ impl Rule {
         rules
     }
 
-    /// Returns the rule of a grant, or `None` if it allows no cryptographic action.
+    /// Returns the rule of a grant, or `None` if it allows none of [`Operations::all`].
     pub(crate) fn of_grant(grant: &Arc<Grant>, key_arn: &str, interner: &Interner) -> Option<Rc<Self>> {
         let constraints = &grant.terms.constraints;
         let operations = Operations::from_iter(grant.terms.operations.iter().copied()) & Operations::all();
 
-        // Write the constraints as the conditions that a statement would have.
+        // Write the constraints as the conditions that a statement would have. Both kinds of context constraint require
+        // their pairs, and `EncryptionContextEquals` also forbids any other context key.
         let equals = |name: &str, value: &String| Condition::new("StringEquals", name, vec![value.clone()]);
         let pairs = constraints.context_equals.iter().chain(&constraints.context_subset).flatten();
         let mut conditions =
@@ -242,6 +249,7 @@ impl Rule {
             key_ids: None,
             variables: Vec::new(),
             has_variable_resource: false,
+            // The issuer, the account that created the grant, affects whether the grantee needs its own permission too.
             effect_id: interner.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
             place: Place::of(key_arn),
             title: match &grant.terms.name {
@@ -259,7 +267,8 @@ impl Rule {
         }
     }
 
-    /// Returns false if the rule's resources exclude a key, whatever values its policy variables have.
+    /// Returns false if the rule's resources exclude the KMS key with this ID and ARN, whatever values its policy
+    /// variables have. A grant has no resources, and excludes none.
     pub(crate) fn may_cover(&self, id: KeyId, key_arn: &str) -> bool {
         self.key_ids.as_ref().is_none_or(|ids| ids.contains(&id))
             && self.statement().is_none_or(|statement| statement.may_cover_resource(key_arn))
@@ -279,8 +288,8 @@ fn key_id_in(resource: &Value) -> Option<KeyId> {
 
 /// Returns the conditions in the JSON of a statement, which is null if it could not be read.
 fn conditions_of(statement: &Value) -> Vec<Condition> {
-    // The authorizer's parser accepts a few documents that `serde_json` rejects. Substitute a numeric condition on an
-    // unknown key, which the check cannot decide, so that it reports the result as unchecked instead of ok.
+    // The authorizer's parser accepts a few documents that `serde_json` rejects. Substitute a made-up condition. The
+    // failover check cannot decide a numeric condition on an unknown key, so it reports "unchecked" instead of "ok".
     if statement.is_null() {
         return vec![Condition::new("NumericEquals", "an unreadable condition", Vec::new())];
     }

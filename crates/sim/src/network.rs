@@ -5,15 +5,13 @@
 //! The bytes of one write pass through these stages:
 //!
 //! 1. The sender's `SimStream` counts them, and adds them to a checksum, which must be equal for equal runs.
-//! 2. `tcp` carries them to the receiver after the link's latency, unless a partition drops or holds them.
+//! 2. `tcp` carries them to the receiver after the link's latency, unless a partition drops them or holds them back.
 //! 3. At the receiver, `inbound` applies packet loss, duplication and reordering.
 //! 4. The receiver's `SimStream` enforces bandwidth limits, with the same code as `keyrum fault bandwidth`.
 //!
-//! `link_faults` configures the stages with a `LinkEffect` for each active fault. `EffectCounts` is something else: it
-//! counts how often each fault has acted on traffic, because a fault that never did has tested nothing.
-//!
-//! A *link* is the path between two hosts, a *segment* is the data of one write, and a *frame* is a whole RPC or
-//! response between nodes. A fault is identified by its *number*, which is its index in the run's list of faults.
+//! A *link* is the path between two hosts, and a *segment* is the data of one write. A fault is identified by its
+//! *number*, which is its index in the run's list of faults. `link_faults` translates the active faults into the
+//! `LinkEffect`s that configure these stages.
 
 mod arrow_recorder;
 pub(crate) mod certificates;
@@ -57,11 +55,16 @@ pub(crate) struct SharedNetwork {
     limits: Mutex<Limits>,
     /// Decides which data is lost, duplicated or reordered.
     rng: Mutex<SeededRng>,
+    /// How often each fault has acted on traffic, because one that never did has tested nothing. Unlike `link_effects`,
+    /// this only counts, and configures nothing.
     effects: EffectCounts,
+    /// Records who sent which message when, if the run asks for that.
     pub(crate) message_recorder: MessageRecorder,
-    /// Whether TLS encrypts the traffic between nodes. If so, its frames are not duplicated, reordered or recorded.
+    /// Whether TLS encrypts the traffic between nodes. If so, the *frames* (whole RPCs and responses) cannot be
+    /// recognized, and are not duplicated, reordered or recorded.
     pub(crate) uses_tls: AtomicBool,
-    /// The hosts whose traffic has bytes that no seed controls. The checksum covers only the times of their segments.
+    /// The hosts that send bytes which differ between runs of one seed, such as the random padding of imported key
+    /// material. The checksum covers the times and hosts of their segments, but not the contents.
     pub(crate) unseeded_hosts: Mutex<Vec<String>>,
     /// The latest half-open fault of each pair of hosts, by `host_pair`.
     half_open: Mutex<BTreeMap<(String, String), HalfOpenFault>>,
@@ -81,7 +84,8 @@ fn host_pair(a: &str, b: &str) -> (String, String) {
 /// The active effects and their fault numbers, by sender and then by receiver.
 type LinkEffects = BTreeMap<String, BTreeMap<String, Vec<(usize, LinkEffect)>>>;
 
-/// The active bandwidth limits, by sender, receiver and fault.
+/// The state of each active `LinkEffect::Limited`, by sender, receiver and fault number. All connections of a link
+/// share it.
 type Limits = BTreeMap<(String, String, usize), Arc<LinkLimit>>;
 
 /// Counters over a whole run.
@@ -90,11 +94,12 @@ pub(crate) struct TrafficCounts {
     pub(crate) segments: u64,
     /// The number of bytes that the checksum covers.
     pub(crate) bytes: u64,
-    /// The number of segments and connection attempts that a partition dropped.
+    /// The number of segments and connection attempts that met `LinkEffect::Dropped`. `LinkEffect::Lost` does not
+    /// count.
     pub(crate) lost: u64,
     /// The part of `lost` that was sent between nodes of different Regions.
     pub(crate) lost_between_regions: u64,
-    /// The number of segments sent into a link that holds its traffic.
+    /// The number of segments and connection attempts that met `LinkEffect::Held`.
     pub(crate) held: u64,
     pub(crate) checksum: Checksum,
 }
@@ -102,13 +107,13 @@ pub(crate) struct TrafficCounts {
 /// The effect of a fault on one direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkEffect {
-    /// Traffic is dropped.
+    /// A partition drops all traffic.
     Dropped,
     /// Traffic arrives once the fault is cleared.
     Held,
     /// Traffic has a higher latency.
     Slow,
-    /// This many of a million segments must be retransmitted.
+    /// Packet loss: this many of a million segments arrive late, after a retransmission.
     Lost(u64),
     /// This percentage of RPCs and responses arrives twice.
     Duplicated(u64),
@@ -169,7 +174,8 @@ impl SharedNetwork {
         lock(&self.half_open).insert(host_pair(a, b), HalfOpenFault { number: fault, since_ms: now_ms });
     }
 
-    /// Returns the fault that has made a connection half-open, if any.
+    /// Returns the number of the fault that has made a connection half-open. Only one opened before the fault is
+    /// affected.
     fn half_open_fault(&self, a: &str, b: &str, opened_ms: u64) -> Option<usize> {
         let half_open = lock(&self.half_open);
         if half_open.is_empty() {
@@ -179,7 +185,8 @@ impl SharedNetwork {
         (opened_ms < fault.since_ms).then_some(fault.number)
     }
 
-    /// Adds a segment to the counters and the checksum, and counts an effect for the faults that drop, hold or slow it.
+    /// Adds a segment to the counters and the checksum, and counts it for the faults that drop, hold or slow it. This
+    /// is only bookkeeping: `tcp` carries those faults out.
     fn record_segment(&self, ms: u64, from: &str, to: &str, bytes: &[u8]) {
         let mut counts = lock(&self.counts);
         counts.segments += 1;
@@ -196,7 +203,8 @@ impl SharedNetwork {
             return;
         };
 
-        // Only the most severe effect counts: dropping, then holding, then slowing.
+        // Count the segment only for the most severe kind of fault: dropping, then holding, then slowing. `Slow` is the
+        // fallback, and matches no fault below if the link is not slow either.
         let has = |effect| link_effects.iter().any(|(_, active)| *active == effect);
         let most_severe = if has(LinkEffect::Dropped) {
             counts.lost += 1;
@@ -223,7 +231,7 @@ impl SharedNetwork {
         !is_encrypted && !has_unseeded_host
     }
 
-    /// Returns the loss, duplication and reordering faults on one direction of a link.
+    /// Returns the loss, duplication and reordering faults on one direction of a link. Of two of a kind, the last wins.
     fn inbound_faults(&self, from: &str, to: &str) -> InboundFaults {
         let mut faults = InboundFaults::default();
         let links = lock(&self.link_effects);
@@ -239,7 +247,7 @@ impl SharedNetwork {
         faults
     }
 
-    /// Returns the faults that limit one direction of a link, and their limits.
+    /// Returns the numbers of the faults that limit the bandwidth in one direction of a link, and their limits.
     fn limits(&self, from: &str, to: &str) -> (Vec<usize>, Vec<Arc<LinkLimit>>) {
         lock(&self.limits)
             .iter()
@@ -248,7 +256,7 @@ impl SharedNetwork {
             .unzip()
     }
 
-    /// Passes incoming bytes to `inbound`, and counts the effects of its faults.
+    /// Passes incoming bytes to `inbound`, and counts each time that a fault acts on them.
     fn receive(&self, inbound: &mut Inbound, bytes: &[u8], faults: InboundFaults) {
         let effective_faults = inbound.receive(bytes, faults, Instant::now(), &mut lock(&self.rng));
         for fault in effective_faults {
@@ -298,6 +306,7 @@ impl Network for SimNetwork {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         Box::pin(async move {
             let (peer, port) = host_and_port(addr)?;
+            // Record the attempt as a segment with placeholder bytes, so that a partition which blocks it has acted.
             self.shared.record_segment(self.time.ms(), &self.host, peer, b"connect");
             let stream = self.shared.tcp.connect(&self.host, peer, port).await?;
             self.shared.message_recorder.record_connect((stream.local_addr, stream.peer_addr));
@@ -349,6 +358,7 @@ struct SimStream {
     host: Arc<str>,
     peer: Arc<str>,
     network: Arc<SharedNetwork>,
+    /// When this end was opened, which decides whether a half-open fault affects it.
     opened_ms: u64,
     time: SimTime,
 }
@@ -371,6 +381,7 @@ impl AsyncRead for SimStream {
     /// `throttle` applies the bandwidth limits.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        // A half-open connection never delivers again, so no waker is needed. Only the reader's own timeout helps it.
         if this.half_open_fault().is_some() {
             return Poll::Pending;
         }
@@ -379,8 +390,8 @@ impl AsyncRead for SimStream {
         let is_undisturbed = faults == InboundFaults::default() && this.inbound.is_empty();
         let (limiting_faults, limits) = this.network.limits(&this.peer, &this.host);
 
-        // Without faults or buffered data, read directly. Traffic between nodes always goes through `inbound`, which
-        // must follow the frame boundaries in case a fault begins later.
+        // Without faults or buffered data, read directly. Unencrypted traffic between nodes (`between_nodes`) always
+        // goes through `inbound`, which must know where each RPC starts in case a fault begins later.
         if is_undisturbed && limits.is_empty() && this.throttled.is_empty() && !this.inbound.between_nodes {
             let before = buf.filled().len();
             let polled = this.stream.poll_read(cx, buf);
@@ -388,8 +399,11 @@ impl AsyncRead for SimStream {
             return polled;
         }
 
+        // The bytes flow from `stream` through `inbound` and `throttled` to `buf`. Try the stage nearest to the reader
+        // first, and start over whenever bytes have moved forward.
         loop {
-            // Return as many of the throttled bytes as the bandwidth limits allow.
+            // Return as many of the throttled bytes as the bandwidth limits allow. Each byte counts as one action of
+            // the limiting faults.
             if !this.throttled.is_empty() {
                 let now = Duration::from_millis(this.time.ms());
                 let allowed = ready!(this.throttle.poll_allowance(cx, &limits, this.throttled.len(), now));
@@ -403,7 +417,8 @@ impl AsyncRead for SimStream {
             }
 
             // Take the bytes that are due from `inbound`. Under a bandwidth limit, they must pass the throttle first.
-            // An error means that nothing is due, and holds the time at which delayed data will be, if there is any.
+            // `Err(Some(time))` means that data is delayed until then, and `Err(None)` that no data is waiting, which
+            // is the end of the file if the sender has closed the stream.
             let due_at = match this.inbound.read_due(buf.remaining(), Instant::now()) {
                 Ok(bytes) if !limits.is_empty() && !bytes.is_empty() => {
                     this.throttled = bytes;
@@ -437,7 +452,8 @@ impl AsyncRead for SimStream {
                 }
             }
 
-            // Nothing has arrived either. If data is delayed, set a timer for the time at which it is due.
+            // Nothing has arrived either. If data is delayed, set a timer for the time at which it is due. Keep the
+            // timer, because dropping it would cancel the wake-up. If it has already expired, start over.
             let Some(until) = due_at else {
                 return Poll::Pending;
             };

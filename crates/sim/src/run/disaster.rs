@@ -1,18 +1,18 @@
 //! The last phase of a simulated run with a *disaster*: a Region loses data while clients send requests, and a
 //! simulated operator follows the recovery guide, `docs/guides/recovery.md`.
 //!
-//! The main loop calls `run_disaster` if the run has passed so far. The *victim* is the Region that the disaster
-//! strikes, and the *remaining* Regions are those that exist afterwards. For example, in a `log-loss` one node of the
-//! victim is switched off, the others keep acknowledging writes, and then those others are destroyed. The survivor
-//! becomes the Region's only node, without those writes. The operator must *reconcile* it with the other Regions, which
-//! may have received some of them. In a `region-loss`, all of the victim's nodes are destroyed, and the operator
-//! removes the Region from the cluster.
+//! There are two disasters, each of which strikes one Region, the *victim*:
 //!
-//! A disaster loses acknowledged writes, so it happens only after the run's other checks. Its own checks are the
-//! guide's promises: the members (the primary and the replicas) of every multi-Region key agree, surviving key material
-//! is kept, and ciphertexts still decrypt.
+//! - In a `log-loss`, one node of the victim is switched off, the others keep acknowledging writes, and then those
+//!   others are destroyed. That one node, the *survivor*, becomes the Region's only node, without those writes. The
+//!   operator must *reconcile* its multi-Region keys with the other Regions, which may have received some of the
+//!   writes.
+//! - In a `region-loss`, all of the victim's nodes are destroyed, and the operator removes the Region from the cluster.
 //!
-//! A `Finding` reports a violated check, and fails the run. Regions are identified by their indexes.
+//! A disaster loses acknowledged writes, so the main loop calls `run_disaster` only after the run's other checks have
+//! passed. Its own checks are the guide's promises: the members (the primary and the replicas) of every multi-Region
+//! key agree, key material that outlived the disaster is kept, and ciphertexts still decrypt. A violation is returned
+//! as a `Finding`, which fails the run.
 
 mod load;
 
@@ -40,6 +40,7 @@ use crate::operator::admin;
 use crate::{Disaster, cluster};
 use load::Load;
 
+/// The name of the check in findings, and of this phase's random number stream.
 const CHECK: &str = "disaster";
 
 /// The time limit of each stage of the recovery, in simulated milliseconds. The operator gives up on a stalled key
@@ -54,7 +55,8 @@ fn failure(message: impl std::fmt::Display) -> Finding {
     Finding::new(CHECK, message)
 }
 
-/// Returns the material of every multi-Region key in these states, including pending rotations.
+/// Returns the key ID and material ID of each material of every multi-Region key in these Regions' states, including
+/// that of pending rotations.
 fn materials(states: &[Arc<State>]) -> BTreeSet<(KeyId, MaterialId)> {
     let mut all = BTreeSet::new();
     for (id, members) in families::members(states.iter().map(|state| &**state), account()) {
@@ -72,9 +74,11 @@ impl Run {
     /// Injects the disaster into a Region that the seed chooses, runs the recovery procedure, and checks the result.
     pub(crate) fn run_disaster(&mut self, disaster: Disaster, seed: u64) -> Result<(), Finding> {
         let mut rng = SeededRng::new(seed, CHECK);
+        // Regions are identified by index. `roster` lists each Region's current nodes, unlike the glossary's roster.
         let victim = rng.index(self.roster.region_count());
 
-        // Start the clients, and let the disaster strike one or two seconds later.
+        // Start the clients (the *load*) on the operator's machine, and let the disaster strike one or two seconds
+        // later. `drop` discards only the channel of the task's result, so the clients keep running.
         let host = ClientHost::new(self.operator.world.clone(), self.cluster_map.clone());
         let load = Load::new(seed, self.roster.clone(), victim, host);
         drop(self.operator.start(&mut self.hosts, load.clone().run()));
@@ -88,18 +92,21 @@ impl Run {
             }
         }
 
-        // Wait until the remaining Regions have leaders, and tell the clients that these Regions will lose nothing
-        // more. Let the clients continue, and then record which material survived.
+        // Wait until the *remaining* Regions have leaders. They include the victim after a `log-loss`. Then tell the
+        // clients that what these Regions acknowledge from now on will not be lost.
         let is_remaining = |region: &usize| disaster == Disaster::LogLoss || *region != victim;
         let remaining: Vec<usize> = (0..self.roster.region_count()).filter(is_remaining).collect();
         self.wait_for(STAGE_LIMIT_MS, |run| run.leader_states(&remaining))?;
         load.mark_durable(&remaining);
+
+        // Let the clients continue, and then record which material still exists. The recovery must keep all of it.
         self.advance_by(rng.between(200, 4_000));
         let states_before = self.wait_for(STAGE_LIMIT_MS, |run| run.leader_states(&remaining))?;
         self.trace_keys("before the recovery", &states_before);
         let surviving_materials = materials(&states_before);
 
-        // Start the recovery while the clients still run, and interrupt it at a random time. Then stop the clients.
+        // Start the recovery while the clients still run, and interrupt it at a random time, to test that it can be
+        // repeated. The result of this attempt does not matter. Then stop the clients.
         let time_limit = Duration::from_millis(rng.between(20, 1_500));
         let first_attempt = self.recovery(disaster, victim, &remaining);
         let has_finished =
@@ -116,7 +123,7 @@ impl Run {
         self.trace_keys("after the recovery", &self.leader_states(&remaining).unwrap_or_default());
         self.check_recovered_keys(&remaining, &surviving_materials)?;
 
-        // Check that the clients' ciphertexts still decrypt.
+        // Check that the clients' ciphertexts still decrypt. The first `?` is for a timeout, the second for a failure.
         let decrypted = self.run_as_operator(load.decrypt_all(remaining))?.map_err(failure)?;
         self.metrics.decrypted += decrypted;
         self.trace.line("run", format_args!("{decrypted} decryptions succeeded after the {disaster}"));
@@ -132,14 +139,15 @@ impl Run {
         let states = self.wait_for(SETTLE_LIMIT_MS, |run| {
             let states = run.leader_states(remaining)?;
             let members = families::members(states.iter().map(|state| &**state), account());
-            // Check the invariants that always hold, such as at most one primary, and then that the members agree.
+            // `check_cut` checks the invariants that always hold, such as at most one primary. `check_quiescent` checks
+            // that the members agree, which may take until the last messages between Regions have arrived.
             families::check_cut(&members).and_then(|()| families::check_quiescent(&members))?;
             Ok(states)
         })?;
         let recovered_materials = materials(&states);
 
-        // A key whose deletion waiting period ends during the recovery is deleted with its material, which is not a
-        // loss.
+        // Look for material that is missing from a key which still exists. A key whose deletion waiting period ends
+        // during the recovery is deleted with its material, which is not a loss.
         let exists = |key: &KeyId| recovered_materials.iter().any(|(id, _)| id == key);
         let mut missing = surviving_materials.difference(&recovered_materials);
         if let Some((key, material)) = missing.find(|(key, _)| exists(key)) {
@@ -150,7 +158,7 @@ impl Run {
 
     /// Lets one node of a Region fall behind, destroys the others, and restarts that node as a Raft group of one.
     fn lose_log(&mut self, region: usize, rng: &mut SeededRng) -> Result<(), Finding> {
-        // Prefer a survivor with an undamaged disk, and among those a follower.
+        // Prefer a survivor whose disk no earlier fault has damaged, and among those a follower.
         let nodes = self.roster.nodes_in(region);
         let leader = self.leader_of(region);
         let preference = |location: &NodeLocation| {
@@ -160,13 +168,15 @@ impl Run {
         };
         let survivor = nodes.iter().copied().max_by_key(preference).expect("a Region has nodes");
 
+        // The others keep acknowledging writes for a while, which the survivor misses.
         self.power_off(survivor);
         self.advance_by(rng.between(50, 2_500));
         for location in nodes.into_iter().filter(|location| *location != survivor) {
             self.destroy(location);
         }
 
-        // Rewrite the survivor's stored membership while it is down, and then start it.
+        // Rewrite the survivor's stored membership while it is down, and then start it. `regions` are those that may
+        // have received messages which the survivor's log lacks, and that can be any Region.
         let host = survivor.host();
         let disk = self.machine(survivor).disk.borrow().shared();
         let cannot_force_quorum =
@@ -197,7 +207,7 @@ impl Run {
         self.roster.remove(location);
     }
 
-    /// Returns the state of each Region's leader.
+    /// Returns the state of each Region's leader, or a finding if a Region has none.
     fn leader_states(&self, regions: &[usize]) -> Result<Vec<Arc<State>>, Finding> {
         let leader_state_or_finding = |region: &usize| {
             self.leader_state(*region)
@@ -227,13 +237,15 @@ impl Run {
         }
     }
 
-    /// Returns a future that runs `keyrum cluster reconcile` or `keyrum cluster remove-region --lost`.
+    /// Returns a future that runs the code of `keyrum cluster reconcile` after a `log-loss`, or of
+    /// `keyrum cluster remove-region --lost` after a `region-loss`.
     fn recovery(
         &self,
         disaster: Disaster,
         victim: usize,
         remaining: &[usize],
     ) -> impl Future<Output = Result<(), Failure>> + use<> {
+        // Both commands work through a `Reconciler`, which has an admin client for one node of each remaining Region.
         let admin_client =
             |region: &usize| (cluster::region(*region), admin(&self.operator.world, self.roster.nodes_in(*region)[0]));
         let mut reconciler = Reconciler {
@@ -252,6 +264,8 @@ impl Run {
                     failures.pop().map_or(Ok(()), Err)
                 }
                 Disaster::RegionLoss => {
+                    // Mark the victim as removed from the start, because it can no longer be reached. The last argument
+                    // becomes the cluster's home Region.
                     reconciler.removed.insert(victim.clone());
                     region_removal::remove(reconciler, &[victim].into(), &remaining_regions[0]).await
                 }
@@ -259,7 +273,7 @@ impl Run {
         }
     }
 
-    /// Runs a task on the operator's machine until it ends.
+    /// Runs a task on the operator's machine, and returns its output. Returns a finding if it exceeds `STAGE_LIMIT_MS`.
     fn run_as_operator<T: 'static>(&mut self, task: impl Future<Output = T> + 'static) -> Result<T, Finding> {
         let result = RefCell::new(self.operator.start(&mut self.hosts, task));
         self.wait_for(STAGE_LIMIT_MS, |_| {
@@ -267,7 +281,7 @@ impl Run {
         })
     }
 
-    /// Advances time until a condition holds. At the limit, returns the reason why it does not.
+    /// Advances time until `condition` returns `Ok`, trying it every ten steps. At the limit, returns its last error.
     fn wait_for<T>(&mut self, limit_ms: u64, condition: impl Fn(&Self) -> Result<T, Finding>) -> Result<T, Finding> {
         let deadline = self.time.ms() + limit_ms;
         loop {

@@ -1,4 +1,5 @@
-//! Translates roles, users, groups and policies into the identities that the IAM API would store.
+//! Translates the IAM resources of CloudFormation templates into *identities*: the roles, users and managed policies
+//! that the IAM API would store.
 //!
 //! `template` calls [`translate`] with the evaluated resources of all stacks. A *holder* is a role, user or group,
 //! which holds policies. It lists some in its own properties, and gets others from resources that name it, such as an
@@ -8,10 +9,8 @@
 //! Deviation: a group is not created. Each of its members gets the group's policies instead, so the inline policy
 //! `extra` of the group `team` becomes each member's policy `team@extra`.
 //!
-//! An *identity* is a role, user or managed policy, and an `item` is a resource with its evaluated properties. The
-//! *catalog* records the template line of each policy statement, for later reports. An item's *scope*
-//! evaluates names and values within its stack. The `Report` holds the catalog, and tells the user which resources were
-//! loaded or skipped.
+//! Throughout, an `item` is a template resource with its evaluated properties, and `item.scope` resolves names and
+//! values within its stack. A `Node` is a value in a template, not a Raft node, and its `at` is its file and line.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +28,7 @@ use super::report::Report;
 use super::resource::Evaluated;
 use super::stacks::{GROUP, MANAGED_POLICY, ROLE, USER};
 
-/// The resource type of a policy's holder, with the properties that name one holder and several.
+/// The resource type of each holder, with the properties by which a policy resource names one such holder or several.
 const HOLDERS: [(&str, &str, &str); 3] =
     [(ROLE, "RoleName", "Roles"), (USER, "UserName", "Users"), (GROUP, "GroupName", "Groups")];
 
@@ -66,13 +65,14 @@ struct Permissions {
 
 /// The holders and managed policies that have been read so far.
 struct Translation<'a> {
+    /// Tells the user which resources were loaded or skipped, and keeps the template line of each policy statement.
     report: &'a mut Report,
     holders: BTreeMap<HolderName, Permissions>,
-    /// The managed policies by ARN.
+    /// The managed policies by ARN, each with the line of the resource that brought it in.
     policies: BTreeMap<String, (Position, Identity)>,
 }
 
-/// Returns the managed policies, users and roles, in an order in which they can be created.
+/// Returns the managed policies, users and roles with their template lines, in an order in which they can be created.
 pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<Vec<(Position, Identity)>> {
     let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
     let mut translation = Translation { report, holders: BTreeMap::new(), policies: BTreeMap::new() };
@@ -80,6 +80,7 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
     // Read the managed policies first, because holders refer to them by ARN.
     for item in of_kind(MANAGED_POLICY) {
         let name = item.scope.iam_name(item.resource)?;
+        // Report the resource as loaded, and list it among its stack's resources.
         translation.report.define(item.resource, &name.arn);
         translation.add_managed_policy(item, name, item.properties.require("PolicyDocument")?)?;
     }
@@ -106,8 +107,10 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
     Ok(translation.policies.into_values().chain(principals).collect())
 }
 
-/// Returns the problem of a customer managed policy that no template defines.
+/// Returns the error for a customer managed policy that no template defines.
 pub(super) fn missing_policy(arn: &str, at: &Position) -> Problem {
+    // `missing` marks the ARN as a value that the user can supply. Its last argument is the known start of that value,
+    // of which there is none. Only the message is replaced, to ask for JSON.
     Problem {
         text: format!("no template defines the policy {arn}; supply its document with --seed-parameter '{arn}=JSON'"),
         ..at.missing(arn, "is a policy that no template defines; its value is the JSON document", String::new())
@@ -120,13 +123,14 @@ fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderNa
 }
 
 impl Translation<'_> {
-    /// Validates a policy document.
+    /// Converts a policy in a template to a validated JSON document.
     fn read_policy(&mut self, node: &Node, kind: PolicyKind) -> Result<LocatedPolicy> {
         let document = to_document(node, kind, self.report)?;
         Ok(LocatedPolicy { policy: StoredPolicy::new(document.text), lines: document.statements })
     }
 
-    /// Records the lines of a policy in the catalog, and returns its document.
+    /// Records the lines of a policy, so that later reports can point at a statement, and returns its document. `owner`
+    /// is the ARN of the holder or managed policy. Only an inline policy has a `name`.
     fn record_lines(&mut self, owner: &str, name: Option<&str>, located: LocatedPolicy) -> StoredPolicy {
         self.report.add_policy(owner, name, located.lines);
         located.policy
@@ -142,6 +146,7 @@ impl Translation<'_> {
             name: name.name,
             id: name.unique_id,
             created: UNSET,
+            // For a supplied policy, `item` is the holder, whose description is not the policy's.
             description: item.description().filter(|_| item.resource.kind == MANAGED_POLICY),
             tags: BTreeMap::new(),
             versions: [(1, version)].into(),
@@ -156,14 +161,16 @@ impl Translation<'_> {
         }
     }
 
-    /// Returns the ARN of a managed policy that `item` refers to. It must be AWS's, a template's or a supplied one.
+    /// Returns the ARN of a managed policy that `item` refers to. It must be an AWS managed policy, one that a template
+    /// defines, or one whose document the user supplies with `--seed-parameter`, which is then added.
     fn resolve_policy_arn(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
         let target = &item.scope.stack.target;
         let arn = node.text()?.to_owned();
         let parts = PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
 
         if parts.account.is_none() {
-            // An AWS managed policy, whose document Keyrum may not have.
+            // An AWS managed policy. If Keyrum has its document, the path and the case must match exactly. Otherwise
+            // accept it, and tell the user that it is not evaluated.
             match aws_policies().iter().find(|known| known.name.eq_ignore_ascii_case(parts.name)) {
                 Some(known) if (known.path, known.name) != (parts.path, parts.name) => {
                     return Err(node.expected(&format!("an ARN that ends in policy{}{}", known.path, known.name)));
@@ -182,6 +189,7 @@ impl Translation<'_> {
                 name: parts.name.to_owned(),
                 path: parts.path.to_owned(),
                 arn: arn.clone(),
+                // `ANPA` is IAM's prefix for the IDs of managed policies.
                 unique_id: target.unique_id("ANPA", &arn),
             };
             self.add_managed_policy(item, name, &node.at.text(supplied))?;
@@ -204,6 +212,7 @@ impl Translation<'_> {
         for arn in properties.items_of("ManagedPolicyArns")? {
             permissions.iam.attached.insert(self.resolve_policy_arn(item, arn)?);
         }
+        // An empty text means that there is no boundary.
         let boundary = properties.get("PermissionsBoundary")?.filter(|arn| !matches!(arn.text(), Ok("")));
         permissions.iam.boundary_arn = boundary.map(|arn| self.resolve_policy_arn(item, arn)).transpose()?;
         permissions.iam.description = item.description();
@@ -211,7 +220,7 @@ impl Translation<'_> {
             permissions.groups.push(self.require_group(item, group)?);
         }
 
-        // Report what was loaded.
+        // Report what was loaded. Keyrum has no console passwords, and a group has no ARN because it is not created.
         if properties.get("LoginProfile")?.is_some() {
             self.report.note_skipped(item.resource, "only the LoginProfile");
         }
@@ -239,8 +248,10 @@ impl Translation<'_> {
         Ok(group)
     }
 
-    /// Returns the policies of the holder that `item` names in `node`. A holder that no template defines is reported as
-    /// skipped, or is an error if it `may_lose_access` through `item`.
+    /// Returns the policies of the holder that `item` names in `node`, for the caller to add to.
+    ///
+    /// If no template defines the holder, reports it as skipped and returns `None`. That is an error instead if
+    /// `may_lose_access` says that `item` may carry a Deny, because skipping a Deny would allow more than AWS does.
     fn permissions_of(
         &mut self,
         item: &Evaluated<'_>,
@@ -270,7 +281,7 @@ impl Translation<'_> {
     fn add_members(&mut self, item: &Evaluated<'_>) -> Result<()> {
         let group = self.require_group(item, item.properties.require("GroupName")?)?;
         for user in item.properties.items_of("Users")? {
-            // Any group may have a Deny.
+            // Assume that the group has a Deny, because its policies may not all be attached yet.
             let may_lose_access = true;
             if let Some(permissions) = self.permissions_of(item, USER, user, may_lose_access)? {
                 permissions.groups.push(group.clone());
@@ -279,7 +290,8 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// Gives a policy that is a resource of its own to the holders that it names.
+    /// Gives a policy that is a resource of its own to the holders that it names. A managed policy is attached by its
+    /// ARN, and any other becomes an inline policy.
     fn attach(&mut self, item: &Evaluated<'_>) -> Result<()> {
         let properties = &item.properties;
         let document = self.read_policy(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
@@ -295,13 +307,14 @@ impl Translation<'_> {
                 if item.resource.kind == MANAGED_POLICY {
                     permissions.iam.attached.insert(item.scope.iam_name(item.resource)?.arn);
                 } else {
-                    // Each holder gets a copy, which counts toward the evaluation's size limit.
+                    // Each holder gets a copy, so count its bytes toward the size limit of the evaluated templates.
                     item.scope.charge(&name.at, document.policy.text().len())?;
                     permissions.add_inline(properties.require("PolicyName")?, document.clone())?;
                 }
             }
         }
 
+        // Only a managed policy can exist without a holder.
         if !has_holder && item.resource.kind != MANAGED_POLICY {
             return Err(properties.at.problem("the policy names no role, user or group"));
         }
@@ -314,8 +327,8 @@ impl Translation<'_> {
         let IamName { name, path, unique_id: id, arn } = item.scope.iam_name(item.resource)?;
         let Permissions { mut inline, mut iam, groups } = self.holders[&holder_name(item, kind, &name)].clone();
 
-        // Copy the policies of a user's groups. `POLICY` is cut to 63 characters in `GROUP@POLICY`, because IAM limits
-        // the length of a policy's name.
+        // Copy the policies of a user's groups, counting each copy toward the size limit. In `GROUP@POLICY`, `POLICY`
+        // is cut to 63 characters, because IAM limits the length of a policy's name.
         for group in &groups {
             let permissions = &self.holders[group];
             iam.attached.extend(permissions.iam.attached.iter().cloned());
@@ -325,13 +338,15 @@ impl Translation<'_> {
             }
         }
 
+        // Record the lines of the inline policies under their final names.
         let mut policies = BTreeMap::new();
         for (name, document) in inline {
             let policy = self.record_lines(&arn, Some(&name), document);
             policies.insert(name, policy);
         }
 
-        // `boundary` stays `None` below. It holds a document, and a template's boundary is the ARN in `iam`.
+        // Build the user or role. Its `boundary` field is for a boundary given as a document, and stays `None`. A
+        // template gives an ARN, which is in `iam.boundary_arn`.
         let account = item.scope.stack.target.account;
         let tags = item.tags()?;
         if kind == USER {
@@ -349,6 +364,7 @@ impl Translation<'_> {
             }));
         }
 
+        // A role also has a trust policy and a session limit, whose default is its minimum of one hour.
         let trust = self.read_policy(item.properties.require("AssumeRolePolicyDocument")?, PolicyKind::Trust)?;
         let trust = self.record_lines(&arn, None, trust);
         let session_seconds_max = match item.properties.get("MaxSessionDuration")? {
