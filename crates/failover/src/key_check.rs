@@ -1,24 +1,17 @@
 //! Finds, key by key, the requests that would stop working if one Region were lost, and records why. `check` runs one
 //! [`OutageCheck`] for each Region whose loss it assumes.
 //!
-//! A *use* is a request that succeeds in the lost Region. Another Region *serves* it if it succeeds there too.
+//! A *use* is a request that succeeds in the lost Region. Another Region *serves* it if it succeeds there too. Each key
+//! is checked in three steps:
 //!
-//! For example, a role may decrypt with a key that has the alias `alias/orders`. That is one *use*, which `compare`
-//! finds, and two *attempts*: one by key ID, and one by alias. The key's replica is a *survivor*. If the replica allows
-//! the role to decrypt but lacks the alias, then only the second attempt fails, and the finding is the missing alias.
+//! 1. Find its uses. For example, a role may decrypt with the key, which has the alias `alias/orders`.
+//! 2. Try each use on the key's copies in the other Regions, the *survivors*, under each name of the key. The example
+//!    makes two *attempts*: one by key ID, and one by alias.
+//! 3. Report the attempts that no survivor serves, in one *finding* per cause. If the only survivor allows the role to
+//!    decrypt but lacks the alias, then the second attempt fails, and the finding is the missing alias.
 //!
-//! - A *site* is one Region's state, and an *actor* is a principal as one site knows it.
-//! - A *member* is the key in one Region, even if it is a single-Region key. A *side* is one actor's access to it.
-//! - A *user* of a key is any principal with a use, not only an IAM user.
-//! - A *probe* is a request without its principal, operation and key. A *doubt* is a reason why the probes that were
-//!   tried may miss a difference between the Regions. A use with a doubt stands for all the missed requests.
-//! - A *finding* reports all failed attempts with one cause. A failure is *accepted*, and gets no finding, if a flag
-//!   such as `--accept-key` covers it.
-//! - A *standby role* takes over from another role in a failover.
-//! - A *recorded* call is a real one that has succeeded on the cluster.
-//!
-//! A use that fails everywhere is diagnosed only in the Region that serves most uses of its key. All fixes for a key
-//! then concern one Region, and applying them makes the check pass.
+//! Failures are diagnosed only in the survivor that fails the fewest attempts. All fixes for a key then concern one
+//! Region, and applying them makes the check pass.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -51,14 +44,17 @@ const OTHER_ACCOUNTS_NOTE: &str =
 
 /// The check of one lost Region.
 pub(crate) struct OutageCheck<'s> {
+    /// The state of the lost Region. A `Site` is one Region's state.
     pub(crate) lost: &'s Site<'s>,
     /// The reachable Regions that may take over.
     pub(crate) survivors: Vec<&'s Site<'s>>,
     /// The Regions that would be survivors if they were reachable.
     pub(crate) unreachable: Vec<&'s Region>,
-    /// The only Region that may take over, if the user chose one.
+    /// The only Region that may take over, if `--to` names one.
     pub(crate) to: Option<&'s Region>,
+    /// The command's flags: which keys, principals and operations to check, and which failures to accept.
     pub(crate) selection: &'s Selection,
+    /// The real calls that have succeeded on the cluster.
     pub(crate) calls: &'s RecordedCalls,
 }
 
@@ -69,12 +65,12 @@ impl OutageCheck<'_> {
         let mut cache = Cache::default();
         let mut keys = Vec::new();
         let declared_names = BTreeSet::from_iter(self.lost.state.principal_arns());
-        // The *declared* users and roles, which the Region's state defines, are the same for all keys, so they are
-        // looked up only for the first.
+        // The users and roles that the Region's state defines, each as an `Actor`: a principal as one Region knows it.
+        // They are the same for all keys, so they are looked up only for the first.
         let mut declared: Option<Vec<Rc<Actor>>> = None;
 
         for key in self.lost.state.all_keys().filter(|key| self.selection.has_key(key)) {
-            // Choose the principals to check: the declared ones, and the others that this key is known to concern.
+            // Choose the principals to check: the declared ones, and those that only this key's rules or calls name.
             let check = KeyCheck::new(self, key);
             let select = |name: &String| self.selection.has_principal(name).then(|| self.lost.actor(name, key.account));
             let declared = declared.get_or_insert_with(|| declared_names.iter().filter_map(select).collect());
@@ -87,19 +83,22 @@ impl OutageCheck<'_> {
             check.add_notes(&users, notes);
         }
 
+        // The summary is filled in later.
         Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings: findings.finish() }
     }
 }
 
-/// A member in a surviving Region.
+/// The key's copy in a surviving Region. A `Member` is a key in one Region. Unlike in the glossary, it can also be a
+/// single-Region key.
 struct Survivor<'s> {
     member: Member<'s>,
     /// Why nobody can use it, such as its key state.
     obstacle: Option<Diagnosis>,
 }
 
-/// A principal that can use the key, with its uses.
+/// A principal of any kind that can use the key, with its uses.
 struct KeyUser<'s> {
+    /// The principal's *sides*. A `Side` is one principal's access to the key in one Region.
     comparison: Comparison<'s>,
     uses: Rc<[Use]>,
 }
@@ -113,7 +112,8 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Returns the decisions in a survivor's Region. There are several if a standby role can make the request too.
+    /// Returns the authorizer's decisions in a survivor's Region. There are several if a *standby role*, which takes
+    /// over from another role in a failover, can make the request too.
     fn decisions(&self, survivor: &Survivor<'_>) -> impl Iterator<Item = (&'a Side<'a>, &'a Decision)> {
         let decisions = self.comparison.survivors.iter().zip(&self.usage.decisions);
         decisions.filter(|(side, _)| side.member.region() == survivor.member.region())
@@ -146,7 +146,7 @@ struct Explanation<'a> {
     /// The side whose principal the finding names.
     side: &'a Side<'a>,
     causes: Causes,
-    /// The request, if it is certain to fail.
+    /// The request, if it is certain to fail. A `Probe` is a request without its principal, operation and key.
     failing_probe: Option<Probe>,
 }
 
@@ -159,15 +159,17 @@ impl<'a> Explanation<'a> {
 /// The check of one key of the lost Region.
 struct KeyCheck<'s> {
     outage: &'s OutageCheck<'s>,
+    /// The key in the lost Region.
     lost: Member<'s>,
     survivors: Vec<Survivor<'s>>,
-    /// An unreachable Region that has a member.
+    /// An unreachable Region that has a member of the key's family, and so might serve its uses.
     unreachable: Option<&'s Region>,
 }
 
 impl<'s> KeyCheck<'s> {
     fn new(outage: &'s OutageCheck<'s>, key: &'s Key) -> Self {
         let lost = Member::new(outage.lost, key);
+        // A key with the same account and ID is a survivor only if it also has the same spec and usage.
         let survivors = outage.survivors.iter().filter_map(|site| {
             let other =
                 site.state.key(key.reference()).filter(|other| (other.spec, other.usage) == (key.spec, key.usage))?;
@@ -182,7 +184,7 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns the principals to check in addition to the declared users and roles: those that the lost key's policy
-    /// and grants name, those that a survivor's Deny names, and recorded callers.
+    /// and grants name, those that a survivor's Deny names, and those that have really called the key.
     fn named_principals(&self) -> BTreeSet<String> {
         let mut names = self.lost.principals(|_| true);
         names.extend(self.survivors.iter().flat_map(|survivor| survivor.member.principals(|rule| rule.is_deny)));
@@ -193,10 +195,12 @@ impl<'s> KeyCheck<'s> {
     /// Returns those of the principals that can use the key before the outage.
     fn users(&self, actors: impl Iterator<Item = Rc<Actor>>, cache: &mut Cache) -> Vec<KeyUser<'_>> {
         let key = self.lost.key;
+        // A key that is already unusable, such as a disabled one, has no uses to lose.
         if check_state(self.lost.site.state, key).is_err() {
             return Vec::new();
         }
 
+        // Check the selected operations that suit this kind of key. `may_allow` cheaply rules out most principals.
         let possible = Operations::from_iter(grant_operations_for(key.spec, key.usage));
         let operations = possible & self.outage.selection.operations;
         let mut users = Vec::new();
@@ -216,6 +220,8 @@ impl<'s> KeyCheck<'s> {
     fn surviving_sides(&self, actor: &Actor) -> Vec<Side<'_>> {
         let mut sides = Vec::new();
         for Survivor { member, .. } in &self.survivors {
+            // A service's name can contain its Region, as `logs.us-east-1.amazonaws.com` does. The *successors* of a
+            // principal act for it after the failover: the principal itself, its standby role, or both.
             let service = actor.is_service().then(|| translate(&actor.name, self.lost.region(), member.region()));
             let names = self.outage.selection.successors(service.as_ref().unwrap_or(&actor.name), member.is_primary());
             sides.extend(names.map(|name| Side::new(member, member.site.actor(name, self.lost.key.account))));
@@ -223,7 +229,7 @@ impl<'s> KeyCheck<'s> {
         sides
     }
 
-    /// Adds the limits of a failover that concern this key, if it has a survivor.
+    /// Adds the report's notes on what a failover cannot do and what was not checked, if the key has a survivor.
     fn add_notes(&self, users: &[KeyUser<'_>], notes: &mut BTreeSet<String>) {
         if self.survivors.is_empty() {
             return;
@@ -243,6 +249,7 @@ impl<'s> KeyCheck<'s> {
         for KeyUser { comparison, uses } in users {
             for usage in uses.iter() {
                 attempts.push(Attempt { comparison, usage, alias: usage.probe.alias.as_ref() });
+                // The use's decisions hold however the request names the key, so a caller may be using any alias.
                 if usage.is_for_any_name {
                     let by_alias = |alias| Attempt { comparison, usage, alias: Some(alias) };
                     attempts.extend(self.lost.aliases.iter().map(by_alias));
@@ -272,7 +279,7 @@ impl<'s> KeyCheck<'s> {
         (failed, failure_counts)
     }
 
-    /// Records the key's findings. If it has any, `Report::conclude` sets its status and summary from them.
+    /// Records the key's findings, and returns its entry in the report.
     fn judge(&self, users: &[KeyUser<'_>], findings: &mut Findings) -> KeyResult {
         let key = self.lost.key;
         let selection = self.outage.selection;
@@ -285,13 +292,14 @@ impl<'s> KeyCheck<'s> {
             .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
             .map(|(survivor, _)| survivor);
 
-        // Record the findings, and keep their indexes in the outage's list.
+        // Record the findings, and keep their indexes in the outage's list. A key that awaits its first import has no
+        // uses yet, but gets a finding because each Region will need its own import.
         let mut indexes = self.add_findings(&failed, best, findings);
         if let Some(diagnosis) = not_imported(&self.lost).filter(|_| !selection.accepts_key(key)) {
             indexes.insert(findings.add_key(diagnosis, &self.lost.arn));
         }
 
-        // Build the result. Its status and summary hold only if the key has no findings, and are replaced otherwise.
+        // Build the result. If the key has findings, `Report::conclude` later replaces its status and summary.
         let serving_all = with_counts().filter(|(_, count)| **count == 0 && !users.is_empty());
         let survivors = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
         let (status, summary) = self.verdict(users, &survivors, !failed.is_empty());
@@ -309,7 +317,8 @@ impl<'s> KeyCheck<'s> {
         }
     }
 
-    /// Records the causes of the failed attempts that the user has not accepted. Returns the indexes of their findings.
+    /// Records the causes of the failed attempts, except for those *accepted* with a flag such as `--accept-key`.
+    /// Returns the indexes of their findings.
     fn add_findings(
         &self,
         failed: &[Attempt<'_>],
@@ -324,7 +333,8 @@ impl<'s> KeyCheck<'s> {
                 continue;
             }
 
-            // A doubt adds nothing if a request of the same principal and operations has failed.
+            // A use with a *doubt* is not one request: it stands for all that the tried requests may have missed. Skip
+            // it if this principal already has a finding for the use's first operation on this key.
             let is_first = reported.insert((actor.id, attempt.usage.operations.first()));
             if is_first || attempt.usage.doubt.is_none() {
                 let Explanation { side, causes, failing_probe } = self.diagnose(attempt, best);
@@ -335,7 +345,8 @@ impl<'s> KeyCheck<'s> {
         indexes
     }
 
-    /// Returns the status and the summary of a key without findings.
+    /// Returns the status and the summary of a key without findings, all of whose failures were therefore accepted.
+    /// `survivors` are the Regions that serve every attempt.
     fn verdict(&self, users: &[KeyUser<'_>], survivors: &[Region], has_failures: bool) -> (Status, String) {
         let state = self.lost.site.state;
         let key = self.lost.key;
@@ -368,7 +379,8 @@ impl<'s> KeyCheck<'s> {
             }
         }
 
-        // Otherwise the attempt fails. `before` is its request to the lost Region, and `after` that to the survivor.
+        // Otherwise the attempt fails. `before` is its request to the lost Region. Without a survivor, the cause is the
+        // missing replica. Each cause comes with a value for its fix, such as an ARN to add, or with `None`.
         let before = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
         let first_decision = best.and_then(|best| attempt.decisions(best).next());
         let (Some(best), Some((side, decision))) = (best, first_decision) else {
@@ -376,7 +388,8 @@ impl<'s> KeyCheck<'s> {
             return Explanation { side: lost, causes, failing_probe: Some(before) };
         };
 
-        // List everything that the best survivor lacks, so that one round of fixes is enough.
+        // List everything that the best survivor lacks, so that one round of fixes is enough. `after` is the request as
+        // the survivor would receive it.
         let after = side.equivalent_probe(&before, lost);
         let mut causes = Causes::new();
         if let Some(obstacle) = attempt.obstacle(best) {
@@ -385,6 +398,8 @@ impl<'s> KeyCheck<'s> {
         if let Some(alias) = attempt.missing_alias(best) {
             causes.push((wrong_alias(&self.lost, &best.member, alias), None));
         }
+        // A principal that does not exist there explains any denial. Otherwise the policies are at fault, unless they
+        // allow another of the principal's successors.
         if attempt.comparison.lacks_identity(side) {
             causes.push((missing_identity(side), None));
         } else if *decision == Decision::Denied && !attempt.is_allowed(best) {
@@ -393,7 +408,7 @@ impl<'s> KeyCheck<'s> {
         Explanation { side, causes, failing_probe: Some(after) }
     }
 
-    /// Describes a failed attempt for its findings. A use that only stands for a doubt has no example.
+    /// Describes a failed attempt for its findings. A use with a doubt is not one request, so it has no example.
     fn failure(&self, attempt: &Attempt<'_>, side: &Side<'_>, probe: Option<Probe>) -> Failure<'_> {
         let key = self.lost.key;
         let operations = attempt.usage.operations;
@@ -414,6 +429,7 @@ impl<'s> KeyCheck<'s> {
 /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is alone.
 fn describe(users: &[KeyUser<'_>]) -> String {
     let noun = |side: &Side<'_>| match side.actor.kind {
+        // The owner's root user matches none of the kinds that are counted below.
         PrincipalKind::Root if !side.is_cross_account() => "",
         PrincipalKind::Root => "other account",
         PrincipalKind::AssumedRole => "role",

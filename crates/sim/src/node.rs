@@ -1,17 +1,11 @@
 //! A simulated machine that runs one node: its disk, its clocks and the node's process.
 //!
 //! A `Machine` survives crashes, and each *boot* starts a new process on it. `Machine::run_node` is that process. While
-//! it is up, the run observes and controls the node through the `NodeHandle` in `Machine::process`. A crash drops the
-//! process and its handle, and the next boot finds only what is on the disk.
+//! it is up, the *run*, the simulator's main loop, observes and controls the node through a `NodeHandle`. A crash drops
+//! the process and its handle, and the next boot finds only what is on the disk.
 //!
 //! Each boot builds the node with `RunningNode::assemble` from `keyrum-node`, the function that also builds a real
-//! node. A simulated node therefore runs the same startup checks as a real one. It writes its audit records to memory.
-//!
-//! The *run* is the simulator's main loop, which advances time in *steps* of `STEP_MS`. The *domain key* is the
-//! versioned root key that encrypts a Region's secrets.
-//!
-//! The *trace* is the run's log of events. A fault's *number* is its index in the run's list of faults, and each fault
-//! counts its *effects*, the occasions on which it acted.
+//! node. A simulated node therefore runs the same startup checks as a real one.
 
 mod blueprint;
 mod disk_scheduler;
@@ -60,21 +54,21 @@ pub(crate) struct Machine {
     pub(crate) clock: SimClock,
     /// The tasks of the node's process.
     pub(crate) tasks: TaskGroup,
-    /// Whether any of the machine's tasks ran in the last step. If not, the node is unchanged.
+    /// Whether any of the machine's tasks ran in the last step of simulated time. If not, the node is unchanged.
     pub(crate) has_run: Cell<bool>,
-    /// Whether the node's process is dead while the machine stays on.
+    /// Whether the node's process is dead while the machine stays on, and so refuses connections instead of timing out.
     pub(crate) is_killed: Cell<bool>,
     /// Whether the node is one of its Region's initial members.
     is_initial_member: bool,
     /// Whether the node may bootstrap its Region. An initial member may, until it loses its disk.
     pub(crate) may_bootstrap: Cell<bool>,
-    /// The node's domain key file. Nodes do not share it, so they must fetch new versions from each other. It loses
-    /// nothing in a crash, because writes to it are synced.
+    /// The file with the node's versions of the *domain key*, the root key that encrypts its Region's secrets. Each
+    /// node has its own file, and fetches new versions from its peers. Writes are synced, so a crash loses none.
     pub(crate) domain_keys: Arc<MemoryDomainKeyStore>,
-    /// The number of the node's last start, which lets the node detect a lost or outdated store. It is on the same disk
-    /// as the store.
+    /// The number of the node's last start, kept outside the store but on the same disk. At the next start, it lets the
+    /// node detect a lost or outdated store.
     pub(crate) last_start: RefCell<Arc<LastStart>>,
-    /// The node's audit records.
+    /// The node's audit records, which a simulated node keeps in memory.
     pub(crate) audit: RefCell<MemoryTrail>,
     pub(crate) process: RefCell<NodeProcess>,
     pub(crate) cluster: ClusterContext,
@@ -84,25 +78,30 @@ pub(crate) struct Machine {
 #[derive(Clone)]
 pub(crate) struct ClusterContext {
     pub(crate) seed: u64,
-    /// The current nodes of all Regions.
+    /// The current nodes of all Regions. This is not the glossary's roster of a multi-Region key.
     pub(crate) roster: Roster,
     /// The number of initial members of each Region.
     pub(crate) initial_nodes: NodeId,
     /// The settings that the seed may vary, such as the snapshot interval.
     pub(crate) tuning: Tuning,
+    /// Raft's timeouts.
     pub(crate) timing: Timing,
-    /// The scenario that supplies the nodes' other settings, if the run has one.
+    /// The TOML file that describes the run, if it has one. It supplies the nodes' other settings.
     pub(crate) scenario: Option<Rc<Scenario>>,
+    /// The cluster's Regions, settings, and initial identities and keys.
     pub(crate) deployment: Rc<Deployment>,
     pub(crate) time: SimTime,
     pub(crate) network: Arc<SharedNetwork>,
+    /// The run's log of events.
     pub(crate) trace: Trace,
+    /// How often each injected fault has acted.
     pub(crate) effects: EffectCounts,
     /// The safety mechanisms that the run has turned off, as with `--without pre-vote`.
     pub(crate) switched_off: Arc<SwitchedOff>,
     /// The mock backends of custom key stores, if the run uses any.
     pub(crate) key_stores: Option<MockKeyStores>,
-    /// The faults of each Region's KMS service. It is empty if the scenario has none.
+    /// For each Region, the active faults inside its KMS service, such as lagging reads. The vector is empty if the
+    /// scenario injects no such faults.
     pub(crate) service_faults: Vec<Arc<Faults>>,
     /// The TLS certificates, if the run has a fault that makes them expire.
     pub(crate) certificates: Option<Rc<Certificates>>,
@@ -130,6 +129,7 @@ pub(crate) enum ExitReason {
 
 /// The handles through which the run observes and controls a running node.
 pub(crate) struct NodeHandle {
+    /// The node's member of its Region's Raft group.
     pub(crate) group: Group,
     pub(crate) service: Service,
     /// Detects the Raft events that can trigger a fault.
@@ -138,7 +138,7 @@ pub(crate) struct NodeHandle {
     pub(crate) applied: watch::Receiver<LogIndex>,
     /// The leader that the node follows.
     pub(crate) leader: watch::Receiver<Option<NodeId>>,
-    /// Sends actions to the node, each with the number of the fault that it belongs to, if any.
+    /// Sends actions to the node. An action that a fault causes comes with that fault's index in the run's plan.
     pub(crate) actions: mpsc::UnboundedSender<(Option<usize>, AdminAction)>,
 }
 
@@ -149,8 +149,8 @@ pub(crate) enum AdminAction {
     AdvanceClock { by_ms: u64 },
     /// Destroys a retired version of the domain key, or else rotates the key, as `keyrum domain-key` does.
     TurnDomainKey,
-    /// Completes the pending rotations of KMS keys, except those that a `hold` fault keeps in progress on purpose. Then
-    /// drops the `Arc`, which tells the sender that this node has finished.
+    /// Completes the pending rotations of KMS keys, except those that a fault keeps in progress on purpose. Then drops
+    /// the `Arc`, whose reference count tells the sender when all nodes have finished.
     FinishRotations(Arc<()>),
     /// Takes a snapshot.
     Snapshot,
@@ -206,8 +206,8 @@ impl Machine {
         })
     }
 
-    /// Replaces the whole disk, and so also discards the audit records and the record of starts. Without that record,
-    /// only the node's peers can detect the loss.
+    /// Replaces the store's disk, and discards the audit records and `last_start` with it. Without `last_start`, only
+    /// the node's peers can detect the loss. The domain key file is kept.
     pub(crate) fn replace_disk(&self, disk: SimDisk) {
         self.disk.replace(disk);
         self.last_start.take();
@@ -223,6 +223,7 @@ impl Machine {
     /// Starts the node and runs it until it crashes or stops. A node that stops itself closes its listeners and stays
     /// down, unless it waits for disk space.
     pub(crate) async fn run_node(self: Rc<Self>) {
+        // Count this boot, and forget the previous process.
         let boot = {
             let mut process = self.process.borrow_mut();
             process.boots += 1;
@@ -231,8 +232,9 @@ impl Machine {
             process.boots
         };
 
-        // `started` owns the node, and lives until this function returns.
+        // Start the node. `started` owns it, so its listeners stay open until this function returns.
         let started = self.start(boot).await;
+
         // If the node has started, give the run its handle, and perform the run's actions until the node stops.
         let exit = match &started {
             Err(reason) => ExitReason::Refused(reason.clone()),
@@ -254,6 +256,7 @@ impl Machine {
                     service: service.clone(),
                 });
 
+                // `perform_actions` ends only if the handle is dropped, which does not stop the node.
                 let reason = tokio::select! {
                     reason = group.stopped() => reason,
                     () = self.perform_actions(&service, action_receiver) => group.stopped().await,
@@ -286,6 +289,7 @@ impl Machine {
         while let Some((fault, action)) = actions.recv().await {
             let group = service.group().clone();
             let effects = self.cluster.effects.clone();
+            // Notes that the fault behind this action, if any, has had an effect.
             let count_effect = move || {
                 if let Some(fault) = fault {
                     effects.add(fault, 1);
@@ -316,7 +320,7 @@ impl Machine {
                     advanced.map(|result| format!("{result:?}")).map_err(|error| error.to_string())
                 }
                 AdminAction::FinishRotations(_token) => {
-                    // After a failure, the leader completes them as soon as it can.
+                    // The result is ignored, because after a failure or timeout the leader completes them when it can.
                     let finish = service.scheduler().finish_rotations();
                     let _ = tokio::time::timeout(Duration::from_secs(1), finish).await;
                     continue;
@@ -324,6 +328,7 @@ impl Machine {
                 AdminAction::TurnDomainKey => domain_key::destroy_or_rotate(service).await,
                 AdminAction::Propose(command) => {
                     let now = self.clock.now();
+                    // The command has no caller.
                     let proposed = service.group().propose(None, now, *command).await;
                     proposed.map(|result| format!("{:?}", result.outcome)).map_err(|error| error.to_string())
                 }
@@ -332,6 +337,7 @@ impl Machine {
             if result.is_ok() {
                 count_effect();
             }
+            // The trace calls an action an "order".
             self.cluster.trace.line(&self.location.host(), format_args!("an order: {result:?}"));
         }
     }
@@ -346,8 +352,8 @@ impl Machine {
     fn stored_keyring(&self) -> DomainKeyring {
         let stored = |version| self.domain_keys.get(version).ok().flatten();
 
-        // A keyring cannot be empty, so it starts with the first version. If the file no longer has that version, it is
-        // removed once a later version has been added.
+        // A keyring can neither be empty nor drop its active version. So start with the first version, derived again
+        // from the seed. If the file no longer has it, activate a later version in order to remove it.
         let keyring = first_domain_key(self.cluster.seed, self.location.region);
         for version in FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX {
             let Some(secret) = stored(version) else {
@@ -366,7 +372,7 @@ impl Machine {
 pub(crate) const DOMAIN_KEY_VERSIONS_MAX: u32 = 1_000;
 
 /// Returns the entropy from which one of a Region's secrets is generated. The seed, the secret's name and the Region
-/// determine it.
+/// determine it. `region` is an index, and only Regions after the first add their name to the entropy's label.
 fn secret_entropy(seed: u64, secret_name: &str, region: usize) -> SeededEntropy {
     let purpose = match region {
         0 => secret_name.to_owned(),

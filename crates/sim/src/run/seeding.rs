@@ -1,16 +1,13 @@
 //! Creates a simulated cluster's initial identities and keys before a *run* (one simulation) begins. The main loop
 //! calls `install_deployment` before its first step.
 //!
-//! A *deployment* describes a cluster: its Regions, its settings and its contents. The contents are the *identities*,
-//! which are accounts, users and roles, and the keys that its *seed files* define. Those files have nothing to do with
-//! the run's seed, which is a number.
+//! The *deployment* describes the cluster: its Regions, its settings and its contents. The contents are accounts, users
+//! and roles (the *identities*), and the keys that its *seed files* define. *Seeding* means installing those contents,
+//! and has nothing to do with the run's random seed.
 //!
 //! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with no
 //! safety mechanism switched off. The run then starts them from the same disks. Its times, faults and measurements
-//! therefore do not depend on how long the installation took. The run's seed makes the installation repeatable too.
-//!
-//! A *machine* is a simulated host for one node. A *scenario* describes a run's cluster, clients and faults, and a
-//! *script* is a fixed sequence of steps that a run can follow.
+//! therefore do not depend on how long the installation took. The installation is deterministic, like the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -47,11 +44,11 @@ const LEAD_MS: u32 = 120_000;
 /// What the run's checks must know about the installation.
 #[derive(Default)]
 pub(super) struct Seeded {
-    /// The last applied log index of each Region.
+    /// The last log index that the installation applied, by the index of the Region.
     last_indexes: BTreeMap<usize, LogIndex>,
-    /// The accounts with seeded keys, apart from the run's own.
+    /// The accounts with seeded keys, except the account that the run's clients use.
     pub(super) other_accounts: BTreeSet<AccountId>,
-    /// The identities and logical IDs after the installation.
+    /// The identities after the installation, with the logical IDs by which templates name their resources.
     pub(super) identities: Option<IdentityList>,
 }
 
@@ -62,7 +59,7 @@ impl Seeded {
     }
 }
 
-/// Returns a run's deployment, with the names of all its Regions.
+/// Returns the deployment of the run's scenario file, or else that of its options, with one name for each Region.
 pub(super) fn deployment_of(options: &SimOptions) -> Deployment {
     let mut deployment = match &options.scenario {
         Some((_, scenario)) => scenario.topology.deployment(),
@@ -75,7 +72,8 @@ pub(super) fn deployment_of(options: &SimOptions) -> Deployment {
     deployment
 }
 
-/// Returns the workloads of a run without a scenario. A propagation delay makes the endpoint's reads eventual.
+/// Returns the groups of clients for a run without a scenario file. If the deployment makes reads lag behind writes,
+/// the clients that call the cluster's endpoint are marked as reading eventually consistent data.
 pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec<Workload> {
     let mut workloads = Workload::standard(regions);
     let has_delay = !deployment.propagation_delay.unwrap_or_default().is_zero();
@@ -88,32 +86,35 @@ pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec
 }
 
 impl Run {
-    /// Puts the deployment's contents on the disks of the machines, which have not run yet. `provision` is the
-    /// installer, which creates the identities and keys.
+    /// Puts the deployment's contents on the disks of the run's *machines*, the simulated hosts, which have not run
+    /// yet. `provision` is the installer, which creates the identities and keys.
     pub(super) fn install_deployment(&mut self, provision: Option<&Arc<dyn Provision>>) -> Result<(), Finding> {
         if !self.machines[0].cluster.deployment.has_contents() {
             return Ok(());
         }
 
-        // Install on temporary machines that share the disks of the run's machines.
+        // Install on temporary machines that share the disks of the run's machines. An error is returned only at the
+        // end, after they have been stopped.
         let provision = provision.expect("a deployment with seed files or identities needs `SimOptions::provision`");
         let mut installation = Installation::start(self);
         let identities = installation.provision(provision.clone());
         let noted = identities.and_then(|identities| self.note_contents(&installation, identities));
 
-        // Stop the installation's nodes, and hand what they keep outside the shared disk to the run's machines.
+        // Stop the temporary nodes, and hand what they keep outside the shared disk to the run's machines. Crashing the
+        // disk first loses no writes, but keeps a node from writing anything more while it is dropped.
         for (machine, temporary) in self.machines.iter().zip(&installation.machines) {
             temporary.disk.borrow().crash(CrashMode::KeepAll);
             installation.hosts.kill(&temporary.location.host());
             machine.last_start.replace(temporary.last_start.take());
             machine.audit.replace(temporary.audit.take());
-            // The number of the start selects the node's random numbers, which must not repeat.
+            // The count of boots seeds a node's random numbers, so it continues in order not to repeat them.
             machine.process.borrow_mut().boots = temporary.process.take().boots;
         }
         noted.map_err(|error| Finding::new(RUN, error))
     }
 
-    /// Tells the checks and the script which keys and roles exist.
+    /// Tells the run's checks which keys and identities exist. Also tells its *script*, the fixed sequence of steps
+    /// that a scenario file may have.
     fn note_contents(&mut self, installation: &Installation, identities: IdentityList) -> Result<(), Failure> {
         // Note each Region's last log index and its keys. Reject a key that is the primary in two Regions.
         let services = installation.services().ok_or("a node has stopped")?;
@@ -124,7 +125,8 @@ impl Run {
             let last_index = self.seeded.last_indexes.entry(region).or_default();
             let applied = *service.group().applied().borrow();
             *last_index = (*last_index).max(applied);
-            // The nodes replay the installation when they start, which must not count as changes during the run.
+            // Start the Region's monitor at this state. The nodes replay the installation's log entries when the run
+            // begins, and the monitor must not count those as changes during the run.
             self.monitors[region].advance(applied, state.clone());
 
             for key in state.all_keys() {
@@ -146,7 +148,7 @@ impl Run {
         }
         self.seeded.other_accounts.remove(&cluster::account());
 
-        // Log the result, and pass the identities on.
+        // Log the result, and pass the identities on. The script checks that they include its callers.
         let count = self.cluster_map.seeded_keys.borrow().len();
         self.trace.line("run", format_args!("the deployment is installed, with {count} keys"));
         if let Some(script) = &self.script {
@@ -168,9 +170,10 @@ struct Installation {
 }
 
 impl Installation {
-    /// Starts a node on each disk of the run's machines. These nodes have their own time and network, and no trace.
+    /// Starts a node on each disk of the run's machines. These nodes have their own time and network, and log nothing.
     fn start(run: &Run) -> Self {
-        // Copy the run's settings, without its faults and its scenario.
+        // Copy the run's settings, without its faults and its scenario. Of the deployment, keep only `enforce_iam`, so
+        // that emulated delays and quotas do not slow the installation.
         let time = SimTime::default();
         let effects = EffectCounts::default();
         let original = &run.machines[0].cluster;
@@ -189,7 +192,7 @@ impl Installation {
             ..original.clone()
         };
 
-        // Start the nodes.
+        // Start the nodes. They can share one monotonic clock, because no fault changes a clock's rate.
         let has_own_clocks = false;
         let mut hosts = Hosts::new(run.seed, has_own_clocks);
         let mut machines = Vec::new();
@@ -211,8 +214,8 @@ impl Installation {
         Self { cluster, hosts, machines, operator: Operator::new(world) }
     }
 
-    /// Returns the service of each machine, once all of them have the latest *feature level*, which is the version of
-    /// the state machine's rules.
+    /// Returns the KMS service of each node, or `None` unless all nodes have started and reached the latest *feature
+    /// level*, which is the version of the state machine's rules.
     fn services(&self) -> Option<Vec<Service>> {
         let service = |machine: &Rc<Machine>| {
             let service = machine.process.borrow().running.as_ref()?.service.clone();
@@ -223,10 +226,13 @@ impl Installation {
 
     /// Runs the installer, and returns the resulting identities.
     fn provision(&mut self, provision: Arc<dyn Provision>) -> Result<IdentityList, Failure> {
+        // Wait for the nodes, and create admin API clients for those of the home Region, which manages the identities.
         let services = self.run_until(|| self.services())?;
         let home_nodes = self.cluster.roster.nodes_in(0);
         let home: Vec<_> = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node)).collect();
 
+        // Install, and wait until the other Regions have applied the resulting messages, such as those that create
+        // replicas. Each wait has a timeout, so it is repeated until `run_until` gives up.
         let mut result = self.operator.start(&mut self.hosts, async move {
             provision.install(&home, &services).await?;
             while !wait_for_deliveries(&services).await {}
@@ -235,7 +241,7 @@ impl Installation {
         self.run_until(|| result.try_recv().ok())?
     }
 
-    /// Advances the installation's time until `poll` returns a value. Fails when the run would have to begin.
+    /// Advances the installation's time until `poll` returns a value. Fails once the installation has taken `LEAD_MS`.
     fn run_until<T>(&self, mut poll: impl FnMut() -> Option<T>) -> Result<T, Failure> {
         let ClusterContext { time, network, .. } = &self.cluster;
         while time.ms() < LEAD_MS.into() {

@@ -1,27 +1,11 @@
 //! Creates the machines, the clients and the fault plan of a *run*, which is one simulation with one seed. `run.rs`
 //! fills in a `RunSetup` from the run's options, and passes it to `Run::new`.
 //!
-//! A *scenario* is an optional TOML file that describes the run. Its *workloads* are groups of clients, and its
-//! *script* lists requests, faults and expectations. A *machine* is a simulated host, which outlives the crashes of its
-//! node.
+//! The run's optional *scenario* is a TOML file with *workloads* (groups of clients), faults, and perhaps a *script* of
+//! requests and expectations. A *machine* is a simulated host, which outlives the crashes of its node.
 //!
-//! The *plan* is the list of the run's faults, and a fault's *number* is its index there. `--faults` *selects* some of
-//! the numbers, as does the search for a small set of faults that still fails. Only the selected faults are injected,
-//! during the *fault phase*, after which the cluster heals.
-//!
-//! The complete plan is derived from the seed before the run starts, and omitting one fault does not change the others.
-//! The times of a scenario's faults count from the start of the nodes and clients, or from the start of the script.
-//!
-//! Without a scenario, two classes of seeds have additions:
-//!
-//! - Seeds 2, 6, 10 and so on also run a client that uses custom key stores, and inject faults into those stores.
-//! - Seeds 3, 7, 11 and so on end with a slow failover if the Regions have at least three nodes. One follower in the
-//!   first Region gets a slow disk or slow links, and the leader crashes and stays down for longer than the `served`
-//!   check allows. Random faults are too short and too frequent to leave one quorum connected for that long. Trade-off:
-//!   these seeds simulate 13 to 20 seconds more than `--minutes` specifies.
-//!
-//! The `served` check requires a connected quorum to commit entries. An *allowance* is extra time that a check gives a
-//! slow cluster.
+//! The *plan* lists all faults of the run, and a fault's *number* is its index there. The seed determines the plan
+//! before the run starts. The faults are injected during the *fault phase*, after which the cluster heals.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,16 +75,21 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) regions: usize,
     pub(crate) nodes: NodeId,
     pub(crate) scenario: Option<&'r Scenario>,
+    /// The cluster's Regions, settings, and initial identities and keys.
     pub(crate) deployment: &'r Deployment,
+    /// The installer of the deployment's identities and keys.
     pub(crate) provision: Option<&'r Arc<dyn Provision>>,
     pub(crate) minutes: f64,
     pub(crate) time: &'r SimTime,
     pub(crate) trace: &'r Trace,
+    /// The safety mechanisms to turn off, as with `--without pre-vote`.
     pub(crate) without: &'r BTreeSet<Mechanism>,
-    /// The mechanism for whose space-time diagram details are recorded.
+    /// The safety mechanism to illustrate with a diagram of the nodes' messages over time, which needs extra recording.
     pub(crate) space_time: Option<Mechanism>,
+    /// A deliberate defect, which tests that the checks notice it.
     pub(crate) planted_bug: Option<PlantedBug>,
-    /// The numbers of the planned faults to inject, or `None` for all of them.
+    /// The numbers of the faults *selected* for injection, or `None` for all. `--faults` sets them, as does the search
+    /// for a small set of faults that still fails. Omitting one fault does not change the others.
     pub(crate) faults: Option<&'r BTreeSet<usize>>,
     pub(crate) workloads: &'r [Workload],
     /// Whether network messages are recorded for the report's animation.
@@ -123,10 +112,15 @@ impl Run {
         let (mut hosts, machines) = setup.start_machines(&cluster, &plan);
         let clients = setup.start_clients(&cluster, &machines, &mut hosts);
 
+        // Schedule the selected faults.
         let schedule = setup
             .selected_faults(&plan)
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
             .collect();
+
+        // An *allowance* is time that the checks add to a deadline for a slow cluster. The first is for replacing a
+        // leader under a long election timeout. The second is for recovering after the last fault, which also takes
+        // longer with slow links, or if the deployment prolongs key states such as `Creating`.
         let election_allowance_ms = scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
         let settling_allowance = scenario.map_or(setup.deployment.hold_allowance(), Scenario::settling_allowance);
 
@@ -197,9 +191,11 @@ impl RunSetup<'_> {
     /// yet, because they depend on the fault plan.
     fn cluster_context(&self, rng: &mut SeededRng) -> ClusterContext {
         let Self { seed, scenario, .. } = *self;
+        // Counts how often each fault has acted. These counts are unrelated to the type `Effect`.
         let effects = EffectCounts::default();
         let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
-        // No seed controls the padding of wrapped key material.
+        // Imports send wrapped key material, whose padding no seed controls. The clients' bytes must therefore stay out
+        // of the checksum that shows whether a run is repeatable.
         if self.workloads.iter().any(|workload| workload.kind == WorkloadKind::Imports) {
             keyrum_runtime::lock(&network.unseeded_hosts).extend((0..CLIENT_HOSTS).map(client_host));
         }
@@ -210,6 +206,7 @@ impl RunSetup<'_> {
         ClusterContext {
             seed,
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
+            // The IDs of each Region's current nodes, not the glossary's roster of a multi-Region key.
             roster: Roster::new(self.regions, self.nodes),
             initial_nodes: self.nodes,
             timing: scenario.map(|scenario| scenario.topology.timing()).unwrap_or_default(),
@@ -226,7 +223,8 @@ impl RunSetup<'_> {
         }
     }
 
-    /// Returns an empty table of service faults for each Region, or no tables if the scenario has no such faults.
+    /// Returns an empty table of service faults for each Region, or no tables if the scenario cannot inject any. A
+    /// *service fault* acts inside the nodes: it makes reads lag, holds messages between Regions, or causes an outage.
     fn service_faults(&self) -> Vec<Arc<Faults>> {
         if !self.scenario.is_some_and(Scenario::has_service_faults) {
             return Vec::new();
@@ -241,6 +239,7 @@ impl RunSetup<'_> {
             Arc::new(SimClock::new(self.time.clone())),
             Arc::new(SeededEntropy::new(self.seed, host)),
             Arc::new(SimNetwork { host: host.into(), shared: network.clone(), time: self.time.clone() }),
+            // Do blocking work on the calling thread, and turn off no safety mechanism.
             Blocking::Inline,
             Switches::NONE,
         )
@@ -266,7 +265,13 @@ impl RunSetup<'_> {
         plan.iter().enumerate().filter(move |(number, _)| self.is_selected(*number))
     }
 
-    /// Returns the fault plan, and the time in milliseconds at which the fault phase ends.
+    /// Returns the fault plan, and the time in milliseconds at which the fault phase ends. There are three cases:
+    ///
+    /// - Without a scenario, faults begin at `RANDOM_FROM_MS`, and the phase lasts for `minutes` from then.
+    /// - With a scenario but no script, times count from the start of the run, and the phase lasts for `minutes`.
+    /// - With a script, times count from `SCRIPT_BEGINS`, and the phase ends with the script.
+    ///
+    /// In the first two cases, the phase is extended until the last selected random fault has ended.
     fn plan_faults(&self) -> (Vec<FaultPlan>, u64) {
         let Self { seed, scenario, .. } = *self;
         let script = scenario.and_then(Scenario::script);
@@ -274,16 +279,21 @@ impl RunSetup<'_> {
         // Limit the duration to about a year, so that sums of times cannot overflow.
         let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(1 << 35);
 
-        // Without a scenario, faults begin only at `RANDOM_FROM_MS`, so the fault phase ends that much later. A
-        // scenario's times count from the start of the clients.
+        // Draw the plan. Without a scenario, two classes of seeds get more faults:
+        //
+        // - Seeds 2, 6, 10 and so on get faults in custom key stores, because `run.rs` gives them a client for those.
+        // - For seeds 3, 7, 11 and so on, `standard_plan` appends a slow failover if Regions have at least three nodes.
+        //
+        // In that failover, a follower in the first Region gets a slow disk or slow links. The leader then stays down
+        // long enough for the `served` check, which requires a connected quorum to commit entries. Random faults are
+        // too short and too frequent for that. Trade-off: these seeds simulate 13 to 20 seconds more.
         let mut faults_until_ms = duration_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
         let mut plan = match scenario {
             Some(scenario) => scenario.plan(seed, ExecutionMode::Simulation, Duration::from_millis(duration_ms)),
             None => standard_plan(seed, self.region_names(), self.nodes, faults_until_ms, self.has_key_stores()),
         };
 
-        // With a script, the faults' times count from its start. Without one, the fault phase lasts until the last
-        // random fault has ended.
+        // Shift the faults to the start of the script, or else extend the phase to cover the random faults.
         for (number, fault) in plan.iter_mut().enumerate() {
             if script.is_some() {
                 fault.at += SCRIPT_BEGINS;
@@ -299,8 +309,9 @@ impl RunSetup<'_> {
         (plan, faults_until_ms)
     }
 
-    /// Returns the effects for which the machines must be prepared. Roles such as `leader` are not resolved yet, so the
-    /// effects' node IDs mean nothing, and changes to links may be missing.
+    /// Previews the changes that a fault will make, each an `Effect`, so that the machines can be prepared for them.
+    /// Targets such as `leader` are not resolved yet, so the node IDs mean nothing, and changes to links may be
+    /// missing.
     fn planned_effects(&self, fault: &FaultPlan, roster: &Roster) -> Vec<Effect> {
         let nodes = Vec::from_iter(roster.all().into_iter().map(cluster::node_name));
         fault.effects(&nodes, self.seed).unwrap_or_default()
@@ -309,6 +320,7 @@ impl RunSetup<'_> {
     /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
     /// Otherwise enables the recording of messages if it was requested, because encrypted messages cannot be recorded.
     fn configure_tls(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> Option<Rc<Certificates>> {
+        // Collect the Region and the time of each expiry.
         let mut expiries = BTreeSet::new();
         for (_, fault) in self.selected_faults(plan) {
             for effect in self.planned_effects(fault, &cluster.roster) {
@@ -357,11 +369,13 @@ impl RunSetup<'_> {
 
     /// Returns the clients' map of the cluster.
     fn cluster_map(&self, cluster: &ClusterContext) -> Rc<ClusterMap> {
-        // With the proxy token, a client can ask a node for the names by which API faults select requests.
+        // An *API fault* replaces or delays the responses to some requests, outside the nodes. To match a request by
+        // its key or caller, a client asks a node for their names, which requires the proxy token.
         let trusted_route = |addr| {
             Some(ProxyTarget { addr, token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)), mutual_tls: None })
         };
         let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(trusted_route));
+        // Tell the clients whether the deployment has request quotas, and for how long it prolongs key states.
         cluster_map.adopt(self.deployment);
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         cluster_map
@@ -395,6 +409,7 @@ impl RunSetup<'_> {
         // Create the clients' tasks, grouped by the index of their machine.
         let mut progress = Vec::new();
         let mut tasks_by_host = BTreeMap::<usize, Vec<ClientTask>>::new();
+        // A workload's `number` starts at 1, and is unrelated to the numbers of faults.
         for (number, workload) in (1..).zip(self.workloads) {
             let paced_workload = paced(workload, pause_factor, multi_region_pause_factor);
             for (host, task, client) in paced_workload.client_tasks(number, &workload_context) {
@@ -403,7 +418,8 @@ impl RunSetup<'_> {
             }
         }
 
-        // The `left-behind` checker needs a client that finally lists what calls with unknown outcomes have created.
+        // A call with an unknown outcome may have created something. If the scenario has an expectation for the
+        // `left-behind` checker, add the client that lists such leftovers at the end.
         let expected = self.scenario.map(Scenario::expected).unwrap_or_default();
         if expected.contains_key(LEFT_BEHIND) {
             let (task, client) = left_behind::inspector_client(&workload_context);
@@ -414,6 +430,7 @@ impl RunSetup<'_> {
         // The script runs on the first client machine.
         let script = self.start_script(&workload_context, &recording, tasks_by_host.entry(0).or_default());
 
+        // Add the client machines, each of which runs its tasks concurrently.
         for host in 0..CLIENT_HOSTS {
             let client_tasks = tasks_by_host.remove(&host).unwrap_or_default();
             hosts.add_client(&client_host(host), async move {
@@ -457,6 +474,7 @@ impl RunSetup<'_> {
 /// Returns a workload with its pauses lengthened by the factor that applies to its kind.
 fn paced(workload: &Workload, pause_factor: u32, multi_region_pause_factor: u32) -> Workload {
     let pause_factor = match workload.kind {
+        // `Sessions` clients use their own keys and aliases, and `Families` clients their own multi-Region keys.
         WorkloadKind::Sessions => pause_factor,
         WorkloadKind::Families => multi_region_pause_factor,
         _ => 1,

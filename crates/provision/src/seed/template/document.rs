@@ -1,14 +1,12 @@
 //! Parses a CloudFormation template in YAML or JSON into a tree of values, the [`Node`]s, each with its line.
 //!
-//! A short form becomes its long form: `!Ref Key` becomes `{Ref: Key}`, and `!GetAtt Key.Arn` becomes `{"Fn::GetAtt":
-//! "Key.Arn"}`. Nothing is evaluated yet. `stacks` uses a [`Reader`] for every template, and for CDK's *manifests*,
-//! which list stacks. `sources` asks [`is_template`] whether a *seed file*, a file of resources that Keyrum creates
-//! when it starts, is a template or has another format.
+//! [`Reader::parse`] works in three steps, for both formats:
 //!
-//! The YAML parser, which also reads JSON, yields *events*, such as "a mapping starts" and "a scalar". They are
-//! unrelated to the glossary's events. An *anchor* (`&name`) labels a value, which `*name` repeats. That lets a small
-//! file expand enormously, so sizes are limited. An *irregular form* is invalid YAML that AWS's tools accept, such as
-//! the unquoted `-` in `!Join [-, [a, b]]`. `repairs` corrects those.
+//! 1. The YAML parser turns the text into *events*, such as "a mapping starts". These are not the glossary's events.
+//! 2. If it fails on an *irregular form*, which is invalid YAML that AWS's tools accept, the text is repaired and
+//!    parsed again. An example is the unquoted `-` in `!Join [-, [a, b]]`.
+//! 3. [`Builder`] turns the events into the tree. Nothing is evaluated yet, but a function's short form becomes its
+//!    long form: `!Ref Key` becomes `{Ref: Key}`, and `!GetAtt Key.Arn` becomes `{"Fn::GetAtt": "Key.Arn"}`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,24 +21,27 @@ use super::node::{Map, Node, Position, Result, Value};
 use super::repairs;
 use crate::seed::yaml::misread_line;
 
-/// The largest file. CloudFormation accepts 1 MB, but CDK's manifests can be larger.
+/// The largest file. CloudFormation accepts 1 MB, but CDK's manifests, which list stacks and are parsed here too, can
+/// be larger.
 const FILE_BYTES_MAX: usize = 16 << 20;
 /// The deepest nesting of lists and mappings.
 const DEPTH_MAX: usize = 64;
-/// The size to which a file's anchors may expand. A value counts as its text plus [`VALUE_BYTES`].
+/// The largest tree of one file, where a value counts as its text plus [`VALUE_BYTES`]. An *anchor* (`&name`) labels a
+/// value that `*name` repeats, so a small file could otherwise expand enormously.
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 /// The size that is counted for each value, in addition to its text.
 pub(super) const VALUE_BYTES: usize = 64;
-/// The number of events in one file.
+/// The most events in one file.
 const EVENTS_MAX: usize = EXPANDED_BYTES_MAX / VALUE_BYTES;
-/// The memory of a mapping's smallest allocation, beyond its values.
+/// The memory that is counted for each mapping, in addition to its values. It stands for the smallest allocation.
 const MAPPING_BYTES: usize = 1024;
 /// The memory that all files may take together.
 const MEMORY_BYTES_MAX: usize = 512 << 20;
-/// What each byte counts toward [`MEMORY_BYTES_MAX`] when a file is parsed again after a repair, which bounds the time.
+/// What each byte counts toward [`MEMORY_BYTES_MAX`] when a file is parsed again after a repair. The memory limit thus
+/// also bounds the time spent on repairs.
 const REPARSE_WEIGHT: usize = 8;
 
-/// The number of irregular forms that are repaired in one file. Each repair parses the file again.
+/// The most irregular forms that are repaired in one file. Each repair parses the file again.
 const REPAIRS_MAX: usize = 250;
 
 /// Parses all files that one start of Keyrum loads, which share [`MEMORY_BYTES_MAX`].
@@ -48,31 +49,33 @@ const REPAIRS_MAX: usize = 250;
 pub(super) struct Reader {
     /// The memory that the files have taken so far.
     bytes: usize,
-    /// The irregular forms that were accepted.
+    /// The flaws that were tolerated: irregular forms, repeated names, and characters that YAML misreads.
     pub(super) warnings: Vec<(Position, String)>,
 }
 
-/// Returns whether a text is a template, also if it has a syntax error.
+/// Returns whether a file given with `--seed-file` is a template, rather than a list of keys in Keyrum's or local-kms's
+/// format. A template with a syntax error counts too, so that the error is reported as a template's.
 pub(in crate::seed) fn is_template(text: &str) -> bool {
     const MARKERS: [&str; 2] = ["Resources", "AWSTemplateFormatVersion"];
     if !MARKERS.iter().any(|marker| text.contains(marker)) {
         return false;
     }
 
-    // A marker must be at the top level. `AWS::` counts anywhere, because a syntax error ends the scan early.
+    // Without a top-level `keys`, the text is a template if it has a marker at the top level, or `AWS::` anywhere. The
+    // latter covers a syntax error that ends the scan before the marker.
     let mut has_marker = text.contains("AWS::");
     let mut depth = 0;
     let mut is_name = false;
     for (event, _) in Parser::new_from_str(text).map_while(|event| event.ok()) {
-        // The names and values of the top-level mapping alternate.
+        // The names and values of the top-level mapping alternate. `is_node` holds for the first event of each.
         if depth == 1 && event.is_node() {
             is_name = !is_name;
         }
         match event {
             Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
             Event::MappingEnd | Event::SequenceEnd => depth -= 1,
-            // The seed formats other than templates have a top-level `keys` or `Keys`. Their files may contain a marker
-            // in any field or description.
+            // Only the other formats have a top-level `keys` or `Keys`. That overrides any marker, which their files
+            // may contain in a field or description.
             Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }
@@ -86,6 +89,7 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
 /// Returns the text of a file. `named_at` is the line that refers to the file, for the error if it is unreadable.
 pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
     let mut bytes = Vec::new();
+    // Read one byte too many, to detect a file that is too large.
     let limit = FILE_BYTES_MAX as u64 + 1;
     std::fs::File::open(file)
         .and_then(|opened| opened.take(limit).read_to_end(&mut bytes))
@@ -112,14 +116,15 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
 pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
     let mut reader = Reader::default();
     let node = reader.parse_leniently(&at.file, text).map_err(|problem| at.problem(problem.text))?;
-    // CloudFormation passes such a text on unread, and the services are strict.
+    // CloudFormation passes such a text unchanged to a service such as KMS, which would not tolerate these flaws.
     if !reader.warnings.is_empty() {
         return Err(at.problem("this text is not valid JSON, or a name appears twice in one of its objects"));
     }
     Ok(node)
 }
 
-/// Returns the events of a document's values, up to one more than a file may have.
+/// Returns the events that start or end a value, with their lines. `start` supplies the file. Stops at one event more
+/// than [`EVENTS_MAX`], so that the caller can tell that the limit was exceeded.
 fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Position)>, ScanError> {
     let mut events = Vec::new();
     for event in Parser::new_from_str(text) {
@@ -160,6 +165,7 @@ impl Reader {
         self.charge(&start, text.len())?;
 
         let mut text = Cow::Borrowed(text);
+        // Each repair adds one warning to those of earlier files, so the warnings count the repairs.
         let warnings_max = self.warnings.len() + REPAIRS_MAX;
         loop {
             let error = match events(&text, &start) {
@@ -169,6 +175,7 @@ impl Reader {
             let line = error.marker().line();
             let at = position(file, line);
 
+            // Parse again with the error repaired. If there is no repair, or a limit is reached, report the error.
             if let Some((repaired, warning)) = repairs::repair(&text, &error, FILE_BYTES_MAX)
                 && self.warnings.len() < warnings_max
                 && self.charge(&at, repaired.len() * REPARSE_WEIGHT).is_ok()
@@ -181,7 +188,7 @@ impl Reader {
         }
     }
 
-    /// Builds the tree of a file's only document.
+    /// Builds the tree of a file, which must have exactly one YAML document.
     fn build(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<Node> {
         if events.len() > EVENTS_MAX {
             return Err(start.problem("the file has more than a million values"));
@@ -190,6 +197,7 @@ impl Reader {
             return Err(start.problem("the file is empty"));
         }
 
+        // Find where each anchored value starts, and build the first document.
         let anchors = events.iter().enumerate().filter_map(|(index, (event, _))| Some((event.anchor_id()?, index)));
         let mut builder = Builder { reader: self, events, anchors: anchors.collect(), bytes: 0 };
         let mut next = 0;
@@ -240,27 +248,30 @@ impl Builder<'_> {
         }
 
         let value = match event {
-            // `*name` builds the anchored value again, from its events.
+            // `*name` builds the anchored value again, from its events. The depth grows, which ends the recursion if an
+            // anchor contains itself.
             Event::Alias(id) => {
                 let Some(mut anchored) = self.anchors.get(id).copied() else {
                     return Err(at.problem("this `*name` has no `&name` anchor before it"));
                 };
                 return self.build(&mut anchored, depth + 1);
             }
+            // Only a scalar without quotes and without a tag can mean null or a boolean.
             Event::Scalar(text, ScalarStyle::Plain, _, None) => match &**text {
                 "" | "~" | "null" | "Null" | "NULL" => Value::Null,
-                // CloudFormation reads YAML 1.1.
+                // CloudFormation reads YAML 1.1, in which all of these are booleans.
                 "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Value::Text("true".to_owned()),
                 "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Value::Text("false".to_owned()),
                 _ => Value::Text(text.to_string()),
             },
             Event::Scalar(text, ..) => Value::Text(text.to_string()),
             Event::SequenceStart(..) => Value::List(self.build_items(next, depth)?),
+            // Only `MappingStart` remains, because `build_items` consumes the end events.
             _ => Value::Map(to_map(self.build_items(next, depth)?, &mut self.reader.warnings)?),
         };
         let node = at.node(value);
 
-        // Expand a short form.
+        // Expand a short form, which YAML sees as a tag. YAML's own tags, such as `!!str`, are not functions.
         Ok(match event.tag().filter(|tag| !tag.is_yaml_core_schema()).map(|tag| tag.suffix()) {
             None => node,
             Some(name @ ("Ref" | "Condition")) => at.map([(name, node)]),
@@ -268,7 +279,7 @@ impl Builder<'_> {
         })
     }
 
-    /// Builds the items of a list, or the alternating names and values of a mapping.
+    /// Builds the items of a list, or the alternating names and values of a mapping, and skips the end event.
     fn build_items(&mut self, next: &mut usize, depth: usize) -> Result<Vec<Node>> {
         let mut items = Vec::new();
         while !matches!(self.events[*next].0, Event::MappingEnd | Event::SequenceEnd) {
@@ -279,7 +290,8 @@ impl Builder<'_> {
     }
 }
 
-/// Pairs names with values, and applies merge keys (`<<`). Each value gets the line of its name.
+/// Pairs the alternating names and values in `items`. Each value gets the line of its name. The name `<<` is YAML's
+/// merge key: `<<: *defaults` copies the fields of another mapping.
 fn to_map(items: Vec<Node>, warnings: &mut Vec<(Position, String)>) -> Result<Map> {
     let mut fields = Map::new();
     let mut merged = Map::new();
@@ -287,7 +299,7 @@ fn to_map(items: Vec<Node>, warnings: &mut Vec<(Position, String)>) -> Result<Ma
     while let (Some(key), Some(field)) = (items.next(), items.next()) {
         let name = key.text()?;
         if name == "<<" {
-            // Of several merged mappings, the first takes precedence.
+            // Of several merged mappings, the first takes precedence, so it is applied last.
             for source in field.one_or_many().iter().rev() {
                 merged.extend(source.map()?.clone());
             }

@@ -3,13 +3,10 @@
 //! Every module of the template loader uses these types. A [`Node`] is one value in a template's tree, and has nothing
 //! to do with a node of a cluster. A [`Problem`] is an error at a line.
 //!
-//! A value is *missing* if only a deployment would know it. For example, let `Name` be a parameter without a default.
-//! Then `!Sub 'arn:aws:s3:::${Name}/*'` evaluates to [`Value::Unknown`], whose [`Missing`] has the prefix
-//! `arn:aws:s3:::` and one [`Need`]: the user must supply `Name`. That becomes an error only if the loader asks for the
-//! value's contents, as with [`Node::text`].
-//!
-//! Keyrum creates only the resources of KMS and IAM, and *skips* all others. A value is *derived* if Keyrum has
-//! computed it for a skipped resource, as it does for the ARN of a queue.
+//! Some values are *missing*: the template is valid, but only a deployment to AWS would know them. For example, let
+//! `Name` be a parameter without a default. Then `!Sub 'arn:aws:s3:::${Name}/*'` evaluates to [`Value::Unknown`], which
+//! holds the problem "the user must supply `Name`". The loader reports it only if it reads the value, as with
+//! [`Node::text`], so a missing value that Keyrum never uses does no harm.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,15 +43,15 @@ pub(in crate::seed) struct Problem {
     pub(super) missing: Option<Box<Missing>>,
 }
 
-/// A value that only a deployment would know.
+/// What is known about a value with missing parts. The examples are for `!Sub 'arn:aws:s3:::${Name}/*'`.
 #[derive(Debug, Clone)]
 pub(super) struct Missing {
-    /// The name of the first missing or derived part. In a policy statement where the value cannot affect access, such
-    /// as one about S3, the *placeholder* `arn:aws:placeholder:::NAME` replaces the value.
+    /// The name of the first part that is missing or derived (see [`Node::derived_from`]): `Name`. Where the value
+    /// cannot affect access, as in a policy statement about S3, `arn:aws:placeholder:::Name` replaces it.
     pub(super) name: String,
-    /// The known start of the value, such as `arn:aws:s3:`.
+    /// The known start of the value, which can show whose ARN it is: `arn:aws:s3:::`.
     pub(super) prefix: String,
-    /// The value with `${NAME}` for each missing part.
+    /// The value with `${...}` for each missing part: `arn:aws:s3:::${Name}/*`.
     pub(super) pattern: String,
     /// The values that the user must supply to make this one known.
     pub(super) needs: Needs,
@@ -66,13 +63,14 @@ pub(super) struct Need {
     pub(super) at: Position,
     /// The name under which `--seed-parameter` supplies the value.
     pub(super) name: String,
-    /// Why the value is unknown, as the rest of a sentence that starts with the name.
+    /// Why the value is unknown, as the rest of a sentence that starts with the name, such as "is not exported by ...".
     pub(super) reason: String,
-    /// Whether the need may vanish once another value is supplied, as for a resource whose `Condition` is unknown.
+    /// Whether the value may turn out to be unnecessary. For example, if a resource's `Condition` is unknown, the
+    /// resource may not exist, and so its properties may never be read.
     pub(super) is_conditional: bool,
 }
 
-/// The values that the user must supply, by file and name.
+/// The values that the user must supply, by file and name. They are collected so that one error can list them all.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Needs(BTreeMap<(Arc<Path>, String), Need>);
 
@@ -81,7 +79,7 @@ impl Needs {
         self.0.values()
     }
 
-    /// Adds the values whose absence causes a problem.
+    /// Adds the needs of a problem, if it is about a missing value.
     pub(super) fn add(&mut self, problem: &Problem) {
         if let Some(missing) = &problem.missing {
             self.extend(missing.needs.clone());
@@ -104,7 +102,7 @@ impl Needs {
 }
 
 impl Problem {
-    /// Adds further needs to the problem of a missing value.
+    /// Adds further needs to the problem of a missing value. Returns any other problem unchanged.
     pub(super) fn needing(mut self, needs: Needs) -> Self {
         if let Some(missing) = &mut self.missing {
             missing.needs.extend(needs);
@@ -112,7 +110,7 @@ impl Problem {
         self
     }
 
-    /// Returns about how much memory the problem takes.
+    /// Estimates the problem's memory, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let need_bytes = |need: &Need| size_of::<Need>() + need.name.len() + need.reason.len();
         let Some(missing) = &self.missing else {
@@ -127,7 +125,8 @@ impl Problem {
 pub(super) struct Node {
     pub(super) at: Position,
     pub(super) value: Value,
-    /// For a text with a part that Keyrum has derived for a skipped resource, the first such part, as in `Queue.Arn`.
+    /// The name of this text's first *derived* part, if any, such as `Queue.Arn`. Keyrum creates only KMS and IAM
+    /// resources, but computes (derives) some values of the others, such as a queue's ARN.
     pub(super) derived_from: Option<Arc<str>>,
 }
 
@@ -140,7 +139,7 @@ pub(super) enum Value {
     Text(String),
     List(Vec<Node>),
     Map(Map),
-    /// The result of a function that needs a missing value. It becomes an error only if it is read.
+    /// The result of a function, such as `!Sub`, that needs a missing value. Reading it returns this problem.
     Unknown(Box<Problem>),
 }
 
@@ -178,7 +177,8 @@ impl Position {
 }
 
 impl Node {
-    /// Returns the error for a value of another type. For an unknown value, that is the reason why it is unknown.
+    /// Returns the error for a value that is not what `expected` describes, such as "a list". For an unknown value,
+    /// returns the reason why it is unknown instead.
     pub(super) fn expected(&self, expected: &str) -> Problem {
         match &self.value {
             Value::Unknown(problem) => (**problem).clone(),
@@ -209,7 +209,7 @@ impl Node {
         }
     }
 
-    /// Returns the items of a list, or else the value as the only item.
+    /// Returns the items of a list. Any other value, even an unknown one, is returned as the only item.
     pub(super) fn one_or_many(&self) -> &[Node] {
         self.list().unwrap_or(std::slice::from_ref(self))
     }
@@ -224,12 +224,12 @@ impl Node {
         }
     }
 
-    /// Returns a field of a mapping, unless it is absent or empty.
+    /// Returns a field of a mapping, unless it is absent or [`Value::Null`].
     pub(super) fn get(&self, name: &str) -> Result<Option<&Node>> {
         Ok(self.map()?.get(name).filter(|field| !field.is_null()))
     }
 
-    /// Returns a field that must be present.
+    /// Returns a field that must be present. The error's "missing" means absent from the mapping, not unknown.
     pub(super) fn require(&self, name: &str) -> Result<&Node> {
         self.get(name)?.ok_or_else(|| self.at.problem(format!("`{name}` is missing")))
     }
@@ -259,7 +259,8 @@ impl Node {
         self.get(name)?.map(|field| field.parse("true or false")).transpose()
     }
 
-    /// Returns the value at the end of a path of mappings, if there is one.
+    /// Follows field names through nested mappings. Unlike `get`, treats a value that is no mapping as having no
+    /// fields.
     pub(super) fn find(&self, path: &[&str]) -> Option<&Node> {
         path.iter().try_fold(self, |node, name| node.get(name).ok()?)
     }
@@ -272,7 +273,7 @@ impl Node {
         }
     }
 
-    /// Returns the error for a field with this value whose name is not among `known`.
+    /// Returns the error for the unexpected field `name`, whose value is `self`. `known` is as for `check_fields`.
     pub(super) fn unknown_field(&self, name: &str, known: &str) -> Problem {
         let known = known.replace(' ', ", ");
         self.at.problem(format!("`{name}` is unknown here; expected one of {known}"))
@@ -301,7 +302,7 @@ impl Node {
         }
     }
 
-    /// Fails with all missing values, if any part of this value is unknown.
+    /// Fails if any part of this value is unknown. The error has the needs of all such parts.
     pub(super) fn require_known(&self) -> Result<()> {
         match &self.value {
             Value::Unknown(problem) => Err((**problem).clone()),
@@ -310,7 +311,7 @@ impl Node {
     }
 }
 
-/// Fails if there are any `problems` about missing values. The error is the first one, with the needs of all.
+/// Fails with the first of `problems`, if there is one. If it is about a missing value, it gains the others' needs.
 pub(super) fn combine(problems: impl IntoIterator<Item = Problem>) -> Result<()> {
     let merge = |first: Problem, next: Problem| match next.missing {
         Some(missing) => first.needing(missing.needs),
