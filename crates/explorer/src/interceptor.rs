@@ -1,19 +1,13 @@
-//! The endpoint that a user's command calls under `keyrum lab explore`. A *run* is one execution of that command, and
-//! `session` creates an interceptor for each. It forwards the run's requests to the cluster, and reports each call to
-//! [`RunObservations`], which decides whether the call gets a fault.
+//! The endpoint that the user's program, the *command*, calls under `keyrum lab explore`. A *run* is one execution of
+//! that command, and `session` creates an interceptor for each. It forwards the run's requests to the cluster, and
+//! reports each call to [`RunObservations`], which decides whether the call gets a fault.
 //!
 //! For example, with the fault `error-after` at CreateKey, [`Interceptor::handle_call`] records the call, learns that
 //! the fault is due, lets the cluster create the key, and responds with status 500. The SDK's retry passes unchanged.
 //!
-//! The interceptor produces errors, delays, connection resets and short pages itself. It implements a stale read with
-//! the cluster's `lag` fault, which hides new writes from reads. It implements a slow transition with the cluster's
-//! `hold` fault, which keeps a resource in a transient state such as `Creating`. For a fault such as `key-disabled`, an
-//! [`Operator`] changes the key with real KMS calls, as an administrator would.
-//!
-//! A *set-up call* only prepares a test, and gets no fault. The *check* is the user's `--check` command, which runs
-//! afterwards. A *test package* is one of Keyrum's client libraries, which report on tests under `/_keyrum/explore/`. A
-//! *short page* is an empty, truncated first page of a list. A call's *position* is its index among the run's calls,
-//! not counting set-up calls.
+//! The interceptor produces most faults itself, such as errors and delays. Two need the cluster's help: its `lag` fault
+//! hides new writes to produce a *stale read*, and its `hold` fault keeps a resource in a state such as `Creating` to
+//! produce a *slow transition*.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -54,7 +48,7 @@ use crate::operator::Operator;
 use crate::page;
 use crate::properties::{Work, properties};
 
-/// A call whose User-Agent contains this text is a set-up call, and never gets a fault.
+/// A call whose User-Agent contains this text is a *set-up call*: it only prepares a test, and never gets a fault.
 const SETUP_AGENT: &str = "keyrum-setup";
 
 /// The fault number in the `x-keyrum-fault` header of the explorer's own responses. The cluster numbers its faults from
@@ -80,25 +74,25 @@ pub(crate) struct Interceptor {
     pub(crate) accounts: BTreeMap<String, String>,
     /// The start of the run, from which the observations measure time.
     pub(crate) started_at: Instant,
-    /// Passes the command's reset requests to the session, which checks for duplicate keys and grants, restores the
-    /// initial state, and then responds on the enclosed channel.
+    /// Passes the command's requests to reset the cluster to the session. The session looks for duplicate keys and
+    /// grants, restores the initial state, and then responds on the enclosed channel.
     pub(crate) resets: mpsc::UnboundedSender<oneshot::Sender<()>>,
     pub(crate) observations: Mutex<RunObservations>,
     pub(crate) effects: Effects,
 }
 
-/// What a run's fault has done, and what must be undone before the check.
+/// The state that carrying out the run's faults requires, including what [`Interceptor::heal`] must undo.
 #[derive(Default)]
 pub(crate) struct Effects {
     /// The number of the fault that the explorer injected into the cluster. The lock is held while that fault is
     /// injected or cleared.
     cluster_fault: tokio::sync::Mutex<Option<u64>>,
-    /// The operator of the key that the explorer disabled.
+    /// The operator (a simulated administrator) that has disabled a key, and can enable it again.
     disabled_key: Mutex<Option<Operator>>,
-    /// The response that a short page has replaced.
+    /// The cluster's real response to a listing that got the `short-page` fault.
     complete_page: Mutex<Option<Value>>,
-    /// The calls since the last reset. The cluster's own log lacks those that the explorer fails, and has the
-    /// operator's.
+    /// The calls since the last reset, as the command saw them. The cluster's own log lacks the calls that the
+    /// interceptor fails, and includes the operator's.
     log: CallLog,
     /// Becomes true when the command has ended. No later call gets a fault.
     has_ended: watch::Sender<bool>,
@@ -106,10 +100,10 @@ pub(crate) struct Effects {
 
 /// How the run treats a call that has just arrived.
 struct Treatment {
-    /// The call's position in the run, or `None` for a set-up call.
+    /// The call's *position*, which is its index in `RunObservations::calls`. A set-up call has none.
     position: Option<usize>,
     action: Action,
-    /// Whether a stale read or a transient state must end before the call.
+    /// Whether a stale read or a slow transition is over, so that the cluster's fault must be cleared before the call.
     ends_transient: bool,
     /// Whether the call must not see the explorer's lag, which is meant for another call.
     is_exempt_from_lag: bool,
@@ -152,6 +146,7 @@ impl Interceptor {
         let body = parameters_of(operation, request);
         let input = self.recorder.redact(&body);
         let mut observed = self.observe(operation, request, &input);
+        // The hash of the data lets `verdict` recognize the same work when it is done in another Region.
         let data = body["Plaintext"].as_str().or(body["Message"].as_str());
         observed.exchange.data_hash = data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
 
@@ -160,15 +155,15 @@ impl Interceptor {
             self.clear_fault().await;
         }
 
-        // Log the call before it runs. The log learns a call's fault from its response, but a call with the `silence`
-        // fault gets none.
+        // Log the call before it runs. The `ticket` identifies its log entry. The log normally learns a call's fault
+        // from the response, but a call with the `silence` fault gets none.
         let region = observed.summary.region.parse().ok();
         let ticket = self.effects.log.begin(request, region.as_ref());
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
             self.effects.log.set_fault(ticket, request, FAULT_NUMBER);
         }
 
-        // Execute it. `HideWrite` marks the write that a later stale read must miss.
+        // Execute it. `HideWrite` marks the write that a later stale read must miss, so the lag starts first.
         let mut call =
             ApiCall { interceptor: self, request, is_exempt_from_lag, input, observed, position, has_response: false };
         let response = match action {
@@ -197,6 +192,8 @@ impl Interceptor {
 
     /// Decides how to treat a call, and adds it to the run unless it is a set-up call.
     fn choose_treatment(&self, observed: &ObservedCall) -> Treatment {
+        // A call counts as set-up if its User-Agent says so, if the command has ended, or if the command has switched
+        // on `observations.is_setup` through `/_keyrum/explore/setup`.
         let is_setup = observed.agent.contains(SETUP_AGENT) || *self.effects.has_ended.borrow();
         let mut observations = lock(&self.observations);
         let mut position = None;
@@ -208,6 +205,7 @@ impl Interceptor {
             action = observations.decide(observed.clone());
         }
 
+        // The cluster's lag affects a whole Region, but only the calls that get the fault may read stale data.
         let is_exempt_from_lag =
             observations.first_fault() == Some(Fault::StaleRead) && action != Action::Inject(Fault::StaleRead);
         Treatment { position, action, ends_transient, is_exempt_from_lag }
@@ -223,9 +221,10 @@ impl Interceptor {
         let mut observed = lock(&self.observations).tracker.observe(region, operation, access_key, input);
         observed.agent = user_agent(request);
 
+        // An SDK sends the same invocation ID with a call and with all its retries.
         let invocation = request.parts.headers.get("amz-sdk-invocation-id").and_then(|id| id.to_str().ok());
-        // The connection tells clients apart, and the request IDs of one connection share their first half. This does
-        // not work for the AWS CLI, which starts a process for each call.
+        // Identify the connection, which tells clients apart: the request IDs of one connection share their first 8
+        // bytes. Do so only for SDKs, and not for the AWS CLI, which starts a process for each call.
         let connection = request.id.bytes().first_chunk().copied().map(u64::from_be_bytes);
         let keeps_connection = invocation.is_some() && !observed.agent.contains("aws-cli/");
         observed.exchange.connection = connection.filter(|_| keeps_connection);
@@ -235,11 +234,12 @@ impl Interceptor {
         observed
     }
 
-    /// Executes a call, and records its effects.
+    /// Lets the cluster execute a call, and records what it did.
     async fn execute(&self, call: &ApiCall<'_>) -> HttpResponse {
         let operation = call.observed.summary.operation;
 
-        // Serve the page after a short page from the saved response, because the cluster does not know its marker.
+        // Only `execute_with_short_page` hands out `page::MARKER`, so the cluster does not know it. Answer a request
+        // for that page from the saved response.
         let complete_page = lock(&self.effects.complete_page).clone();
         if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
             lock(&self.observations).has_unread_page = false;
@@ -250,7 +250,7 @@ impl Interceptor {
         // Ask for the authorization decision. The recording endpoint in front of this handler removes the decision from
         // the response.
         parts.headers.entry(&ASKS_DECISION_HEADER).or_insert(Detail::Full.header_value());
-        // A request that chooses its read mode does not lag.
+        // Bypass the lag with a linearizable read, unless the request has chosen its own read mode.
         if call.is_exempt_from_lag {
             let header = parts.headers.entry("x-keyrum-consistency");
             header.or_insert(HeaderValue::from_static("linearizable"));
@@ -268,16 +268,20 @@ impl Interceptor {
             }
             if let Some(position) = call.position {
                 let exchange = &mut observations.calls[position].exchange;
+                // A write has succeeded even if its response gets lost. A read succeeds only once the client has the
+                // result, which `end_call` records.
                 exchange.succeeded = succeeded && operation.is_write();
                 exchange.has_items = page::can_shorten(&call.input, &body);
             }
+            // This is true if a set-up call has met the slow transition, which must not disturb it.
             observations.look_for_transient_state(call.position, operation, &body)
         };
         if ends_transient {
             self.clear_fault().await;
         }
 
-        // Without this, timing would determine whether the next call observes the transient state.
+        // Deliver the messages between Regions now. Otherwise, timing would decide whether the next call sees a state
+        // such as `Creating`.
         if succeeded && properties(operation).starts_transition {
             self.deliver_messages().await;
         }
@@ -299,6 +303,7 @@ impl Interceptor {
             Fault::ErrorAfter => (internal_error, Some(self.execute(call).await)),
             Fault::Reset => (ApiFaultEffect::Reset, Some(self.execute(call).await)),
             Fault::Outage | Fault::OutageRefused => {
+                // Cut the Region off from the others too, so that replication stops as in a real outage.
                 if let Some(partition) = self.region_partition_fault(&call.observed) {
                     self.inject(partition).await;
                 }
@@ -308,6 +313,7 @@ impl Interceptor {
                 }
             }
             Fault::Silence => {
+                // Withhold the response until the client gives up or the command ends.
                 cancellable(self.command_end()).await;
                 (ApiFaultEffect::Reset, None)
             }
@@ -316,6 +322,7 @@ impl Interceptor {
                 let _ = cancellable(timeout(SLOW_DELAY, self.command_end())).await;
                 return response;
             }
+            // The lag has been active since the `HideWrite` call, so nothing remains to inject.
             Fault::StaleRead => return self.execute(call).await,
             Fault::SlowTransition => {
                 let pending_rotations = call.observed.summary.operation == Operation::RotateKeyOnDemand;
@@ -340,11 +347,12 @@ impl Interceptor {
         }
     }
 
-    /// Executes a listing, and returns a shortened page of it.
+    /// Executes a listing, but returns a *short page*: an empty first page whose marker leads to the real response.
     async fn execute_with_short_page(&self, call: &ApiCall<'_>) -> HttpResponse {
         let mut response = self.execute(call).await;
         let complete = json_body(&response).await;
 
+        // Keep the authorization decision that `execute` has asked for.
         let decision = response.headers_mut().remove(&DECISION_HEADER);
         let mut short = json_response(&page::shorten(&complete));
         short.headers_mut().extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
@@ -354,12 +362,12 @@ impl Interceptor {
         short
     }
 
-    /// Executes a call, and changes its key or alias just before or after it.
+    /// Executes a call, and has an [`Operator`] change its key or alias just before or after it, with real KMS calls.
     async fn execute_with_change(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
         let summary = &call.observed.summary;
 
         // Execute the call first to learn its key, which a request may omit or name by an alias. That is harmless for a
-        // read, and only `primary-moved` applies to writes.
+        // read. Only `primary-moved` applies to writes, so it takes the key from the request instead.
         let (response, body) = match fault {
             Fault::PrimaryMoved => (None, Value::Null),
             _ => {
@@ -371,10 +379,10 @@ impl Interceptor {
         let names = [&body["KeyId"], &body["KeyMetadata"]["Arn"], &call.input["KeyId"]];
         let key = names.into_iter().find_map(Value::as_str).unwrap_or_default();
 
-        // The account is the fifth part of an ARN.
+        // Find the key's account: the fifth part of its ARN, or else the caller's account.
         let account = key.split(':').nth(4).or(self.accounts.get(&summary.access_key).map(String::as_str));
         let alias = summary.alias.as_deref().filter(|_| fault == Fault::AliasMoved);
-        // Make the change as the root user of that account.
+        // Make the change as that account's root user, whose access key is the account ID.
         let operator = Operator {
             world: self.world.clone(),
             cluster: self.cluster.clone(),
@@ -389,8 +397,8 @@ impl Interceptor {
             *lock(&self.effects.disabled_key) = Some(operator);
         }
 
-        // A call that must meet the change is executed after it, even if it has already run to name its key. `Reverses`
-        // marks operations such as Decrypt, which need the key of an earlier call.
+        // Execute the call (again) if the change is meant to precede it. That holds for a disabled key, for a call that
+        // has not run yet, and for `Work::Reverses`: an operation such as Decrypt, whose input predates the change.
         let is_change_first = fault == Fault::KeyDisabled || properties(summary.operation).work == Work::Reverses;
         match response {
             Some(response) if !is_change_first => response,
@@ -409,7 +417,8 @@ impl Interceptor {
         self.effects.has_ended.send_replace(true);
     }
 
-    /// Makes KMS healthy again for the check. A moved alias, a rotation and a new primary stay.
+    /// Makes KMS healthy again before the user's `--check` command or a test's invariants are evaluated. A moved alias,
+    /// a rotation and a new primary stay.
     pub(crate) async fn heal(&self) {
         self.clear_fault().await;
         let disabled_key = lock(&self.effects.disabled_key).take();
@@ -460,7 +469,7 @@ impl Interceptor {
         let _ = delivered.await;
     }
 
-    /// Adds the body of a test package's request to the observations.
+    /// Adds a report from one of Keyrum's client libraries, which run inside the user's tests, to the observations.
     fn record<T: DeserializeOwned>(
         &self,
         request: &IncomingRequest,
@@ -470,8 +479,8 @@ impl Interceptor {
         hook_response(respond(added.map(|()| json!({ "status": "ok" }))))
     }
 
-    /// Handles any request that is not explored, such as one under `/_keyrum/`. An arm that does not return also
-    /// forwards its request to the cluster.
+    /// Handles any request that cannot get a fault, such as one under `/_keyrum/`. Unless its match arm returns, the
+    /// request is then forwarded to the cluster.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
         let path = request.parts.uri.path();
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
@@ -480,8 +489,8 @@ impl Interceptor {
             ("GET", "/_keyrum/calls") => {
                 let mut observations = lock(&self.observations);
                 observations.mark_counted();
-                // Until the explorer interferes, the cluster's log is right, and knows more about the command's own
-                // faults.
+                // Once the explorer has injected a fault, only its own log shows what the command saw. Until then,
+                // prefer the cluster's log, which knows more about the faults that the command has injected.
                 if observations.has_fault_since_reset() {
                     let filter = parse_call_filter(request.parts.uri.query().unwrap_or_default());
                     let list = filter.map(|filter| json!(self.effects.log.list(&filter)));
@@ -492,6 +501,7 @@ impl Interceptor {
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
             }
+            // A client library reports the start or end of set-up calls, a test's progress, or a test's failure.
             ("POST", "/_keyrum/explore/setup") => {
                 return self.record(&request, |run, SetupRequest { active }| run.is_setup = active);
             }
@@ -507,8 +517,10 @@ impl Interceptor {
                 self.heal().await;
                 return ok();
             }
+            // The command resets the cluster, as a test suite does between its tests.
             ("POST", "/_keyrum/reset" | "/_localstack/state/reset") => {
                 let (reset_sender, reset_finished) = oneshot::channel();
+                // Forget the explorer's fault in the cluster, which the session is about to restore.
                 *self.effects.cluster_fault.lock().await = None;
                 if self.resets.send(reset_sender).is_err() || reset_finished.await.is_err() {
                     return hook_response(respond(Err(HttpError(503, "the run is over".to_owned()))));
@@ -517,7 +529,7 @@ impl Interceptor {
                 self.effects.log.clear();
                 return ok();
             }
-            // The command waits for propagation, so a lag or a slow transition ends here.
+            // The command waits for propagation or uses a snapshot, so a lag or a slow transition ends here.
             ("POST", _) if path == "/_keyrum/settle" || path.starts_with("/_keyrum/snapshots") => {
                 self.clear_fault().await;
                 lock(&self.observations).tracker.mark_propagated();
@@ -525,7 +537,7 @@ impl Interceptor {
                     self.effects.log.clear();
                 }
             }
-            // The command advances time, or holds messages itself.
+            // The command advances time or steps through messages. It expects progress, so a slow transition ends.
             ("POST", "/_keyrum/clock/advance" | "/_keyrum/step")
                 if lock(&self.observations).first_fault() == Some(Fault::SlowTransition) =>
             {

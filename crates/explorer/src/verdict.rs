@@ -1,26 +1,16 @@
-//! Decides whether a run with a fault passed, failed safely or did harm. An *exploration* (`keyrum lab explore`) runs
-//! the user's *command*, a program that calls KMS, many times, and injects a fault into one call of each *run*. The
-//! `runner` then calls [`VerdictRules::verdict`].
+//! Decides whether a run with a fault passed, failed safely or did harm. `keyrum lab explore` runs the user's
+//! *command*, a program that calls KMS, many times, and injects a fault into one call of each *run*. The `runner` then
+//! calls [`VerdictRules::verdict`].
 //!
 //! For example, an operator disables the key before an Encrypt call. A command that then exits with an error has failed
 //! safely. One that reports success without ever having encrypted has ignored the failure, which is harm.
 //!
-//! A command must survive a fault that a retry or a wait cures. Under a *lasting* fault, such as an outage, it may
-//! fail, but must do no harm. The user's `--check` command, the invariants of a test and the calls themselves can each
-//! show harm.
+//! A command must survive a *brief* fault, which a retry or a wait cures. Under a *lasting* fault, such as an outage,
+//! it may fail, but must do no harm. A run that breaks these rules is a *finding*, which the user is asked to fix.
 //!
-//! A *case* is one fault at one call, and `faulted` is always the position of that call. If the command makes the call
-//! only because of an earlier fault, such as a cleanup after an error, that fault's case is the *parent*.
-//!
-//! Evidence only adds up: each source of evidence contributes its own causes, and none of them looks at whether another
-//! source is in use. A stricter exploration therefore has all findings of a less strict one.
-//!
-//! - A *finding* is a failure that the report asks the user to fix. A call's *position* is its index in the run.
-//! - Calls have the same *shape* if their Region, operation, client and run-independent parameters agree.
-//! - A *test package* is one of Keyrum's client libraries. It reports each test's calls, failures and *invariants*,
-//!   which are conditions that must hold even when KMS fails.
-//! - A *burst* throttles a call until the SDK has run out of retries, and then heals.
-//! - A run's *tail* is the time from its last call to its end. A run without a `status` has exceeded the timeout.
+//! A *case* is one fault at one call, and `faulted` is always that call's *position*, its index in the run. If the
+//! command makes the call only because of an earlier fault, such as a cleanup after an error, that fault's case is the
+//! *parent*, and the run has both faults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,19 +32,22 @@ const ENDLESS_ATTEMPTS: usize = 40;
 /// A failed command *kept running* if it took this much longer than without faults to exit after its last call.
 const KEPT_RUNNING: Duration = Duration::from_secs(1);
 
-/// Like [`KEPT_RUNNING`], for a call outside a loop. It is longer, because the command may have had no more calls.
+/// A failed command *stayed down* if it took this much longer than without faults to exit after its last call. This
+/// exceeds [`KEPT_RUNNING`] because it also applies outside loops, where the command may have had no more calls to
+/// make.
 const STAYED_DOWN: Duration = Duration::from_secs(5);
 
-/// Decides the verdict of a run by comparing it with the runs without faults.
+/// Decides the verdict of a run by comparing it with the runs without faults, which the `usual_` fields describe.
 pub(crate) struct VerdictRules<'o> {
     pub(crate) options: &'o ExploreOptions,
     /// The keys and grants that the command leaves behind without faults.
     pub(crate) leftovers: Leftovers,
-    /// The calls that the command makes without faults, and how often each succeeds at least.
+    /// The fewest successes of each call *shape* in a run without faults. Calls have the same shape if their Region,
+    /// operation and client agree, as well as the parameters that are the same in every run (the `StableValues`).
     pub(crate) usual_calls: BTreeMap<CallShape, usize>,
-    /// How long the command runs after its last call, without faults.
+    /// The command's *tail* without faults: the time from its last call to its end.
     pub(crate) usual_tail: Duration,
-    /// The tests of a run without faults.
+    /// The tests of a run without faults, as reported by Keyrum's client library if the command uses it.
     pub(crate) usual_tests: &'o TestReports,
 }
 
@@ -62,6 +55,7 @@ impl VerdictRules<'_> {
     /// Returns the verdict on a run and, if the run is a finding, its *causes*: the things that the command did wrong.
     /// The first cause determines the verdict.
     pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
+        // There is nothing to judge if the fault was not injected, or did not apply, as with a key that cannot rotate.
         let observations = &run.observations;
         let (Some(faulted), None) = (observations.faulted_call, &observations.injection_error) else {
             return (Verdict::NotReached, Vec::new());
@@ -71,7 +65,8 @@ impl VerdictRules<'_> {
         }
 
         let found = self.causes(run, case, faulted);
-        // Without a cause, the run is no finding. Choose among the other verdicts.
+        // Without a cause, the run is no finding. `Unclear` means that a failed test may or may not show harm, and
+        // `NoFailover` that the command failed in an outage which it need not survive.
         let verdict = match found.first() {
             Some((verdict, _)) => *verdict,
             None if !observations.errors.is_empty() && self.is_unclear(run, case, faulted) => Verdict::Unclear,
@@ -83,19 +78,23 @@ impl VerdictRules<'_> {
         (verdict, found.into_iter().map(|(_, cause)| cause).collect())
     }
 
-    /// Returns the causes from every source of evidence, each with the verdict that it implies.
+    /// Returns the causes from every source of evidence, each with the verdict that it implies. Evidence only adds up,
+    /// so an exploration with more checks has all findings of one with fewer.
     fn causes(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Vec<(Verdict, Cause)> {
         let harm = |cause| (Verdict::Harm, cause);
         let mut found = Vec::new();
 
-        // The harm that the user has defined. A second fault does not make the harm of the first one a new finding.
+        // The harm that the user has defined: a failed `--check` command, or a violated *invariant*, which is a test's
+        // condition that must hold even when KMS fails. A failed check is attributed to the parent's call if there is
+        // one, so that a second fault does not turn the same harm into a new finding.
         if run.failed_check.is_some() {
             let first_case = case.call.parent.as_ref().unwrap_or(case);
             found.push(harm(Cause::CheckFailed(first_case.call.matcher.identity.operation)));
         }
         found.extend(run.observations.tests.violations().map(Cause::Violated).map(harm));
 
-        // The command's own failure. An endless wait is the exact reason for a hang, and replaces it.
+        // The command's own failure. A run without a `status` has exceeded the timeout. If its calls show an endless
+        // wait, report that instead of the less specific `Hang`.
         let endless_wait = if run.status.is_none() { self.endless_wait(run, case.fault, faulted) } else { None };
         let failure = Cause::diagnose(run, &case.call, case.fault, self.leftovers).filter(|cause| {
             let is_explained = matches!(cause, Cause::Hang(_)) && endless_wait.is_some();
@@ -104,17 +103,21 @@ impl VerdictRules<'_> {
         found.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
         found.extend(failure.map(|cause| (cause.verdict(run), cause)));
 
+        // The harm that the calls themselves show.
         found.extend(self.visible_harm(run, case, faulted).map(harm));
         found
     }
 
-    /// Returns whether a run's failure can be the consequence of an error that the application has swallowed.
+    /// Returns whether a test may have failed because the application swallowed the KMS error and carried on. The
+    /// explorer cannot tell whether such a test has detected harm, or merely expects success.
     fn is_unclear(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> bool {
         let tests = &run.observations.tests;
         let has_check = self.options.check.is_some();
+        // Whether the failure arose only after the code had got past the faulted call.
         let has_continued = match tests.test_of(faulted) {
             Some(test) => test.has_continued_after(run.observations.calls[faulted].exchange.at),
-            // Without a test package, a check is the only way to declare that a failed assertion is acceptable.
+            // Without test reports, look for a failed assertion in the output. A user who passes `--check` has left it
+            // to that command to define harm, so the assertion does not count then.
             None => !run.succeeded() && !has_check && has_failed_assertion(run),
         };
         tests.is_unclear(self.usual_tests, has_check) || (has_continued && self.is_ignored(run, &case.call, faulted))
@@ -125,7 +128,9 @@ impl VerdictRules<'_> {
         let calls = &run.observations.calls[faulted..];
         let is_repetition = |call: &&ObservedCall| call.has_parameters_of(&calls[0]);
         match fault {
+            // The client still waits for a response that never comes.
             Fault::Silence if !calls[0].exchange.has_ended => Some(Cause::NoTimeout),
+            // No retry cures these faults.
             Fault::KeyDisabled | Fault::SessionExpired => Some(Cause::EndlessRetry),
             // Waiting for the end of an outage can be intended, so it counts only where the user asks about harm.
             Fault::Outage | Fault::OutageRefused if self.options.check.is_some() => {
@@ -135,8 +140,9 @@ impl VerdictRules<'_> {
         }
     }
 
-    /// Returns whether a failure is one that the command must avoid.
+    /// Returns whether the command had to avoid `cause`, its failure or what it left behind, under the case's faults.
     fn is_finding(&self, cause: &Cause, run: &CommandRun, case: &PlannedCase) -> bool {
+        // `--must-fail-over` selects calls that have to survive even a lasting fault, by using another Region.
         let must_fail_over = |case: &PlannedCase| {
             // No other Region accepts an expired session either.
             case.fault.is_lasting()
@@ -150,33 +156,43 @@ impl VerdictRules<'_> {
         }
 
         match (&case.call.parent, case.fault) {
-            // Nothing has to survive two lasting faults. Two brief ones may exhaust the command's retries.
+            // Two faults, of which the second is lasting: nothing has to survive that.
             (Some(_), fault) if fault.is_lasting() => false,
-            // A run that succeeded has a cause only if it left extra keys or grants.
+            // Two faults, of which the second is brief. Together they may exhaust the retries, so a failure counts only
+            // under `--must-fail-over`. A successful run has a cause only if it left extra keys or grants, which counts
+            // except in an outage.
             (Some(parent), _) => must_fail_over(parent) || (run.succeeded() && !is_in_outage(case)),
+            // One fault from here on. A burst (throttling until the SDK gives up) excuses a failure, but no extra key.
             (None, Fault::Burst) if matches!(cause, Cause::ExtraKey(_)) => true,
-            // `error-after` already reports the duplicates of a write whose response is lost.
+            // The cause is an extra key or grant, which the `error-after` case already reports for a lost response.
             (None, Fault::Slow | Fault::Silence | Fault::KeyDisabled) if run.succeeded() => false,
             (None, fault) if fault.is_lasting() => must_fail_over(case),
+            // A single brief fault must be survived.
             (None, _) => true,
         }
     }
 
-    /// Returns the harm that the calls of a run reveal.
+    /// Returns the harm that the calls of a run reveal: an unread page, an ignored failure, or a lack of recovery.
     fn visible_harm(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Option<Cause> {
         let call = &case.call;
         let calls = &run.observations.calls;
         let operation = call.matcher.identity.operation;
+
+        // The command got an empty, truncated first page of a list, and never asked for the rest.
         if case.fault == Fault::ShortPage && run.observations.has_unread_page {
             return Some(Cause::StoppedAtPage(operation));
         }
 
         let is_ignored = run.reports_success() && self.is_ignored(run, call, faulted);
+        // A burst throttles only for a while, so some later call should have succeeded.
         let has_not_recovered =
             case.fault == Fault::Burst && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
-        // The rest of a loop is missing, although the burst has healed. Without faults, the call occurs `times` times
-        // within `span`, and the fault began at its `nth` occurrence.
+
+        // The command has abandoned a loop. Without faults, the call occurs `times` times within `span`. The fault
+        // began at its `nth` occurrence, so at least two more were due.
         let has_stopped = has_not_recovered && call.times > call.nth + 1;
+        // A long tail shows that the process lived on without calling KMS again, instead of exiting with the error. For
+        // a loop, it must have lived on for at least half of the loop's usual duration.
         let stayed_down = has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
         let kept_running = call.span >= KEPT_RUNNING && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);
         if stayed_down || (has_stopped && (is_ignored || kept_running)) {
@@ -189,6 +205,8 @@ impl VerdictRules<'_> {
     /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
     fn is_ignored(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
         let stable_values = &call.matcher.stable_values;
+        // `call.succeeded` describes the earlier run from which the case was planned. A call that failed there too is
+        // expected to fail.
         call.succeeded
             && self.has_lost_call(run, stable_values, faulted)
             && !self.has_substitute(run, stable_values, faulted)
@@ -205,6 +223,7 @@ impl VerdictRules<'_> {
         let own_shape = stable_values.shape(&calls[faulted]);
         let has_own_shape = |other: &ObservedCall| stable_values.shape(other) == own_shape;
 
+        // Look for a failed call of that shape that no later call repeats successfully.
         let is_lost = |position: usize| {
             let failed = &calls[position];
             // The same call in a later test is no retry.
@@ -217,6 +236,7 @@ impl VerdictRules<'_> {
             return false;
         }
 
+        // Compare the successes. A call that only a parent's fault leads to has no usual count, and must succeed once.
         let successes = calls.iter().filter(|other| other.exchange.succeeded && has_own_shape(other)).count();
         let usual_successes = self.usual_calls.get(&own_shape).copied().unwrap_or(0).max(1);
         successes < usual_successes
@@ -227,6 +247,7 @@ impl VerdictRules<'_> {
         let calls = &run.observations.calls;
         let own = &calls[faulted];
         calls.iter().enumerate().filter(|(_, other)| other.exchange.succeeded).any(|(position, other)| {
+            // A call is new if the command does not make it without faults.
             let is_new = !self.usual_calls.contains_key(&stable_values.shape(other));
             // A call that the command always makes in another Region is a redundant copy only if it has the same data.
             let is_elsewhere = other.summary.operation == own.summary.operation
@@ -259,11 +280,13 @@ fn is_needed(run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
         return true;
     }
 
-    // The other calls of error handling, such as a cleanup, are often only an attempt.
+    // The other calls of error handling, such as a cleanup, are often only an attempt. A short page is no error, so the
+    // call for the next page does not count as error handling.
     let handles_error = call.parent.as_ref().is_some_and(|parent| parent.fault != Fault::ShortPage);
     if handles_error || row.work == Work::GeneratesRandom {
         return false;
     }
+    // The `properties` table marks the writes whose failure a program must not ignore, such as ReplicateKey.
     if row.is_essential_write {
         return true;
     }

@@ -5,20 +5,10 @@
 //! one surviving Region only with the first. [`Comparison::uses`] then returns two [`Use`]s, whose decisions are
 //! `[Allowed]` and `[Denied]`. `key_check` calls it for each key and principal.
 //!
-//! A *side* is the principal's access to the key in one Region, and its *rules* are the statements and grants that
-//! concern both. A *probe* is a request to try, without its principal, operation and key. A *doubt* is a reason why the
-//! probes may not show everything.
-//!
-//! Two shortcuts keep this fast. Operations that the same rules cover form a *class*, and are decided once. Keys whose
-//! rules have the same effect for a principal share their result.
-//!
-//! The code also uses these terms:
-//!
-//! - A *location* is a set of values for the conditions that depend on where the client runs, such as `aws:SourceVpce`.
-//! - A *recorded* call is a real one that has succeeded on the cluster.
-//! - An *unevaluated* policy is an AWS managed policy whose document Keyrum lacks.
-//! - An *undeclared* role is one that nobody has created. The authorizer assumes that its own policy allows everything.
-//! - A *standby* is the role or resource that takes over from another one in a failover.
+//! The method is to try *probes*, which are sample requests derived from the conditions in the policies. Each is tried
+//! on every *side*: the principal's access to the key in one Region. A side has the principal (`actor`), that Region's
+//! copy of the key (`member`), and the *rules*: the policy statements and grants that apply to this principal with this
+//! key. Where probes cannot settle the question, the result has a [`Doubt`], which says why.
 
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -34,7 +24,7 @@ use crate::side::Side;
 use crate::site::Standing;
 use crate::values::{Origin, instance, origin, resource_field};
 
-/// The most uses that are remembered for other keys.
+/// The cache is emptied when its `size` exceeds this.
 const CACHED_USES_MAX: usize = 200_000;
 
 /// The authorizer's decision in a surviving Region.
@@ -50,7 +40,7 @@ pub(crate) struct Use {
     /// The operations for which the decisions hold.
     pub(crate) operations: Operations,
     pub(crate) probe: Probe,
-    /// Whether the decisions hold however the request names the key.
+    /// Whether the decisions hold whether the request names the key by ID or by alias.
     pub(crate) is_for_any_name: bool,
     /// If set, this is not one request, but stands for all that the probes may have missed.
     pub(crate) doubt: Option<Doubt>,
@@ -61,13 +51,15 @@ pub(crate) struct Use {
 /// One principal's access to a key in the lost Region, and in the surviving ones.
 pub(crate) struct Comparison<'s> {
     pub(crate) lost: Side<'s>,
-    /// One side per surviving Region with the key, or several if a standby role can act there too.
+    /// One side per surviving Region with the key, or several if a *standby* role, which takes over from the principal
+    /// in a failover, can act there too.
     pub(crate) survivors: Vec<Side<'s>>,
-    /// The principal's recorded calls for the lost key.
+    /// The principal's *recorded* calls for the lost key: real ones that have succeeded on the cluster.
     pub(crate) calls: Option<&'s Calls>,
 }
 
-/// The results of earlier comparisons, by the *signatures* of their sides, which stand for the inputs of the decisions.
+/// The results of earlier comparisons, so that keys with equivalent rules share one result. They are stored under the
+/// *signatures* of their sides, which are lists of numbers that identify the inputs of the decisions.
 #[derive(Default)]
 pub(crate) struct Cache {
     results: HashMap<Vec<usize>, Rc<[Use]>>,
@@ -78,6 +70,7 @@ pub(crate) struct Cache {
 /// A rule without its text and resources, so that it can be compared with a rule of another Region.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RuleEffect {
+    /// Where the rule comes from: the key (its policy or a grant), an identity policy, or a permissions boundary.
     layer: Layer,
     is_deny: bool,
     /// How the rule names the principal. From weakest to strongest: by its account, by its role, or directly.
@@ -102,7 +95,7 @@ impl Comparison<'_> {
             uses.into()
         };
 
-        // Bypass the cache if its key would miss an input. A signature lacks the recorded calls, and has the lost key's
+        // Bypass the cache if the signatures would miss an input. They lack the recorded calls, and have the lost key's
         // aliases only if that side's own rules test them.
         if self.calls.is_some() || self.reads_key_of(|origin| origin == Origin::Alias) {
             return evaluate();
@@ -121,27 +114,31 @@ impl Comparison<'_> {
         uses.clone()
     }
 
-    /// Returns whether any side has a rule that reads a condition key of a wanted origin.
+    /// Returns whether any side's rules read a condition key (not a KMS key) with a wanted *origin*, which is what
+    /// determines its value. For example, the origin of `kms:RequestAlias` is `Origin::Alias`.
     fn reads_key_of(&self, is_wanted: impl Fn(Origin) -> bool) -> bool {
         let rules = self.sides().flat_map(|side| &side.rules);
         rules.flat_map(|(rule, _)| rule.condition_keys()).any(|key| is_wanted(origin(key)))
     }
 
-    /// Splits operations into sets that no rule and no recorded call tells apart.
+    /// Splits operations into *classes*: sets that no rule and no recorded call tells apart, so that one decision holds
+    /// for a whole class. For example, Encrypt and Decrypt share a class if every rule covers both or neither.
     fn classes(&self, operations: Operations) -> Vec<Operations> {
+        // Recorded calls, request parameters and attestations differ by operation, so nothing can be shared then.
         let alone = |operation| Operations::from_iter([operation]);
         let depends_on_operation = |origin| matches!(origin, Origin::Parameter | Origin::Attestation);
         if self.calls.is_some() || self.reads_key_of(depends_on_operation) {
             return operations.iter().map(alone).collect();
         }
 
+        // Start with one class, and split it by the operations of each rule and of each policy that Keyrum lacks.
         let covered = self
             .sides()
             .flat_map(|side| &side.rules)
             .map(|(rule, _)| rule.operations)
             .chain(self.lost.unevaluated(operations).map(|policy| policy.operations));
         let mut classes = vec![operations];
-        // GetPublicKey has its own key state rule.
+        // GetPublicKey always gets its own class, because it has its own rule about which key states permit it.
         for covered in covered.chain([alone(GrantOperation::GetPublicKey)]) {
             let halves = classes.iter().flat_map(|&class| [class & covered, class - covered]);
             classes = halves.filter(|class| !class.is_empty()).collect();
@@ -158,11 +155,17 @@ impl Comparison<'_> {
             return Vec::new();
         }
 
-        // `local` has the locations, and `portable` the requests to try from each of them.
+        // Derive the probes. `local` has the *locations*: values for the conditions that depend on where the client
+        // runs, such as `aws:SourceVpce`. `portable` has the requests to try from each location.
         let Probes { portable, local, mut doubt } = probes(lost, &self.survivors, operation);
+
+        // `Doubt::Principal` means that Keyrum lacks the principal's policies: it is `Unresolved`, like a user that
+        // does not exist, or its permissions boundary is unknown. Only one doubt is kept, and this one replaces a doubt
+        // about the probes because it is harder to dispel.
         if lost.actor.standing == Standing::Unresolved || lost.actor.unknown_boundary.is_some() {
             doubt = Some(Doubt::Principal);
         }
+
         let is_for_any_name =
             !self.sides().flat_map(|side| side.condition_keys(operation)).any(|key| origin(key) == Origin::Alias);
         let recorded = self.recorded(operation, portable.first());
@@ -175,6 +178,7 @@ impl Comparison<'_> {
             let Some(probe) = located.iter().find(|probe| lost.allows(operation, probe)) else {
                 continue;
             };
+            // Decide it in each surviving Region, but do not trust an Allow that rests on an assumed policy.
             let decide = |side| match self.decide(side, operation, &located) {
                 Decision::Allowed if self.assumes_policy(side, operation, probe, is_recorded) => {
                     Decision::Undecided(Doubt::Principal)
@@ -185,7 +189,8 @@ impl Comparison<'_> {
             uses.push(Use { operations, probe: probe.clone(), is_for_any_name, doubt: None, decisions });
         }
 
-        // A doubt adds one use, which stands for whatever the probes have missed.
+        // A doubt adds one use, which stands for whatever the probes have missed. Recorded calls omit their session
+        // policies. That doubt replaces any other, because nothing dispels it.
         if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
             doubt = Some(Doubt::SessionPolicy);
         }
@@ -193,7 +198,9 @@ impl Comparison<'_> {
         uses
     }
 
-    /// Returns a use for each AWS managed policy that may allow more requests than the authorizer does.
+    /// Returns a doubtful use for each *unevaluated* policy: an AWS managed policy whose document Keyrum lacks. Such a
+    /// policy matters only if the key `delegates`, that is, leaves the decision to the principal's own policies, and if
+    /// the authorizer does not allow every request anyway.
     fn unevaluated_uses(&self, operations: Operations) -> impl Iterator<Item = Use> {
         let lost = &self.lost;
         let operation = operations.first();
@@ -202,7 +209,8 @@ impl Comparison<'_> {
             .map(move |policy| self.missed_use(operations, Doubt::ManagedPolicy(policy.clone())))
     }
 
-    /// Returns the recorded calls. The record lacks parameters such as the algorithm, so they take those of `simplest`.
+    /// Returns the recorded calls of an operation as probes, without any alias that the key no longer has. Recorded
+    /// calls lack parameters such as the algorithm, so they take those of `simplest`, the first derived probe.
     fn recorded(&self, operation: GrantOperation, simplest: Option<&Probe>) -> Vec<Probe> {
         let calls = self.calls.into_iter().flat_map(|calls| &calls.requests).filter(|(_, used)| used.has(operation));
         Vec::from_iter(calls.map(|(call, _)| Probe {
@@ -231,24 +239,28 @@ impl Comparison<'_> {
             return Decision::Denied;
         }
 
+        // `equivalent_probe` rewrites the lost Region's name in the request, as a client that fails over would.
         let is_allowed = |probe: &&Probe| side.allows(operation, &side.equivalent_probe(probe, &self.lost));
         let allowed = located.iter().filter(is_allowed).count();
         if allowed == 0 {
             let doubt = located.iter().find_map(|probe| self.other_resource(side, operation, probe));
             return doubt.map_or(Decision::Denied, Decision::Undecided);
         }
+
+        // If only some locations are allowed, the outcome depends on where the client runs after the failover.
         match location_key(side, operation) {
             Some(key) if allowed < located.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
             _ => Decision::Allowed,
         }
     }
 
-    /// Returns a doubt if `side` would allow a denied request for a resource of its own, such as another bucket.
+    /// Returns a doubt if `side` denies a request, but would allow it for another AWS resource. For example, the
+    /// surviving Region may allow only its own S3 bucket, which the application may well use after a failover.
     fn other_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let lost = &self.lost;
         let account = side.member.key.account.to_string();
         for (rule, _) in side.rules_for(operation) {
-            // Make the request name the resources that this rule names.
+            // Make the request name the resources that this rule names. `instance` fills in a pattern's wildcards.
             let mut renamed = side.equivalent_probe(probe, lost);
             let mut doubt = None;
             for condition in &rule.conditions {
@@ -258,7 +270,7 @@ impl Comparison<'_> {
                 }
             }
 
-            // A resource that the lost Region allows too is no standby.
+            // A resource that the lost Region allows too is in use already, so it does not replace the original one.
             if doubt.is_some()
                 && side.allows(operation, &renamed)
                 && !lost.allows(operation, &lost.equivalent_probe(&renamed, side))
@@ -275,39 +287,44 @@ impl Comparison<'_> {
         lost.id == side.actor.id && lost.standing == Standing::Known && side.actor.standing != Standing::Known
     }
 
-    /// Returns whether a real use of an undeclared role is allowed only because such a role may do everything. A use is
-    /// *real* if it was recorded, if the lost Region knows the principal, or if the lost key names it.
+    /// Returns whether `side` allows a request only by assumption. The authorizer assumes that an `Undeclared` role,
+    /// one that nobody has created in Keyrum, has an identity policy that allows everything.
     fn assumes_policy(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe, is_recorded: bool) -> bool {
         if side.actor.standing != Standing::Undeclared {
             return false;
         }
 
+        // Whether the key's policy or a grant allows the principal itself, and not just its account.
         let key_names_principal = |side: &Side<'_>| {
             let allow = side.strongest_allow(Layer::Key, operation, &side.equivalent_probe(probe, &self.lost));
             allow.is_some_and(|(_, named)| named > PrincipalMatch::Account)
         };
+        // The assumption matters only if there is evidence, beyond the same assumption, that the lost key is used.
         let is_real_use = is_recorded || self.lost.actor.standing == Standing::Known || key_names_principal(&self.lost);
+        // A key that names the principal needs no identity policy, except across accounts, where both must allow.
         is_real_use && (side.is_cross_account() || !key_names_principal(side))
     }
 
-    /// Returns whether a side allows every request that the lost one does, whatever the probes have missed. That is so
-    /// if it allows all requests, or if it has every Allow of the lost side and no further Deny.
+    /// Returns whether a doubt is irrelevant on `side`, because that side allows every request that the lost one does.
+    /// That is so if it allows all requests, or if it has every Allow of the lost side and no further Deny.
     fn dispels(&self, doubt: &Doubt, side: &Side<'_>, operation: GrantOperation) -> bool {
         if allows_every_request(side, operation) {
             return true;
         }
 
-        // A policy that Keyrum lacks may decide differently on this side.
+        // A policy that Keyrum lacks may decide differently here if it depends on the Region or is not attached here.
         if let Doubt::ManagedPolicy(policy) = doubt
             && (policy.is_regional || !side.actor.unevaluated.contains(policy))
         {
             return false;
         }
+        // Unknown policies of the principal can override the key's rules as a boundary, or across accounts.
         if *doubt == Doubt::Principal && (side.actor.unknown_boundary.is_some() || side.is_cross_account()) {
             return false;
         }
 
-        // Equal rules decide equally only if they see equal values.
+        // Equal rules decide equally only if they see equal values. `tested_properties` are the properties of the key
+        // that the rules read and that can differ between Regions, such as its tags and aliases.
         let lost = &self.lost;
         let is_same_principal = lost.actor.id == side.actor.id || side.actor.is_service();
         let sees_same_values = is_same_principal
@@ -317,6 +334,7 @@ impl Comparison<'_> {
             return false;
         }
 
+        // Compare the rules, both written for the surviving Region.
         let before = effects_in(lost, operation, side.member.region());
         let after = effects_in(side, operation, side.member.region());
         let keeps_every_allow = before.difference(&after).all(|rule| rule.is_deny);

@@ -2,18 +2,16 @@
 //! stream in `network.rs` passes the bytes that TCP delivers to `Inbound::receive`. When the node or client reads from
 //! the stream, it gets its bytes from `Inbound::read_due`.
 //!
-//! A *segment* is the data of one write, and a *frame* is one RPC or response between nodes. For example, frames 1 and
-//! 2 arrive together, and a reordering fault picks frame 1. The reader then gets frame 2 at once, and frame 1 between 5
-//! and 60 ms later.
+//! A *segment* is the bytes of one such delivery, and a *frame* is one RPC or response between nodes. For example,
+//! frames 1 and 2 arrive together, and a reordering fault picks frame 1. The reader then gets frame 2 at once, and
+//! frame 1 between 5 and 60 ms later.
 //!
-//! A lost segment arrives after the delay of a TCP retransmission. TCP itself neither duplicates nor reorders data, so
-//! those two faults apply to whole RPCs and responses between nodes. That happens in practice when an RPC is retried on
-//! another connection while the bytes of the previous attempt are still in flight.
+//! Loss discards nothing: as in TCP, the stream stalls until the segment has been retransmitted. TCP never shows
+//! duplicated or reordered bytes to a reader, so those two faults apply to whole frames instead. They imitate an RPC
+//! that is retried on another connection while the previous attempt is still in flight.
 //!
-//! AppendEntries RPCs may be duplicated but are never reordered. The handshake and snapshot frames are exempt from both
-//! faults, because they rely on a single connection.
-//!
-//! A fault's *number* is its index in the run's list of faults.
+//! A connection's opening handshake and the frames of a snapshot transfer are never retried that way, so they are
+//! exempt from both faults. AppendEntries RPCs may be duplicated but are never reordered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,6 +23,7 @@ use tokio::time::Instant;
 /// field. Then come an 8-byte RPC number, a kind byte and the body. The first frame, the handshake, has only a length
 /// and a body.
 const LENGTH_BYTES: usize = 4;
+/// The position of the kind byte, which says which RPC a frame is. The values below are those of `RpcKind`.
 const KIND_OFFSET: usize = LENGTH_BYTES + 8;
 
 /// The frame kind of AppendEntries, which must stay in order.
@@ -44,7 +43,8 @@ const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum number of consecutive times that one segment is lost.
 const CONSECUTIVE_LOSSES_MAX: u32 = 6;
 
-/// The faults that apply to incoming data. Each is a pair of the fault's number and its probability.
+/// The faults that apply to incoming data. Each is a pair of the fault's *number*, which is its index in the
+/// simulation's list of faults, and its probability.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InboundFaults {
     /// Loses segments. The probability is in millionths.
@@ -66,7 +66,7 @@ pub(crate) struct Inbound {
     partial: Vec<u8>,
     /// The bytes that the reader gets next.
     ready: VecDeque<u8>,
-    /// Delayed frames, with their delivery times. Frames with equal times keep their order.
+    /// Duplicates and reordered frames, with the times at which they move to `ready`. Equal times keep their order.
     delayed: Vec<(Instant, Vec<u8>)>,
     /// The time of a pending retransmission. Nothing is delivered before then.
     stalled_until: Option<Instant>,
@@ -88,7 +88,8 @@ impl Inbound {
             && !self.ended
     }
 
-    /// Buffers incoming bytes. Returns the numbers of the faults that took effect on them.
+    /// Buffers one segment. Returns a fault's number for each time that it took effect, so that the caller can count
+    /// how often each fault did something.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
@@ -97,6 +98,8 @@ impl Inbound {
         rng: &mut SeededRng,
     ) -> Vec<usize> {
         let mut effects = Vec::new();
+
+        // Apply loss, which can hit each retransmission again. A stall that is already pending is never shortened.
         if let Some((fault, per_million)) = faults.lose {
             let mut lost = 0;
             while lost < CONSECUTIVE_LOSSES_MAX && rng.per_million(per_million) {
@@ -110,6 +113,7 @@ impl Inbound {
             }
         }
 
+        // Only frames can be duplicated or reordered, so any other traffic passes unchanged.
         if !self.between_nodes {
             self.ready.extend(bytes);
             return effects;
@@ -150,6 +154,7 @@ impl Inbound {
             }
         };
 
+        // Schedule a copy. The original is handled below, and may be reordered as well.
         if let Some((fault, percent)) = faults.duplicate
             && rng.percent(percent)
         {
@@ -160,6 +165,7 @@ impl Inbound {
             self.delayed.push((duplicate_at, frame.to_vec()));
         }
 
+        // Hold the original back so that later frames overtake it, or else deliver it now.
         match faults.reorder {
             Some((fault, percent)) if kind != APPEND && rng.percent(percent) => {
                 effects.push(fault);
@@ -170,7 +176,8 @@ impl Inbound {
         }
     }
 
-    /// Marks the end of the stream, and releases all delayed frames immediately.
+    /// Marks the end of the stream, and moves all delayed frames and any incomplete one to `ready`, so that no byte is
+    /// lost. A pending retransmission still stalls them.
     pub(crate) fn end(&mut self) {
         self.ended = true;
         for (_, frame) in std::mem::take(&mut self.delayed) {
@@ -180,9 +187,10 @@ impl Inbound {
         self.ready.extend(partial);
     }
 
-    /// Returns up to `max_bytes` bytes that are due. If none are, the error holds the time at which to try again, or
-    /// `None` if only new input can produce data.
+    /// Returns up to `max_bytes` bytes that the reader may have at `now`. `Err` is no failure, but means that there are
+    /// none yet. It holds the time at which to try again, or `None` if only new input can produce data.
     pub(crate) fn read_due(&mut self, max_bytes: usize, now: Instant) -> Result<Vec<u8>, Option<Instant>> {
+        // A lost segment blocks the whole stream, including the bytes that were ready before it.
         if let Some(until) = self.stalled_until {
             if now < until {
                 return Err(Some(until));
@@ -293,7 +301,7 @@ mod tests {
             assert_eq!(duplicates.is_ok(), is_duplicated, "{kind}");
         }
 
-        // Delayed frames arrive before the end of the stream.
+        // At the end of the stream, a delayed frame (kind 2, a vote) and its duplicate both arrive at once.
         inbound.receive(&frame(9, 2), both, now, &mut rng);
         inbound.end();
         let last = inbound.read_due(usize::MAX, now).unwrap();

@@ -1,13 +1,13 @@
-//! Records each node's Raft role over time, and when each network message was sent and read. The HTML report animates
-//! the run from this data. The streams of `network.rs` report their writes and reads, and the main loop reports the
-//! roles.
+//! Records each node's Raft role over time, and when each network message was sent and read. The HTML report of a
+//! simulation animates the run from this data. The streams of `network.rs` report their writes and reads, and the
+//! simulator's main loop reports the roles.
 //!
 //! A *message* is one write to a connection. It has arrived once the receiver has read its last byte. For example, a
 //! node writes 20 bytes at 12 ms and 23 more at 14 ms. Its peer reads 25 bytes at 16 ms, and the rest at 40 ms. The
 //! first message then took 4 ms, and the second 26 ms.
 //!
-//! A *frame* is one RPC or response between nodes, whose kind determines the message's category in the report. An
-//! *arrow* is a message in a space-time diagram, which `arrow_recorder.rs` records.
+//! Between nodes, the bytes form *frames*, each of which is one RPC or response. A message may hold part of a frame or
+//! several frames, so [`FrameParser`] follows the stream to tell the report what a message carries.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -30,8 +30,8 @@ use crate::node::NodeProcess;
 /// is discarded.
 const MESSAGES_MAX: usize = 150_000;
 
-/// The size of the header of an RPC or response between nodes: length, RPC number and kind. The header of the handshake
-/// has only the length.
+/// The size of a frame's header: a 4-byte length, an 8-byte RPC number and a kind byte. A connection's first frame, the
+/// handshake, has only the length as its header.
 const HEADER_BYTES: usize = 13;
 const LENGTH_BYTES: usize = 4;
 
@@ -45,6 +45,7 @@ pub(crate) struct MessageRecorder(Mutex<Option<RecordedTraffic>>);
 /// The recording so far.
 #[derive(Default)]
 struct RecordedTraffic {
+    /// The names of the nodes and clients, in order of appearance.
     hosts: Vec<String>,
     /// The changes of role: a time in milliseconds, an index into `hosts` and that node's new role.
     roles: Vec<(u64, usize, Role)>,
@@ -52,8 +53,11 @@ struct RecordedTraffic {
     sent: usize,
     /// The sampling interval: a message is recorded if its number is a multiple of this.
     sample_every: usize,
+    /// The recorded messages. Message `n` is at index `n / sample_every`.
     samples: Vec<RecordedMessage>,
     connections: HashMap<Direction, InFlight>,
+    /// Records the *arrows* of the report's space-time diagram, if it has one. An arrow shows one request or response
+    /// between the timelines of two hosts.
     arrows: Option<ArrowRecorder>,
 }
 
@@ -66,7 +70,7 @@ struct RecordedMessage {
     kind: MessageKind,
 }
 
-/// The messages in flight in one direction of a connection.
+/// The state of one direction of a connection. The byte counts are totals since the connection was opened.
 #[derive(Default)]
 struct InFlight {
     frames: FrameParser,
@@ -79,14 +83,15 @@ struct InFlight {
 struct UnreadMessage {
     /// The stream offset at which the message ends.
     end: u64,
+    /// The message's number among all messages of the run.
     number: usize,
-    /// The numbers of the message's arrows.
+    /// The indexes of the message's arrows in the `ArrowRecorder`. Empty if the diagram does not show the message.
     arrows: Range<usize>,
 }
 
 impl MessageRecorder {
-    /// Starts the recording. With `topics`, also records the arrows of a space-time diagram, for the clients' requests
-    /// and for the RPCs whose purpose is one of these topics.
+    /// Starts the recording. With `topics`, also records a space-time diagram of the clients' requests and of the RPCs
+    /// that serve one of these topics.
     pub(crate) fn enable(&self, topics: Option<&'static [RpcTopic]>) {
         *lock(&self.0) = Some(RecordedTraffic {
             sample_every: 1,
@@ -110,10 +115,10 @@ impl MessageRecorder {
         });
     }
 
-    /// Records one write to a connection as a message.
+    /// Records one write to a connection as a message. `from` and `to` are the names of the two hosts.
     pub(crate) fn record_write(&self, at_ms: u64, [from, to]: [&str; 2], direction: Direction, bytes: &[u8]) {
         self.if_enabled(|traffic| {
-            // Classify the message.
+            // Choose the message's category. Only nodes have a Region, so any other host is a client.
             let in_flight = traffic.connections.entry(direction).or_default();
             let is_from_node = cluster::region_of(from).is_some();
             let is_to_node = cluster::region_of(to).is_some();
@@ -126,7 +131,8 @@ impl MessageRecorder {
                 MessageKind::Response
             };
 
-            // Record its arrows. Between nodes, they come from the frames that `classify` has just completed.
+            // Record its arrows. Between nodes, they come from the frames that `classify` has just completed. Take
+            // these even without a diagram, so that they do not pile up.
             let frames = std::mem::take(&mut in_flight.frames.complete);
             let arrows = match &mut traffic.arrows {
                 None => 0..0,
@@ -153,6 +159,7 @@ impl MessageRecorder {
             while let Some(UnreadMessage { end, number, arrows }) = in_flight.unread.front()
                 && *end <= in_flight.read_bytes
             {
+                // Only a sampled message has an entry to complete.
                 if number.is_multiple_of(traffic.sample_every) {
                     let message = &mut traffic.samples[number / traffic.sample_every];
                     message.took_ms = Some(at_ms.saturating_sub(message.at_ms));
@@ -222,6 +229,7 @@ impl RecordedTraffic {
         self.sent += 1;
 
         if self.samples.len() == MESSAGES_MAX {
+            // This keeps the multiples of the doubled interval, so `number / sample_every` remains a sample's index.
             self.samples = std::mem::take(&mut self.samples).into_iter().step_by(2).collect();
             self.sample_every *= 2;
         }
@@ -236,9 +244,11 @@ impl RecordedTraffic {
 
 /// Returns the role that the report shows for a node.
 fn role(location: NodeLocation, process: &NodeProcess) -> Role {
+    // A node is down unless it has started and has not stopped itself since.
     let (Some(running), None) = (&process.running, &process.exit) else {
         return Role::Down;
     };
+    // `leader` is the leader that this node knows of. Only a node that knows none can be a candidate.
     match *running.leader.borrow() {
         Some(leader) if leader == location.node => Role::Leader,
         Some(_) => Role::Follower,
@@ -250,7 +260,7 @@ fn role(location: NodeLocation, process: &NodeProcess) -> Role {
 /// Follows the frame boundaries of a connection between nodes, in order to classify each write.
 #[derive(Default)]
 struct FrameParser {
-    /// Whether the header of the first frame, the handshake, has been written.
+    /// Whether the header of the first frame, the handshake, has been parsed.
     has_handshake: bool,
     /// The part of the next frame's header that has been written.
     header: Vec<u8>,
@@ -260,19 +270,19 @@ struct FrameParser {
     last_kind: Option<MessageKind>,
     /// The frame whose body is being written.
     current: Option<Frame>,
-    /// The frames that the last write completed.
+    /// The frames that have been completed since `record_write` last took them.
     complete: Vec<Frame>,
 }
 
 impl FrameParser {
-    /// Returns the kind of the first RPC or response whose header is completed by these bytes. If there is none,
-    /// returns the kind of the previous write. The handshake counts as `OtherRequest`.
+    /// Parses one write, and returns the category of the first frame whose header ends in it. A write without such a
+    /// frame continues the previous write, and gets its category. The handshake counts as `OtherRequest`.
     ///
     /// Also adds the frames that these bytes finish to `complete`.
     fn classify(&mut self, mut bytes: &[u8]) -> MessageKind {
         let mut first_kind = None;
         while !bytes.is_empty() {
-            // Take the rest of the current frame.
+            // Consume the body of the current frame, as far as this write has it.
             let (body, rest) = bytes.split_at(self.remaining_bytes.min(bytes.len()));
             if let Some(frame) = &mut self.current {
                 frame.body.extend_from_slice(body);
@@ -280,7 +290,7 @@ impl FrameParser {
             self.remaining_bytes -= body.len();
             self.finish_frame();
 
-            // Collect the next frame's header.
+            // Collect the next frame's header from what remains, which may be nothing.
             let header_bytes = if self.has_handshake { HEADER_BYTES } else { LENGTH_BYTES };
             let missing_bytes = header_bytes - self.header.len();
             let (header, rest) = rest.split_at(missing_bytes.min(rest.len()));
@@ -311,6 +321,7 @@ impl FrameParser {
         let (&kind, number) = rest.split_last().expect("the header ends with the kind");
         let number = u64::from_be_bytes(number.try_into().expect("the number has 8 bytes"));
         self.current = Some(Frame { number, kind, body: Vec::new() });
+        // A frame with an empty body is already complete.
         self.finish_frame();
         Some(classify_kind(kind))
     }
@@ -329,9 +340,11 @@ fn classify_kind(kind: u8) -> MessageKind {
         None => MessageKind::Response,
         Some(RpcKind::Append) => MessageKind::Entries,
         Some(RpcKind::Vote | RpcKind::PreVote | RpcKind::TransferLeader) => MessageKind::Vote,
+        // `History` fetches the stored events, which the report groups with snapshots.
         Some(RpcKind::SnapshotBegin | RpcKind::SnapshotChunk | RpcKind::SnapshotEnd | RpcKind::History) => {
             MessageKind::Snapshot
         }
+        // `Deliver` carries replication data from one Region to another.
         Some(RpcKind::Deliver) => MessageKind::Region,
         Some(_) => MessageKind::OtherRequest,
     }
@@ -341,7 +354,7 @@ fn classify_kind(kind: u8) -> MessageKind {
 mod tests {
     use super::*;
 
-    /// Returns a frame of this kind with a payload of zeros.
+    /// Returns a frame of this kind with a payload of zeros. Its length includes 9 bytes for the RPC number and kind.
     fn frame(kind: u8, payload_bytes: usize) -> Vec<u8> {
         let length = u32::try_from(9 + payload_bytes).unwrap().to_be_bytes();
         [&length[..], &[0; 8], &[kind], &vec![0; payload_bytes]].concat()

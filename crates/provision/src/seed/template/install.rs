@@ -1,15 +1,14 @@
 //! Creates the resources of CloudFormation templates in a running cluster, and reports or resolves the differences
 //! between the templates and what already exists.
 //!
-//! A *stack* is one loaded template, and the *catalog* lists the stacks and their resources. Here, an *identity* is
-//! only a role, user or managed policy. A *key seed* describes a key to create, with its aliases and replicas.
+//! A *stack* is one loaded template. Unlike in the glossary, an *identity* is only a role, user or managed policy.
 //!
 //! At every *start* (launch of Keyrum) and every reset of the cluster, `seed/apply.rs` takes an [`Installation`]
 //! through these steps:
 //!
-//! 1. [`begin`](Installation::begin) stores the *record* in every Region. It lists the resources that belong to the
-//!    stacks, so that a later start can tell what was removed.
-//! 2. The caller creates the missing keys, aliases and replicas from the key seeds.
+//! 1. [`begin`](Installation::begin) stores the *record* in every Region: a list with one *entry* for each resource
+//!    that belongs to a stack. From it, a later start can tell what was removed from the templates.
+//! 2. The caller creates the missing keys, aliases and replicas, which the [`KeySeed`]s describe.
 //! 3. [`converge`](Installation::converge) creates the missing identities. Only then do the new keys get their
 //!    policies, because a key policy refers to a role by its unique ID. A key without a stored policy is *unfinished*,
 //!    and the next start completes it if this one is interrupted.
@@ -55,11 +54,13 @@ const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(10);
 
 /// The parts of a template that a key seed cannot express.
 pub(in crate::seed) struct StackContents {
-    /// The managed policies, users and roles, in this order.
+    /// The managed policies, users and roles, in this order, each with its position in the template file.
     pub(super) identities: Vec<(Position, Identity)>,
+    /// The policy and enabled state that each key gets once the identities exist.
     pub(super) final_settings: Vec<FinalSettings>,
     /// The list of loaded and skipped resources, for the user.
     pub(super) summary: String,
+    /// The loaded stacks, with their resources and outputs.
     pub(in crate::seed) catalog: Catalog,
     /// The catalog's stacks, with the ARNs and IDs that the last installation has found.
     pub(in crate::seed) installed: Mutex<Vec<LoadedStack>>,
@@ -73,11 +74,12 @@ pub(in crate::seed) struct Installation<'a> {
     regions: Regions<'a>,
     /// Whether to change and remove existing resources.
     update: bool,
-    /// The templates' resources.
+    /// The resources of today's templates.
     wanted: Stacks,
-    /// The record to store: the templates' resources, and the leftovers of earlier templates.
+    /// The new record: `wanted`, plus the leftovers, tags and policies that remain from the old record.
     recorded: Stacks,
-    /// The ARNs of the templates' resources that did not exist at first. Empty if the cluster had no stacks.
+    /// The ARNs in `wanted` that did not exist at `begin`. Empty if the cluster had no stacks, because everything is
+    /// new then and need not be reported.
     missing: Vec<String>,
     identities_created: usize,
     notice: Notice,
@@ -102,16 +104,17 @@ async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
     }
 }
 
-/// Returns the resources of earlier starts: the recorded ones, and those that version 1.4 created without a record.
+/// Returns the old record, completed with the resources that Keyrum 1.4 created, which stored no record.
 async fn earlier_resources(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stacks, notice: &mut Notice) -> Stacks {
-    // The record suffices if it exists and names each resource's `root`, which is its top-level stack.
+    // The old record suffices if it exists and each entry has a `root`, which names the resource's top-level stack.
     let mut earlier = regions.recorded();
     let has_no_record = earlier.is_empty();
     if !has_no_record && earlier.iter().all(|resource| resource.root.is_some()) {
         return earlier;
     }
 
-    // Fill the gaps with the resources that the record does not cover.
+    // Search the cluster for the templates' resources. Use them in place of a missing record, or of an entry without a
+    // `root`.
     let (found, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
     for resource in found.iter() {
         let is_needed = match earlier.get(&resource.arn) {
@@ -143,28 +146,34 @@ impl<'a> Installation<'a> {
         wait_for_feature_level(nodes).await;
         let regions = Regions::read(nodes).await?;
 
-        // Find the resources that the templates want, and those that earlier starts created.
+        // Find the resources that the templates want, and the old record (`earlier`).
         let catalog = &contents.catalog;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
         let wanted = regions.with_actual_arns(&ownership::of_templates(catalog, &seeds, &identities));
         let mut notice = Notice::default();
         let earlier = earlier_resources(&regions, catalog, &wanted, &mut notice).await;
 
-        // Check the stack names that Keyrum had to guess, and work out the new record. The checks precede the first
-        // change, so that a start which they reject changes nothing.
+        // The three checks below precede the first change, so that a start which they reject changes nothing.
+        //
+        // First, a stack name that was guessed from a file's path must not give that file the wrong keys.
         let mut takeovers = String::new();
         for guess in files.guesses() {
             let warning = guessed_names::check(guess, &regions, catalog, &earlier, update)?;
             takeovers.extend(warning);
         }
+
+        // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
         let mut recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
         absent_stacks::protect(&regions, catalog, &earlier, &wanted, &mut recorded, update)?;
+
+        // Third, an update must not change a managed policy's ARN while a role or user still needs the old one.
         if update {
             policy_arns::check(&regions, &identities, &recorded)?;
         }
 
-        // Store which file each stack came from now, so that a new stack keeps its file even if this start fails. After
-        // a takeover, leave that to `finish`, which also returns the warning.
+        // Store which file each stack came from now, so that a new stack keeps its file even if this start fails. A
+        // stored guess is never checked again, so after a takeover leave this to `finish`, which returns the warning.
+        // Otherwise, a start that fails in between would lose the warning for good.
         if takeovers.is_empty() {
             files.write()?;
         }
@@ -191,10 +200,11 @@ impl<'a> Installation<'a> {
         })
     }
 
-    /// Creates, compares or updates the identities, and then the keys and aliases. `start` is the position for an
-    /// error that concerns no resource.
+    /// Creates, compares or updates the identities, and then the keys and aliases. An error that concerns no resource
+    /// is reported at the file position `start`.
     pub(in crate::seed) async fn converge(&mut self, start: &Position) -> Result<()> {
         self.install_identities().await?;
+        // Read the Regions again, because the key policies need the new identities.
         self.regions.refresh().await.map_err(|cause| start.problem(cause))?;
         self.install_keys().await
     }
@@ -214,6 +224,7 @@ impl<'a> Installation<'a> {
             for ((at, identity), result) in batch.iter().zip(results) {
                 let installed = result.map_err(|cause| at.problem(cause))?;
                 self.identities_created += usize::from(installed.is_created);
+                // The notice names an identity by its entry in the record, if it has one.
                 let record = ownership::of_identity(&self.recorded, identity);
                 let name = record.map_or_else(|| identity.name().to_string(), label);
                 self.notice.add(&name, installed.differences);
@@ -246,11 +257,13 @@ impl<'a> Installation<'a> {
         ChangedIds::find(self.regions.home_state(), identities.map(|(_, identity)| identity))
     }
 
-    /// Returns the stacks with the ARNs and unique IDs of the identities that exist.
+    /// Returns the catalog's stacks, with the ARNs and unique IDs that the templates assume replaced by the real ones.
     fn installed_stacks(&self) -> Vec<LoadedStack> {
         let mut stacks = self.contents.catalog.stacks.clone();
         let ids = self.changed_ids();
 
+        // Correct the resources. An existing identity may have another path, and so another ARN, than its template
+        // says.
         let mut actual_arns = BTreeMap::new();
         for resource in stacks.iter_mut().flat_map(|stack| stack.resources.values_mut()) {
             let actual = self.regions.actual_arn(&resource.arn);
@@ -258,7 +271,7 @@ impl<'a> Installation<'a> {
             actual_arns.insert(in_template, actual);
         }
 
-        // An output may be a list of ARNs that are separated by commas.
+        // Correct the outputs. One output may be a comma-separated list of ARNs.
         for output in stacks.iter_mut().flat_map(|stack| stack.outputs.values_mut()) {
             let items = output.split(',').map(|item| actual_arns.get(item).map_or(item, String::as_str));
             *output = ids.apply(&Vec::from_iter(items).join(","));
@@ -284,6 +297,7 @@ impl<'a> Installation<'a> {
     async fn install_identity(&self, identity: &Identity, ids: &ChangedIds) -> Result<InstalledIdentity, String> {
         let parts =
             ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone()).unwrap_or_default();
+        // The transaction applies whatever `run` leaves in its `put` and `delete` fields.
         let run = |transaction: &mut IamTransaction<'_>| {
             let wanted = identity_update::prepare(transaction.state, identity, ids, transaction.now());
             match transaction.get(identity.name()) {
@@ -313,7 +327,7 @@ impl<'a> Installation<'a> {
     }
 
     /// Compares an identity with its template. An update also changes it, if a template has created it. `parts` names
-    /// the tags and policies that a template has set.
+    /// the tags and policies that templates have set. An update removes no others.
     fn update_identity(
         &self,
         transaction: &mut IamTransaction<'_>,
@@ -323,14 +337,17 @@ impl<'a> Installation<'a> {
     ) -> InstalledIdentity {
         let (updated, mut differences) = identity_update::update(transaction.state, existing, wanted, parts);
         let differs = !differences.changes.is_empty();
+        // The second argument is the ARN's partition. It can be empty, because the ARN itself is discarded.
         let is_from_template = arn_if_from_template(existing, "").is_some();
 
         if differs && !is_from_template {
+            // Leave this identity alone: turn its `changes`, which an update applies, into `remarks`, which are only
+            // printed.
             let remark = "no template created it; delete it, so that an update can create the template's";
             differences.remarks.append(&mut differences.changes);
             differences.remarks.push(remark.to_owned());
         } else if differs && self.update {
-            // The case of the name may have changed.
+            // If the name now differs in upper and lower case, delete the identity under its old name.
             transaction.delete = Some(existing.name()).filter(|name| *name != updated.name());
             transaction.put = Some(updated);
         }
@@ -348,7 +365,8 @@ impl<'a> Installation<'a> {
         let arn = key_arn(region, key.account, key.id);
         let Some(existing) = state.key(*key) else {
             // The key is not in this Region. If a multi-Region key's `roster`, its list of Regions, includes this one,
-            // the replica is still on its way. Fail, because it would otherwise stay unfinished.
+            // the replica is still on its way. Fail, because it would otherwise stay unfinished. Any other missing key
+            // could not be created, which `finish` reports.
             let mut families = self.regions.states.values().filter_map(|state| state.family(*key));
             if families.any(|family| family.roster.contains_key(region)) {
                 return Err(format!("the replica has not arrived in {region} yet"));
@@ -356,6 +374,7 @@ impl<'a> Installation<'a> {
             return Ok(Vec::new());
         };
 
+        // Describe the key as the template wants it. `parts` names the tags that an update may remove.
         let seed = self
             .seeds
             .iter()
@@ -375,6 +394,7 @@ impl<'a> Installation<'a> {
             compared.push((arn, key_update.differences));
         }
 
+        // Compare the key's aliases, and in an update also correct them.
         for alias in seed.aliases_in(region) {
             let alias_update = KeyUpdate::of_alias(state, alias, *key);
             if self.update {
@@ -413,16 +433,18 @@ impl<'a> Installation<'a> {
             if exists && self.missing.contains(&resource.arn) && !self.notice.changes.contains_key(&label) {
                 self.notice.created.push(label);
             } else if !exists && resource.key_id().is_some() {
+                // Only a replica can still be missing. `key_id` is `None` for aliases and identities.
                 let remark = "it was not created, because only an enabled primary key can be replicated";
                 self.notice.remarks.insert(label, [remark.to_owned()].into());
             }
-            // An update has removed the tags and policies that only earlier templates had.
+            // Replace the resource's entry with that of today's template. The entry from `begin` also lists the tags
+            // and policies of earlier templates, which an update has removed by now.
             if self.update {
                 self.recorded.insert(resource.clone());
             }
         }
 
-        // Store the final record, and build the summary.
+        // Store the final record, and the stacks' files if a takeover has postponed that. Then build the summary.
         self.regions.record(&self.recorded).await?;
         self.files.write()?;
 
