@@ -30,13 +30,12 @@ pub(crate) fn peer_addr(location: NodeLocation) -> String {
     format!("{}:{PEER_PORT}", location.host())
 }
 
-/// The set of current nodes of each Region, which is unrelated to the roster of a multi-Region key. Clones share the
-/// sets, and so see membership changes.
+/// The current nodes of each Region. Clones share one inventory, and so see membership changes.
 #[derive(Clone)]
-pub(crate) struct Roster(Arc<Mutex<Vec<BTreeSet<NodeId>>>>);
+pub(crate) struct Inventory(Arc<Mutex<Vec<BTreeSet<NodeId>>>>);
 
-impl Roster {
-    /// Creates a roster of `regions` Regions, each with the nodes 1 to `nodes`.
+impl Inventory {
+    /// Creates an inventory of `regions` Regions, each with the nodes 1 to `nodes`.
     pub(crate) fn new(regions: usize, nodes: NodeId) -> Self {
         Self(Arc::new(Mutex::new(vec![(1..=nodes).collect(); regions])))
     }
@@ -132,7 +131,7 @@ mod tests {
     #[test]
     fn host_names_identify_their_region() {
         let mut hosts = std::collections::BTreeSet::new();
-        for location in Roster::new(crate::REGIONS_MAX, 3).all() {
+        for location in Inventory::new(crate::REGIONS_MAX, 3).all() {
             assert_eq!(region_of(&location.host()), Some(location.region), "{location}");
             hosts.insert(location.host());
         }

@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::clock_and_entropy::{SeededEntropy, SimClock, SimTime};
 use crate::cluster;
-use crate::cluster::{NodeLocation, Roster};
+use crate::cluster::{Inventory, NodeLocation};
 use crate::fault_effects::EffectCounts;
 use crate::key_stores::MockKeyStores;
 use crate::network::SharedNetwork;
@@ -78,8 +78,8 @@ pub(crate) struct Machine {
 #[derive(Clone)]
 pub(crate) struct ClusterContext {
     pub(crate) seed: u64,
-    /// The current nodes of all Regions. This is not the glossary's roster of a multi-Region key.
-    pub(crate) roster: Roster,
+    /// The current nodes of all Regions.
+    pub(crate) inventory: Inventory,
     /// The number of initial members of each Region.
     pub(crate) initial_nodes: NodeId,
     /// The settings that the seed may vary, such as the snapshot interval.

@@ -55,7 +55,7 @@ use keyrum_lab::workload::{ClientProgress, Phase, Workload};
 use keyrum_types::{NodeId, planted};
 
 use crate::clock_and_entropy::SimTime;
-use crate::cluster::{NodeLocation, Roster};
+use crate::cluster::{Inventory, NodeLocation};
 use crate::fault_effects::EffectCounts;
 use crate::hosts::Hosts;
 use crate::key_stores::MockKeyStores;
@@ -373,8 +373,8 @@ pub(crate) struct Run {
     pub(crate) network: Arc<SharedNetwork>,
     /// One machine for each node. A machine and its disk outlast the node's crashes.
     pub(crate) machines: Vec<Rc<Machine>>,
-    /// The current nodes of all Regions. This is unrelated to the glossary's roster of a multi-Region key.
-    pub(crate) roster: Roster,
+    /// The current nodes of all Regions.
+    pub(crate) inventory: Inventory,
     /// The number of nodes with which each Region began.
     pub(crate) initial_nodes: NodeId,
     pub(crate) operator: Operator,
@@ -738,7 +738,7 @@ impl Run {
             }
         }
 
-        let majority = self.roster.nodes_in(region).len() / 2 + 1;
+        let majority = self.inventory.nodes_in(region).len() / 2 + 1;
         let elected = follower_counts.into_iter().find(|(_, followers)| *followers >= majority);
         let last_leader = &mut self.monitors[region].leader;
         if let Some((node, _)) = elected

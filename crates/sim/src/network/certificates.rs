@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::clock_and_entropy::EPOCH_MS;
 use crate::cluster;
-use crate::cluster::{CLUSTER, NodeLocation, Roster};
+use crate::cluster::{CLUSTER, Inventory, NodeLocation};
 
 /// A temporary directory with the certificates and keys of all nodes and of their certificate authority.
 pub(crate) struct Certificates {
@@ -30,14 +30,14 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     /// Creates certificates for all nodes, or returns `None` if there are no `expiries`.
-    pub(crate) fn expiring(expiries: BTreeSet<(usize, u64)>, roster: &Roster) -> Option<Rc<Self>> {
+    pub(crate) fn expiring(expiries: BTreeSet<(usize, u64)>, inventory: &Inventory) -> Option<Rc<Self>> {
         if expiries.is_empty() {
             return None;
         }
 
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let certificates = Self { dir, expiries };
-        for location in roster.all() {
+        for location in inventory.all() {
             certificates.ensure(location).expect("certificates can be written to the temporary directory");
             certificates.issue(location, 0);
         }

@@ -2,8 +2,8 @@
 //! from which `keyrum-node` assembles the node. `Machine::run_node` needs a new one for each *boot*, which is one start
 //! of the node's process.
 //!
-//! The `World` is the node's access to time, randomness and the network. The *roster* lists the current nodes of every
-//! Region, and takes the place of the files from which a real node learns its peers' addresses.
+//! The `World` is the node's access to time, randomness and the network. The *inventory* lists the current nodes of
+//! every Region, and takes the place of the files from which a real node learns its peers' addresses.
 //!
 //! The *deployment* holds the cluster's settings, and a *scenario* is the TOML file that describes a run. The *domain
 //! key* is the versioned root key that encrypts a Region's secrets.
@@ -30,7 +30,7 @@ use keyrum_types::NodeId;
 use super::disk_scheduler::ProcessDiskScheduler;
 use super::{Machine, secret_entropy};
 use crate::clock_and_entropy::SeededEntropy;
-use crate::cluster::{CLUSTER, NodeLocation, Roster, account};
+use crate::cluster::{CLUSTER, Inventory, NodeLocation, account};
 use crate::key_stores::MockKeyStores;
 use crate::network::SimNetwork;
 use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
@@ -82,7 +82,7 @@ impl Machine {
             restored_state: None,
             founder_marker: None,
             start_record: self.last_start.borrow().clone(),
-            is_only_node: self.cluster.roster.nodes_in(self.location.region).len() == 1,
+            is_only_node: self.cluster.inventory.nodes_in(self.location.region).len() == 1,
             keyring: self.stored_keyring(),
             key_file: "domain-key".into(),
             group,
@@ -157,7 +157,7 @@ impl Machine {
     /// Returns the Raft settings. An initial member always starts with the initial peers, and a later one with the
     /// current peers.
     fn group_config(&self) -> GroupConfig {
-        let roster = &self.cluster.roster;
+        let inventory = &self.cluster.inventory;
         let own_region = self.location.region;
         GroupConfig {
             cluster_id: CLUSTER.to_owned(),
@@ -167,9 +167,9 @@ impl Machine {
             peers: if self.is_initial_member {
                 initial_peers(own_region, self.cluster.initial_nodes)
             } else {
-                roster.peer_addresses(own_region)
+                inventory.peer_addresses(own_region)
             },
-            remote_regions: remote_addresses(roster, own_region),
+            remote_regions: remote_addresses(inventory, own_region),
             bootstrap: self.may_bootstrap.get(),
             snapshot_every: self.cluster.tuning.snapshot_every,
             timing: self.cluster.timing,
@@ -192,13 +192,13 @@ impl Machine {
     fn remote_region_config(&self) -> RemoteRegionConfig {
         let seed = self.cluster.seed;
         let own_region = self.location.region;
-        let roster = self.cluster.roster.clone();
+        let inventory = self.cluster.inventory.clone();
 
         // A Region key is the key pair for which other Regions wrap key material. The seed determines it, so every node
         // can derive every Region's public key.
         let region_key = |region_index| RegionKey::generate(&secret_entropy(seed, "region key", region_index));
         // The public key that the node trusts for each Region.
-        let pinned: BTreeMap<_, _> = (0..roster.region_count())
+        let pinned: BTreeMap<_, _> = (0..inventory.region_count())
             .map(|region_index| (cluster::region(region_index), region_key(region_index).public()))
             .collect();
 
@@ -209,7 +209,7 @@ impl Machine {
             // The node calls this closure again later, to see the other Regions' membership changes.
             lookup: Box::new(move || {
                 Some(DiscoveredRegions {
-                    addresses: remote_addresses(&roster, own_region),
+                    addresses: remote_addresses(&inventory, own_region),
                     pinned_keys: lookup_pinned.clone(),
                 })
             }),
@@ -218,10 +218,10 @@ impl Machine {
 }
 
 /// Returns the peer addresses of the current nodes of all Regions except `own_region`.
-fn remote_addresses(roster: &Roster, own_region: usize) -> RegionAddresses {
-    (0..roster.region_count())
+fn remote_addresses(inventory: &Inventory, own_region: usize) -> RegionAddresses {
+    (0..inventory.region_count())
         .filter(|index| *index != own_region)
-        .map(|index| (cluster::region(index), roster.peer_addresses(index)))
+        .map(|index| (cluster::region(index), inventory.peer_addresses(index)))
         .collect()
 }
 

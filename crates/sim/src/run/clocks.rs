@@ -43,7 +43,7 @@ impl Run {
                 } else if let Effect::AdvanceClocksAtEnd(by_ms) = *effect
                     && elapsed_ms == away_advance_at_ms(duration_ms)
                 {
-                    for region in 0..self.roster.region_count() {
+                    for region in 0..self.inventory.region_count() {
                         self.send_to_leader(region, None, AdminAction::AdvanceClock { by_ms });
                     }
                 }
@@ -79,7 +79,7 @@ impl Run {
                 // opposite direction.
                 let drift_ms = (by_ms as f64 * elapsed_ms as f64 / duration_ms as f64) as i64;
                 set_offset(node, drift_ms);
-                set_offset(self.roster.next_after(node), -drift_ms);
+                set_offset(self.inventory.next_after(node), -drift_ms);
             }
             ClockChange::Rate(speed) => {
                 // Rounding the total, and not each step, keeps the errors from adding up.

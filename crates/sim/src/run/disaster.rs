@@ -74,19 +74,19 @@ impl Run {
     /// Injects the disaster into a Region that the seed chooses, runs the recovery procedure, and checks the result.
     pub(crate) fn run_disaster(&mut self, disaster: Disaster, seed: u64) -> Result<(), Finding> {
         let mut rng = SeededRng::new(seed, CHECK);
-        // Regions are identified by index. `roster` lists each Region's current nodes, unlike the glossary's roster.
-        let victim = rng.index(self.roster.region_count());
+        // Regions are identified by index.
+        let victim = rng.index(self.inventory.region_count());
 
         // Start the clients (the *load*) on the operator's machine, and let the disaster strike one or two seconds
         // later. `drop` discards only the channel of the task's result, so the clients keep running.
         let host = ClientHost::new(self.operator.world.clone(), self.cluster_map.clone());
-        let load = Load::new(seed, self.roster.clone(), victim, host);
+        let load = Load::new(seed, self.inventory.clone(), victim, host);
         drop(self.operator.start(&mut self.hosts, load.clone().run()));
         self.advance_by(rng.between(1_000, 2_000));
         match disaster {
             Disaster::LogLoss => self.lose_log(victim, &mut rng)?,
             Disaster::RegionLoss => {
-                for location in self.roster.nodes_in(victim) {
+                for location in self.inventory.nodes_in(victim) {
                     self.destroy(location);
                 }
             }
@@ -95,7 +95,7 @@ impl Run {
         // Wait until the *remaining* Regions have leaders. They include the victim after a `log-loss`. Then tell the
         // clients that what these Regions acknowledge from now on will not be lost.
         let is_remaining = |region: &usize| disaster == Disaster::LogLoss || *region != victim;
-        let remaining: Vec<usize> = (0..self.roster.region_count()).filter(is_remaining).collect();
+        let remaining: Vec<usize> = (0..self.inventory.region_count()).filter(is_remaining).collect();
         self.wait_for(STAGE_LIMIT_MS, |run| run.leader_states(&remaining))?;
         load.mark_durable(&remaining);
 
@@ -159,7 +159,7 @@ impl Run {
     /// Lets one node of a Region fall behind, destroys the others, and restarts that node as a Raft group of one.
     fn lose_log(&mut self, region: usize, rng: &mut SeededRng) -> Result<(), Finding> {
         // Prefer a survivor whose disk no earlier fault has damaged, and among those a follower.
-        let nodes = self.roster.nodes_in(region);
+        let nodes = self.inventory.nodes_in(region);
         let leader = self.leader_of(region);
         let preference = |location: &NodeLocation| {
             let is_undamaged = !self.damaged_disks.contains_key(location);
@@ -183,7 +183,7 @@ impl Run {
             |cause: &dyn std::fmt::Display| failure(format_args!("node {survivor} cannot form a quorum: {cause}"));
         let store =
             Store::open(disk, Path::new(&host), StoreConfig::default()).map_err(|error| cannot_force_quorum(&error))?;
-        let regions = (0..self.roster.region_count()).map(cluster::region).collect();
+        let regions = (0..self.inventory.region_count()).map(cluster::region).collect();
         force_single_member(&store, survivor.node, &cluster::peer_addr(survivor), regions)
             .map_err(|error| cannot_force_quorum(&error))?;
         drop(store);
@@ -204,7 +204,7 @@ impl Run {
     /// Removes a node permanently, without a membership change.
     fn destroy(&mut self, location: NodeLocation) {
         self.power_off(location);
-        self.roster.remove(location);
+        self.inventory.remove(location);
     }
 
     /// Returns the state of each Region's leader, or a finding if a Region has none.
@@ -246,8 +246,9 @@ impl Run {
         remaining: &[usize],
     ) -> impl Future<Output = Result<(), Failure>> + use<> {
         // Both commands work through a `Reconciler`, which has an admin client for one node of each remaining Region.
-        let admin_client =
-            |region: &usize| (cluster::region(*region), admin(&self.operator.world, self.roster.nodes_in(*region)[0]));
+        let admin_client = |region: &usize| {
+            (cluster::region(*region), admin(&self.operator.world, self.inventory.nodes_in(*region)[0]))
+        };
         let mut reconciler = Reconciler {
             regions: remaining.iter().map(admin_client).collect(),
             is_quiet: true,

@@ -88,7 +88,7 @@ impl Run {
     /// Returns whether a node's disk can be damaged without the risk of losing acknowledged writes.
     fn may_damage_disk(&self, location: NodeLocation) -> bool {
         let region_has_damage = self.damaged_disks.keys().any(|other| other.region == location.region);
-        self.roster.nodes_in(location.region).len() >= 3 && !region_has_damage
+        self.inventory.nodes_in(location.region).len() >= 3 && !region_has_damage
     }
 
     /// Records the damage to a node's disk, so that `check_damaged_nodes` checks the node's reaction.

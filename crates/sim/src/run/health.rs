@@ -79,7 +79,7 @@ impl Run {
     /// Runs the checks `elections` and `ready`.
     fn check_members(&self, checks: &mut HealthChecks, region: usize, statuses: &Statuses) -> Result<(), Finding> {
         let now_ms = self.time.ms();
-        let size = self.roster.nodes_in(region).len();
+        let size = self.inventory.nodes_in(region).len();
         let allowance_ms = self.scenario.as_ref().map_or(0, |scenario| millis(scenario.topology.election_allowance()));
 
         // Report which leader each node follows, and which nodes have no reason to leave it.
@@ -155,7 +155,7 @@ impl Run {
     /// Returns the latency between two Regions, and whether anything else may keep their messages from arriving.
     fn link_state(&self, from: usize, to: usize) -> LinkState {
         // The link between the Regions' first nodes stands for all links between them.
-        let [near, far] = [from, to].map(|region| self.roster.nodes_in(region)[0].host());
+        let [near, far] = [from, to].map(|region| self.inventory.nodes_in(region)[0].host());
         let latencies = self.link_faults.between(&near, &far).map(|fault| match fault {
             LinkFault::Slow { by_ms, jitter_ms } => by_ms + jitter_ms,
             _ => 0,

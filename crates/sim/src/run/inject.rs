@@ -166,8 +166,7 @@ impl Run {
         let fault = injected.fault.clone();
         let region = injected.region;
         self.trace.line("fault", format_args!("#{fault_number} {fault}"));
-        // `self.roster` lists the cluster's current nodes. It is not the glossary's roster of a multi-Region key.
-        let nodes: Vec<_> = self.roster.all().into_iter().map(cluster::node_name).collect();
+        let nodes: Vec<_> = self.inventory.all().into_iter().map(cluster::node_name).collect();
         let window = FaultWindow { cut_links: cut_links(&injected.effects, &nodes), ..fault.window(from_us) };
         self.recording.record_fault_start(fault_number, window);
         *self.metrics.faults.entry(fault.kind.name().into()).or_default() += 1;
@@ -199,9 +198,9 @@ impl Run {
         // In a Region without a leader, "leader" means the first node.
         let leader_of = |region: &Region| {
             let index = index_of(region);
-            Some(self.leader_of(index).unwrap_or(self.roster.nodes_in(index)[0]).node)
+            Some(self.leader_of(index).unwrap_or(self.inventory.nodes_in(index)[0]).node)
         };
-        let nodes: Vec<NodeName> = self.roster.all().into_iter().map(cluster::node_name).collect();
+        let nodes: Vec<NodeName> = self.inventory.all().into_iter().map(cluster::node_name).collect();
         let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
         // A fault may name principals, or resources of a template. Look them up in what was installed before the run.
         if let Some((mut names, known)) = fault.names().zip(self.seeded.identities.as_ref()) {
@@ -211,7 +210,7 @@ impl Run {
 
         let effects = fault.effects(&nodes, self.seed)?;
         Ok(InjectedFault {
-            between_regions: links::change_between_regions(&effects, &self.roster.nodes_in(region)),
+            between_regions: links::change_between_regions(&effects, &self.inventory.nodes_in(region)),
             effects,
             region,
             crash: Crash::Process,
@@ -239,7 +238,7 @@ impl Run {
                 // The node's existing connections to its peers stay open, but drop their data.
                 Effect::HalfOpen(node) => {
                     let node = location_of(&node);
-                    for other in self.roster.peers_of(node) {
+                    for other in self.inventory.peers_of(node) {
                         self.network.make_half_open(number, &node.host(), &other.host(), self.time.ms());
                     }
                 }
@@ -397,7 +396,7 @@ impl Run {
     /// or the reads of a wrong clock. That is 0 if it is counted elsewhere.
     fn undo(&mut self, number: usize, effect: &Effect) -> u64 {
         // A node may have been removed since the fault began.
-        let members = self.roster.all();
+        let members = self.inventory.all();
         let if_still_member = |node| Some(location_of(node)).filter(|node| members.contains(node));
 
         match effect {
@@ -412,7 +411,7 @@ impl Run {
             Effect::Service(..) => self.clear_in_service(number),
             Effect::KeyStore(..) => self.key_stores.as_ref().map_or(0, |stores| stores.clear(number)),
             Effect::ExpireCertificates(region) => {
-                let nodes = self.roster.nodes_in(index_of(region));
+                let nodes = self.inventory.nodes_in(index_of(region));
                 let since_ms = self.injected[&number].since_ms;
                 self.certificates.as_ref().map_or(0, |certificates| certificates.renew(&nodes, since_ms))
             }
@@ -431,7 +430,7 @@ impl Run {
             // A drift also moves the next node's clock, in the opposite direction.
             Effect::Clock(node, ClockChange::Drift(_)) => {
                 let node = location_of(node);
-                self.correct_clock(node) + self.correct_clock(self.roster.next_after(node))
+                self.correct_clock(node) + self.correct_clock(self.inventory.next_after(node))
             }
             // The node's restart ends these.
             Effect::Stop(..)
@@ -545,7 +544,7 @@ impl Run {
     fn cut_power(&mut self, host: &str) {
         // A machine without power sends nothing when its sockets are dropped. A temporary fault drops the segments that
         // would close its connections.
-        let node_hosts = self.roster.all().into_iter().map(NodeLocation::host);
+        let node_hosts = self.inventory.all().into_iter().map(NodeLocation::host);
         let client_hosts = (0..CLIENT_HOSTS).map(client_host);
         let silence = node_hosts.chain(client_hosts).filter(|other| other != host).map(|other| FaultedLink {
             near: host.to_owned(),

@@ -7,7 +7,7 @@
 //! checks in `keyrum_lab::state_checks` measure how long progress takes. If it takes too long, they return a *finding*,
 //! which fails the run.
 //!
-//! Unlike in the glossary, a *member* is a node here, and the *roster* lists the current nodes of each Region.
+//! A *member* is a node of a Raft group.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -62,7 +62,7 @@ impl Run {
     /// Returns the Raft status of each running node of a Region.
     pub(super) fn statuses(&self, region: usize) -> Statuses {
         let mut statuses = Statuses::new();
-        for location in self.roster.nodes_in(region) {
+        for location in self.inventory.nodes_in(region) {
             let process = self.machine(location).process.borrow();
             if let (Some(running), None) = (&process.running, &process.exit) {
                 // Leases and readiness depend on the node's own clock.
@@ -75,7 +75,11 @@ impl Run {
 
     /// Returns the input of the `served` check for each member of a Region.
     fn progress_by_node(&self, region: usize, statuses: &Statuses) -> BTreeMap<NodeId, NodeProgress> {
-        self.roster.nodes_in(region).into_iter().map(|member| (member.node, self.progress(member, statuses))).collect()
+        self.inventory
+            .nodes_in(region)
+            .into_iter()
+            .map(|member| (member.node, self.progress(member, statuses)))
+            .collect()
     }
 
     /// Returns a node's progress, and which peers it can reach. A node that is down reaches none.
@@ -143,7 +147,10 @@ impl Run {
 
         // Only a leader reports on its followers, with the state of the one that is worst off.
         let worst_follower = if status.role == Role::Leader {
-            self.roster.peers_of(member).map(|follower| self.follower_state(member, applied, follower, statuses)).max()
+            self.inventory
+                .peers_of(member)
+                .map(|follower| self.follower_state(member, applied, follower, statuses))
+                .max()
         } else {
             None
         };

@@ -9,9 +9,9 @@
 //! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
 //! 3. Once an attempt has succeeded, the clients learn the new node's address.
 //!
-//! The *operator's machine* is a simulated host that calls the nodes' admin APIs. Unlike in the glossary, the *roster*
-//! is the simulator's list of the nodes of all Regions, and a *member* is a node on it. A new node is on the roster
-//! from step 1, before it has joined its Raft group.
+//! The *operator's machine* is a simulated host that calls the nodes' admin APIs. The *inventory* is the simulator's list
+//! of the nodes of all Regions, and a *member* is a node in it. A new node is in the inventory from step 1, before it
+//! has joined its Raft group.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -148,7 +148,7 @@ impl Run {
                 new
             }
             ChangeKind::Removed(location) => {
-                let members = self.roster.nodes_in(region);
+                let members = self.inventory.nodes_in(region);
                 // Drop the change if the node is already gone, or is the Region's last member.
                 if !members.contains(&location) || members.len() == 1 {
                     return true;
@@ -176,7 +176,7 @@ impl Run {
     /// Starts one attempt at a change on the operator's machine.
     fn start_attempt(&mut self, node: NodeLocation, kind: ChangeKind) -> oneshot::Receiver<Result<(), String>> {
         let world = self.operator.world.clone();
-        let members = self.roster.nodes_in(node.region);
+        let members = self.inventory.nodes_in(node.region);
         let attempt = async move {
             let name = cluster::node_name(node);
             let admins = || members.iter().map(|member| admin(&world, *member)).collect();
@@ -201,9 +201,9 @@ impl Run {
 
     /// Creates and starts a machine for a new node, which is not yet a member of the Raft group.
     fn create_node(&mut self, region: usize) -> NodeLocation {
-        let members = self.roster.nodes_in(region);
+        let members = self.inventory.nodes_in(region);
         let highest_member = members.last().map_or(0, |location| location.node);
-        // The queue knows the IDs of added nodes that are gone again, and the roster knows those of the initial nodes.
+        // The queue knows the IDs of added nodes that are gone again, and the inventory has the initial nodes.
         let queue = &mut self.membership_changes[region];
         queue.highest_node_id = queue.highest_node_id.max(highest_member) + 1;
         let location = NodeLocation { region, node: queue.highest_node_id };
@@ -211,7 +211,7 @@ impl Run {
         // The new machine copies its configuration and its domain key file from an existing one.
         let machine = self.machine(members[0]).new_peer(location);
         self.trace.line(&location.host(), "is set up");
-        self.roster.add(location);
+        self.inventory.add(location);
         self.machines.push(machine.clone());
         // The clients find the leader through this copy of `machines`.
         self.shared_machines.borrow_mut().push(machine.clone());
@@ -235,22 +235,22 @@ impl Run {
         self.hosts.kill(&location.host());
 
         // Remove it from the lists of the run and of the clients.
-        self.roster.remove(location);
+        self.inventory.remove(location);
         self.machines.retain(|machine| machine.location != location);
         *self.shared_machines.borrow_mut() = self.machines.clone();
         self.update_client_addresses();
     }
 
-    /// Makes the clients call the nodes that are now on the roster.
+    /// Makes the clients call the nodes that are now in the inventory.
     fn update_client_addresses(&self) {
-        self.cluster_map.set(cluster::api_addresses(self.roster.all()));
+        self.cluster_map.set(cluster::api_addresses(self.inventory.all()));
     }
 
     /// Copies to one remaining node the domain key versions that are newer than its own. The domain key encrypts the
     /// Region's secrets. Each node stores it separately, so the departing node may have the only copy of a new version.
     fn transfer_domain_keys(&self, location: NodeLocation) {
         let from = &self.machine(location).domain_keys;
-        let Some(other) = self.roster.peers_of(location).next() else {
+        let Some(other) = self.inventory.peers_of(location).next() else {
             return;
         };
         let to = &self.machine(other).domain_keys;

@@ -178,8 +178,8 @@ impl Run {
     /// so all are done when its strong count is 0.
     fn finish_rotations(&self) -> Weak<()> {
         let token = Arc::new(());
-        // The roster here lists the nodes of all Regions. `None` means that the action belongs to no fault.
-        for node in self.roster.all() {
+        // `None` means that the action belongs to no fault.
+        for node in self.inventory.all() {
             self.send_to_node(node, None, AdminAction::FinishRotations(token.clone()));
         }
         Arc::downgrade(&token)
@@ -223,7 +223,7 @@ impl Run {
     /// Runs `keyrum settle` on the operator's machine, which waits until all changes have propagated. A node that has
     /// not caught up is an error only if no fault is active.
     fn settle(&mut self, reply: ControlReply) {
-        let nodes = self.roster.all();
+        let nodes = self.inventory.all();
         let admins: BTreeMap<_, _> =
             nodes.iter().map(|node| (cluster::node_name(*node), admin(&self.operator.world, *node))).collect();
         let running =

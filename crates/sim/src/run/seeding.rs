@@ -228,7 +228,7 @@ impl Installation {
     fn provision(&mut self, provision: Arc<dyn Provision>) -> Result<IdentityList, Failure> {
         // Wait for the nodes, and create admin API clients for those of the home Region, which manages the identities.
         let services = self.run_until(|| self.services())?;
-        let home_nodes = self.cluster.roster.nodes_in(0);
+        let home_nodes = self.cluster.inventory.nodes_in(0);
         let home: Vec<_> = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node)).collect();
 
         // Install, and wait until the other Regions have applied the resulting messages, such as those that create

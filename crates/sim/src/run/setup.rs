@@ -45,7 +45,7 @@ use super::recording::Recording;
 use super::script::ActiveScript;
 use super::{FaultAction, Run, STEP_MS, membership};
 use crate::clock_and_entropy::{SeededEntropy, SimClock, SimTime};
-use crate::cluster::Roster;
+use crate::cluster::Inventory;
 use crate::fault_effects::EffectCounts;
 use crate::harness::Inspection;
 use crate::hosts::Hosts;
@@ -147,7 +147,7 @@ impl Run {
             link_faults: LinkFaultTable::default(),
             effects: cluster.effects,
             membership_changes: (0..regions).map(|_| ChangeQueue::default()).collect(),
-            roster: cluster.roster,
+            inventory: cluster.inventory,
             shared_machines: clients.shared_machines,
             archived_histories: vec![Vec::new(); regions],
             damaged_disks: BTreeMap::new(),
@@ -206,8 +206,7 @@ impl RunSetup<'_> {
         ClusterContext {
             seed,
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
-            // The IDs of each Region's current nodes, not the glossary's roster of a multi-Region key.
-            roster: Roster::new(self.regions, self.nodes),
+            inventory: Inventory::new(self.regions, self.nodes),
             initial_nodes: self.nodes,
             timing: scenario.map(|scenario| scenario.topology.timing()).unwrap_or_default(),
             tuning: Tuning::choose(rng, scenario, self.workloads, self.measures),
@@ -312,8 +311,8 @@ impl RunSetup<'_> {
     /// Previews the changes that a fault will make, each an `Effect`, so that the machines can be prepared for them.
     /// Targets such as `leader` are not resolved yet, so the node IDs mean nothing, and changes to links may be
     /// missing.
-    fn planned_effects(&self, fault: &FaultPlan, roster: &Roster) -> Vec<Effect> {
-        let nodes = Vec::from_iter(roster.all().into_iter().map(cluster::node_name));
+    fn planned_effects(&self, fault: &FaultPlan, inventory: &Inventory) -> Vec<Effect> {
+        let nodes = Vec::from_iter(inventory.all().into_iter().map(cluster::node_name));
         fault.effects(&nodes, self.seed).unwrap_or_default()
     }
 
@@ -323,13 +322,13 @@ impl RunSetup<'_> {
         // Collect the Region and the time of each expiry.
         let mut expiries = BTreeSet::new();
         for (_, fault) in self.selected_faults(plan) {
-            for effect in self.planned_effects(fault, &cluster.roster) {
+            for effect in self.planned_effects(fault, &cluster.inventory) {
                 if let Effect::ExpireCertificates(region) = effect {
                     expiries.insert((cluster::index_of(&region), millis(fault.at)));
                 }
             }
         }
-        let certificates = Certificates::expiring(expiries, &cluster.roster);
+        let certificates = Certificates::expiring(expiries, &cluster.inventory);
 
         let network = &cluster.network;
         network.uses_tls.store(certificates.is_some(), Ordering::Relaxed);
@@ -350,12 +349,12 @@ impl RunSetup<'_> {
         let has_clock_rates = plan
             .iter()
             .chain(script.iter().flat_map(|script| script.faults()))
-            .flat_map(|fault| self.planned_effects(fault, &cluster.roster))
+            .flat_map(|fault| self.planned_effects(fault, &cluster.inventory))
             .any(|effect| matches!(effect, Effect::Clock(_, ClockChange::Rate(_))));
 
         let mut hosts = Hosts::new(seed, has_clock_rates);
         let mut machines = Vec::new();
-        for location in cluster.roster.all() {
+        for location in cluster.inventory.all() {
             let disk = SimDisk::new();
             if self.planted_bug == Some(PlantedBug::LyingDisks) {
                 disk.lie_about_syncs();
@@ -377,7 +376,7 @@ impl RunSetup<'_> {
         let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(trusted_route));
         // Tell the clients whether the deployment has request quotas, and for how long it prolongs key states.
         cluster_map.adopt(self.deployment);
-        cluster_map.set(cluster::api_addresses(cluster.roster.all()));
+        cluster_map.set(cluster::api_addresses(cluster.inventory.all()));
         cluster_map
     }
 

@@ -23,7 +23,7 @@ use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use crate::cluster;
-use crate::cluster::Roster;
+use crate::cluster::Inventory;
 
 /// The number of concurrent clients.
 const CLIENTS: usize = 6;
@@ -34,8 +34,8 @@ const RECENT_KEYS: usize = 10;
 /// The shared state of the clients.
 pub(super) struct Load {
     seed: u64,
-    /// The current nodes of each Region, not the roster of a multi-Region key.
-    roster: Roster,
+    /// The current nodes of each Region.
+    inventory: Inventory,
     host: Rc<ClientHost>,
     /// The indexes of the Regions whose material will survive, so that their ciphertexts must still decrypt.
     durable: RefCell<BTreeSet<usize>>,
@@ -49,12 +49,12 @@ pub(super) struct Load {
 
 impl Load {
     /// Creates the clients' state. `victim` is the index of the Region that will lose data.
-    pub(super) fn new(seed: u64, roster: Roster, victim: usize, host: Rc<ClientHost>) -> Rc<Self> {
+    pub(super) fn new(seed: u64, inventory: Inventory, victim: usize, host: Rc<ClientHost>) -> Rc<Self> {
         Rc::new(Self {
             seed,
             host,
-            durable: RefCell::new((0..roster.region_count()).filter(|region| *region != victim).collect()),
-            roster,
+            durable: RefCell::new((0..inventory.region_count()).filter(|region| *region != victim).collect()),
+            inventory,
             keys: RefCell::default(),
             ciphertexts: RefCell::default(),
             should_stop: Cell::new(false),
@@ -88,7 +88,7 @@ impl Load {
         operation: Operation,
         input: Value,
     ) -> Option<Value> {
-        let node = *self.roster.nodes_in(region).first()?;
+        let node = *self.inventory.nodes_in(region).first()?;
         match api.call_node(node, operation.name(), &input, ReadMode::Linearizable).await {
             Outcome::Done(response) => Some(response),
             Outcome::Refused { .. } | Outcome::NotDone(_) | Outcome::Unknown(_) => None,
@@ -119,8 +119,8 @@ impl Load {
     /// Creates a multi-Region key, or generates a data key under a recent key and then replicates that key, moves its
     /// primary or rotates it. Returns `None` if a request fails.
     async fn change_random_key(&self, api: &mut RecordingClient, rng: &mut SeededRng) -> Option<()> {
-        let region = rng.index(self.roster.region_count());
-        let target = rng.index(self.roster.region_count());
+        let region = rng.index(self.inventory.region_count());
+        let target = rng.index(self.inventory.region_count());
         let age = rng.index(RECENT_KEYS);
         let recent_key = self.keys.borrow().iter().rev().nth(age).cloned();
 
@@ -165,7 +165,7 @@ impl Load {
             let input = json!({ "KeyId": key, "CiphertextBlob": ciphertext });
             let total_before = total;
             for region in &regions {
-                let node = self.roster.nodes_in(*region)[0];
+                let node = self.inventory.nodes_in(*region)[0];
                 let described = api
                     .call_node(node, Operation::DescribeKey.name(), &json!({ "KeyId": key }), ReadMode::Linearizable)
                     .await;

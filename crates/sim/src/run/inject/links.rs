@@ -51,7 +51,7 @@ impl Run {
             FaultScope::Clients => false,
         };
         let nodes = self
-            .roster
+            .inventory
             .all()
             .into_iter()
             .filter(|other| is_affected(cluster::node_name(*other)))
