@@ -652,7 +652,7 @@ impl Run {
                 // The node's vote must never go back, with two exceptions. If the node has exited or its disk is
                 // failing, a vote may not have been persisted, but then it was never sent. And a node on a replaced
                 // disk shows that disk's vote until it detects the loss.
-                let has_replaced_disk = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
+                let has_replaced_disk = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_swapped);
                 if !has_exited && !has_replaced_disk && !self.failing_disks.contains_key(&location) {
                     let checked = monitor.ballots.observe(location.node, running.group.ballot());
                     result = result.and(checked.map_err(|finding| in_region(location.region, finding)));

@@ -13,8 +13,8 @@
 //! node restarts, `record_undetectable_loss` looks for it, so that a resulting violation makes the run inconclusive
 //! instead of failed.
 //!
-//! Two things can be *replaced*. A fault replaces a *disk* with an empty one or an old copy (`is_disk_replaced`). The
-//! operator replaces a *node* that has exited on any kind of damage (`is_being_replaced`).
+//! A fault *swaps* a disk for an empty one or an old copy. The operator *replaces* a node that has exited on any kind of
+//! damage.
 //!
 //! A fault's *number* is its index in the run's plan. A *random* fault is drawn from the seed, and not written in a
 //! scenario. A `Finding` reports a violated check, and fails the run.
@@ -30,15 +30,32 @@ use super::{RUN, Run};
 use crate::cluster::NodeLocation;
 use crate::node::ExitReason;
 
-/// The damage to one node's disk.
+/// What a fault has done to a disk.
+pub(crate) enum DamageKind {
+    /// One bit has flipped in this file.
+    FlippedBit { file: String },
+    /// The disk was swapped for an empty one.
+    Wiped,
+    /// The disk was swapped for an old copy of itself.
+    RolledBack,
+}
+
+impl DamageKind {
+    /// Returns the text that a node's error must contain if the node exits because of this damage.
+    fn expected_error(&self) -> &str {
+        match self {
+            Self::FlippedBit { file } => file,
+            Self::Wiped => "no data",
+            Self::RolledBack => "is older than the node",
+        }
+    }
+}
+
+/// The damage to one node's disk, and the node's reaction so far.
 pub(crate) struct DiskDamage {
     /// The number of the fault that caused the damage.
     fault: usize,
-    /// What the node's error must name. For a flipped bit, this is its row or file, followed by ` byte ` and the
-    /// offset. For a replaced disk, it is a phrase of the expected error: `no data` or `is older than the node`.
-    description: String,
-    /// Whether the whole disk was replaced by an empty disk or an old copy.
-    is_disk_replaced: bool,
+    kind: DamageKind,
     /// The number of times that the node had started before the damage.
     boots_before: u64,
     /// Whether the node has started, or tried to start, since the damage.
@@ -52,16 +69,14 @@ impl DiskDamage {
         self.is_being_replaced
     }
 
-    /// Returns whether the node's whole disk was replaced.
-    pub(crate) fn is_disk_replaced(&self) -> bool {
-        self.is_disk_replaced
+    /// Returns whether the node's whole disk was swapped.
+    pub(crate) fn is_disk_swapped(&self) -> bool {
+        matches!(self.kind, DamageKind::Wiped | DamageKind::RolledBack)
     }
 
-    /// Returns whether an error message names the damaged row or file, or contains the required text.
+    /// Returns whether an error message names this damage.
     pub(crate) fn is_named_in(&self, message: &str) -> bool {
-        // A flipped bit's description names the row or file before " byte ". An error need not repeat the offset.
-        let subject = self.description.split(" byte ").next();
-        subject.is_some_and(|subject| message.contains(subject))
+        message.contains(self.kind.expected_error())
     }
 }
 
@@ -81,8 +96,8 @@ impl Run {
         let Some(flipped) = flipped else { return };
 
         self.trace.line(&host, format_args!("a bit flips in what it stored: {flipped}"));
-        let is_disk_replaced = false;
-        self.record_damage(location, fault, flipped, is_disk_replaced);
+        let (file, _offset) = flipped.split_once(" byte ").expect("`flip_bit` returns `FILE byte OFFSET`");
+        self.record_damage(location, fault, DamageKind::FlippedBit { file: file.to_owned() });
     }
 
     /// Returns whether a node's disk can be damaged without the risk of losing acknowledged writes.
@@ -92,41 +107,33 @@ impl Run {
     }
 
     /// Records the damage to a node's disk, so that `check_damaged_nodes` checks the node's reaction.
-    fn record_damage(&mut self, location: NodeLocation, fault: usize, description: String, is_disk_replaced: bool) {
+    fn record_damage(&mut self, location: NodeLocation, fault: usize, kind: DamageKind) {
         let boots = self.machine(location).process.borrow().boots;
-        let damage = DiskDamage {
-            fault,
-            description,
-            is_disk_replaced,
-            boots_before: boots,
-            has_restarted: false,
-            is_being_replaced: false,
-        };
+        let damage = DiskDamage { fault, kind, boots_before: boots, has_restarted: false, is_being_replaced: false };
         self.damaged_disks.insert(location, damage);
     }
 
-    /// Crashes a node and replaces its disk. When the node detects this, its error must contain `expected_error`.
-    pub(crate) fn swap_disk(&mut self, location: NodeLocation, fault: usize, disk: SimDisk, expected_error: &str) {
+    /// Crashes a node and swaps its disk for `disk`, which is empty or an old copy, as `kind` says.
+    pub(crate) fn swap_disk(&mut self, location: NodeLocation, fault: usize, disk: SimDisk, kind: DamageKind) {
         if !self.may_damage_disk(location) || self.down.contains_key(&location) {
             return;
         }
 
         self.crash(location, fault);
-        self.trace.line(&location.host(), format_args!("gets a disk that {expected_error}"));
+        self.trace.line(&location.host(), format_args!("gets a disk that {}", kind.expected_error()));
         let machine = self.machine(location);
         machine.replace_disk(disk);
         // An initial member must not take an empty disk for its first start, and create the Region again.
         machine.may_bootstrap.set(false);
-        let is_disk_replaced = true;
-        self.record_damage(location, fault, expected_error.to_owned(), is_disk_replaced);
+        self.record_damage(location, fault, kind);
     }
 
-    /// Marks the run as beyond the fault model if a node restarts on a replaced disk while it cannot reach a leader
+    /// Marks the run as beyond the fault model if a node restarts on a swapped disk while it cannot reach a leader
     /// that would expose the loss. Its vote can then elect a node that lacks acknowledged writes, which no Raft
     /// implementation prevents.
     pub(crate) fn record_undetectable_loss(&mut self, location: NodeLocation) {
         let is_reachable = |leader: NodeLocation| !self.is_partitioned(leader, location);
-        let has_lost_data = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_replaced);
+        let has_lost_data = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_swapped);
         if has_lost_data && !self.leader_of(location.region).is_some_and(is_reachable) {
             self.recording.regions_beyond_fault_model.insert(crate::cluster::region(location.region).to_string());
             self.recording.beyond_fault_model = Some(format!(
@@ -166,7 +173,7 @@ impl Run {
                     let message = format!(
                         "node {location} did not name the corruption {:?} in its error, which was: \
                          {reason}",
-                        damage.description
+                        damage.kind.expected_error()
                     );
                     return Err(Finding::new(RUN, message));
                 }

@@ -45,6 +45,7 @@ use keyrum_peers::NodeName;
 use keyrum_store::{CrashMode, SimDisk, Store, StoreConfig, StoreError};
 use keyrum_types::Region;
 
+use super::disk_damage::DamageKind;
 use super::membership::ChangeKind;
 use super::{FaultAction, RUN, Run};
 use crate::cluster::{NodeLocation, index_of, location_of};
@@ -262,7 +263,9 @@ impl Run {
                     self.injected_mut(number).disk_copy = Some(copy);
                 }
                 // A node that detects the empty disk must exit with an error that contains "no data".
-                Effect::EraseDisk(node) => self.swap_disk(location_of(&node), number, SimDisk::new(), "no data"),
+                Effect::EraseDisk(node) => {
+                    self.swap_disk(location_of(&node), number, SimDisk::new(), DamageKind::Wiped)
+                }
                 Effect::Api(fault) => {
                     let id = self.cluster_map.api_faults.inject(fault).map_err(|error| error.to_string())?;
                     self.injected_mut(number).api_fault_id = Some(id);
@@ -419,7 +422,7 @@ impl Run {
                 let copy = self.injected_mut(number).disk_copy.take();
                 if let (Some(node), Some(copy)) = (if_still_member(node), copy) {
                     // The text is part of the error with which the node must exit if it detects the old disk.
-                    self.swap_disk(node, number, copy, "is older than the node");
+                    self.swap_disk(node, number, copy, DamageKind::RolledBack);
                 }
                 0
             }
