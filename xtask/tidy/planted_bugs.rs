@@ -4,10 +4,10 @@
 use crate::repository;
 
 const BUG_DEFINITIONS: &str = "crates/types/src/planted.rs";
-const SIMULATOR_RUN: &str = "crates/sim/src/run.rs";
+const SIMULATOR_RUN: &str = "crates/sim/src/run/entry.rs";
 const BUG_TABLE_PAGE: &str = "docs/development/planted-bugs.md";
 
-/// Catches code outside the simulator's main loop that enables a planted bug.
+/// Catches code outside the simulator's entry point that enables a planted bug.
 #[test]
 fn only_the_simulator_plants_bugs() {
     // The text is assembled at run time, so that this file does not contain it.

@@ -1,0 +1,270 @@
+//! The entry points of a simulation, which turn its options into a verdict.
+//!
+//! `keyrum lab sim` and the tests call [`run`] or [`record`]. Both take these steps:
+//!
+//! 1. Bring the options within their limits, and add the workloads.
+//! 2. Create a `Run`, and take it through its phases. This produces an `Experiment`, the record of all requests and
+//!    faults, which the HTML report shows.
+//! 3. Run the *checkers*, which look for inconsistent responses in that record.
+//! 4. Collect the *findings*, one for each violated check, in the `Verdict`.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use keyrum_lab::experiment::{CheckResult, CheckVerdict, Experiment, Status};
+use keyrum_lab::formatting::list;
+use keyrum_lab::history_checks;
+use keyrum_lab::measure::{Measurements, impacts};
+use keyrum_lab::scenario::{ExecutionMode, Scenario};
+use keyrum_lab::script::timeline::timeline;
+use keyrum_lab::state_checks::Finding;
+use keyrum_lab::state_checks::exercised::RunMetrics;
+use keyrum_lab::workload::Workload;
+use keyrum_types::planted;
+
+use super::setup::RunSetup;
+use super::{RUN, Run, describe, panic_message, seeding};
+use crate::clock_and_entropy::SimTime;
+use crate::plant::PlantedBug;
+use crate::trace::{Trace, TraceSubscriber};
+use crate::{CAN_RUN, NODES_MAX, REGIONS_MAX, SimOptions, Verdict};
+
+/// The shortest fault phase of a run without a scenario. It leaves time for the crash and the isolation of a node that
+/// such a run always includes.
+const MINUTES_MIN: f64 = 0.25;
+
+/// The name under which a report shows the checks on the nodes' internal state.
+const INVARIANTS: &str = "invariants";
+
+/// Runs a simulation. A panic in the code under test becomes a finding.
+///
+/// Only the first run of a process is deterministic. Panics unless this build [can run simulations](crate::CAN_RUN).
+pub fn run(options: SimOptions) -> Verdict {
+    let records_messages = false;
+    let (verdict, _) = run_and_check(options, records_messages);
+    verdict
+}
+
+/// Like [`run`], and also returns the experiment, with the messages in flight for the report's replay.
+pub fn record(options: SimOptions) -> (Verdict, Experiment) {
+    let records_messages = true;
+    run_and_check(options, records_messages)
+}
+
+/// Runs a simulation and its checkers. `records_messages` enables the recording of network messages for the report.
+fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, Experiment) {
+    if !CAN_RUN {
+        panic!("the simulation is deterministic only when built with `--cfg tokio_unstable`");
+    }
+
+    resolve_options(&mut options);
+    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
+    let time = SimTime::default();
+    let trace = Trace::new(time.clone(), options.trace.take());
+    let mut verdict = initial_verdict(&options);
+
+    // A planted bug is a deliberate defect that the checks must detect. Its switches turn on the defective code for as
+    // long as the guard lives.
+    let switches = options.planted_bug.map(PlantedBug::switches).unwrap_or_default();
+    let planted_bug_guard = planted::plant(&switches);
+    if planted_bug_guard.is_none() && !switches.is_empty() {
+        let message = "planted bugs are available only in debug builds; build without --release";
+        verdict.findings.push(Finding::new(RUN, message));
+        return (verdict, Experiment::default());
+    }
+
+    // Gather the run's inputs. The deployment names the Regions, the account, and the initial keys and identities,
+    // which `provision` installs. `adopt` makes this thread use the deployment's Regions and account.
+    let deployment = seeding::deployment_of(&options);
+    keyrum_lab::names::adopt(&deployment);
+    let setup = RunSetup {
+        deployment: &deployment,
+        provision: options.provision.as_ref(),
+        seed: options.seed,
+        regions: options.regions,
+        nodes: options.nodes,
+        scenario,
+        minutes: options.minutes,
+        time: &time,
+        trace: &trace,
+        without: &options.without,
+        space_time: options.space_time,
+        planted_bug: options.planted_bug,
+        faults: options.faults.as_ref(),
+        workloads: &options.workloads,
+        records_messages,
+        measures: options.measure,
+        inspections: &options.inspections,
+    };
+
+    // Simulate, check the recorded history, and complete the verdict.
+    let mut experiment = simulate_catching_panics(&mut verdict, &setup);
+    check_history(&mut experiment, std::mem::take(&mut verdict.findings), scenario);
+    verdict.simulated_ms = time.ms();
+    verdict.unchecked.clone_from(&experiment.unchecked);
+    conclude(&mut verdict, &mut experiment, &trace);
+    if options.measure {
+        verdict.measurements = Some(Measurements::of(&experiment));
+        verdict.impacts = impacts(&experiment);
+    }
+
+    // Label the experiment for its report.
+    let seed = options.seed;
+    experiment.title = match scenario {
+        Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
+        None => format!("Seed {seed}, simulated"),
+    };
+    if !options.without.is_empty() {
+        experiment.title += &format!(" without {}", list(&options.without));
+    }
+    if let Some(scenario) = scenario {
+        experiment.about.clone_from(&scenario.about);
+    }
+    experiment.replay = verdict.replay_command();
+    (verdict, experiment)
+}
+
+/// Brings the options within their limits, and adds the built-in workloads, which generate the clients' requests. A
+/// scenario overrides the numbers of Regions and nodes, and supplies the workloads.
+fn resolve_options(options: &mut SimOptions) {
+    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
+    let topology = scenario.map(|scenario| &scenario.topology);
+    if !options.deployment.regions.is_empty() {
+        options.regions = options.deployment.regions.len();
+    }
+    let regions = topology.map_or(options.regions, |topology| topology.regions().len());
+    let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
+    options.regions = regions.clamp(1, REGIONS_MAX);
+    options.nodes = nodes.clamp(1, NODES_MAX);
+
+    // `without` lists the mechanisms, which are safety features, that the run switches off.
+    options.without.extend(scenario.into_iter().flat_map(Scenario::without));
+    options.workloads.extend(match scenario {
+        Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
+        None => seeding::standard_workloads(options.regions, &options.deployment),
+    });
+    // Without a scenario, every fourth seed has custom key stores.
+    if scenario.is_none() && options.seed % 4 == 2 {
+        options.workloads.push(Workload::key_stores());
+    }
+
+    if !options.minutes.is_finite() {
+        options.minutes = MINUTES_MIN;
+    } else if scenario.is_none() {
+        options.minutes = options.minutes.max(MINUTES_MIN);
+    }
+}
+
+/// Returns the verdict of a run that has not started. It counts as failed until the checks have reached a conclusion.
+fn initial_verdict(options: &SimOptions) -> Verdict {
+    Verdict {
+        seed: options.seed,
+        minutes: options.minutes,
+        regions: options.regions,
+        nodes: options.nodes,
+        // In a swarm run, the seed draws the whole scenario. There is no file to name, only the choices it made.
+        scenario: options.scenario.as_ref().filter(|_| options.swarm.is_none()).map(|(name, _)| name.clone()),
+        swarm: options.swarm.is_some(),
+        randomized: options.swarm.clone().unwrap_or_default(),
+        settings: options
+            .scenario
+            .iter()
+            .flat_map(|(_, scenario)| &scenario.overrides)
+            .map(ToString::to_string)
+            .collect(),
+        deployment: options.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()).collect(),
+        disaster: options.disaster,
+        // Each count is how often the mechanism would have acted.
+        without: options.without.iter().map(|mechanism| (*mechanism, 0)).collect(),
+        status: Status::Failed,
+        measurements: None,
+        impacts: Vec::new(),
+        timeline: Vec::new(),
+        plan: Vec::new(),
+        faults: options.faults.clone(),
+        findings: Vec::new(),
+        unchecked: BTreeMap::new(),
+        figures: RunMetrics::default(),
+        // The number of lines, and their checksum.
+        trace: (0, 0),
+        healed_after_ms: None,
+        simulated_ms: 0,
+    }
+}
+
+/// Simulates, with the nodes' log output going to the trace. A panic becomes a finding of the verdict.
+fn simulate_catching_panics(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
+    let subscriber = TraceSubscriber(setup.trace.log_buffer());
+    let simulate_or_unwind = || catch_unwind(AssertUnwindSafe(|| simulate(verdict, setup)));
+    tracing::subscriber::with_default(subscriber, simulate_or_unwind).unwrap_or_else(|panic| {
+        let text = panic_message(panic);
+        verdict.findings.push(Finding::new(RUN, format_args!("the code panicked: {text}")));
+        Experiment::default()
+    })
+}
+
+/// Runs all phases of a simulation and its optional disaster, and fills in the verdict's findings and metrics.
+fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
+    let mut run = Run::new(setup);
+    verdict.plan = run.plan.iter().map(describe).collect();
+    // Report the node settings that the seed chose. They belong to the cluster, so any machine has them.
+    verdict.randomized.extend(run.machines[0].cluster.tuning.randomized.clone());
+
+    let result = run.install_deployment(setup.provision).and_then(|()| run.run_phases());
+    if let Err(finding) = result {
+        run.add_violation(finding);
+    }
+    let mut experiment = run.take_experiment();
+
+    // A disaster is a deliberate loss of data, followed by a recovery. It loses acknowledged writes, which the checkers
+    // would reject, so it comes after the experiment has been taken.
+    if let Some(disaster) = verdict.disaster
+        && run.findings.is_empty()
+    {
+        run.health = None;
+        let recovered = run.run_disaster(disaster, setup.seed);
+        run.findings.extend(recovered.err());
+    }
+
+    run.complete_verdict(verdict, &mut experiment);
+    experiment
+}
+
+/// Adds the findings of the simulation to the experiment, and runs the checkers on its history. Here, unlike in the
+/// glossary, that is the record of the clients' requests.
+fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: Option<&Scenario>) {
+    let results = &mut experiment.check_results;
+    results.push(CheckResult::from_findings(INVARIANTS, findings));
+    results.extend(scenario.and_then(Scenario::check_faults_are_reachable));
+
+    // A scenario can state the outcome that it expects of each check, where `True` means passed. `LIVE_CHECKS` need a
+    // running cluster, so the history cannot show that they passed. Drop that expectation: the `INVARIANTS` result
+    // already covers the checks made during the simulation.
+    let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
+    expected.retain(|name, outcome| {
+        let is_covered = *outcome == CheckVerdict::True && history_checks::LIVE_CHECKS.contains(&name.as_str());
+        !is_covered
+    });
+    history_checks::run_checkers(experiment, expected);
+}
+
+/// Finishes the trace, and stores the run's conclusion in the verdict and the experiment.
+fn conclude(verdict: &mut Verdict, experiment: &mut Experiment, trace: &Trace) {
+    for finding in experiment.conclusion().reasons {
+        trace.line("verdict", finding);
+    }
+    match trace.finish() {
+        Ok(lines_and_checksum) => verdict.trace = lines_and_checksum,
+        Err(error) => {
+            let finding = Finding::new(RUN, format_args!("cannot write the trace: {error}"));
+            experiment.check_results.push(CheckResult::from_findings("trace", vec![finding]));
+        }
+    }
+
+    // An error in writing the trace is one more finding, so compute the conclusion again.
+    let conclusion = experiment.conclusion();
+    experiment.status = Some(conclusion.status);
+    verdict.status = conclusion.status;
+    verdict.findings = conclusion.reasons;
+    verdict.timeline = timeline(experiment);
+}

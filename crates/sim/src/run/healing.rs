@@ -1,0 +1,93 @@
+//! Waits for the cluster to recover after the last fault, and measures how long that takes.
+//!
+//! The cluster has *recovered* once every node runs, follows its leader and has caught up. The verdict reports that
+//! time. It has *healed* once the clients are idle too, and all background work has finished, such as the delivery of
+//! messages between Regions. A run that does not heal in time fails.
+
+use keyrum_lab::state_checks::healed::MemberStatus;
+use keyrum_lab::state_checks::{Finding, healed};
+
+use super::{CHECK_EVERY_MS, Run, in_region};
+use crate::node::{ExitReason, Machine};
+
+/// How long the Raft groups may take to heal once all faults are cleared. A client's request in flight ends within 9 s,
+/// and after another 5 s it has either been applied or never will be. An election, catching up and the delivery of
+/// messages between Regions take a few seconds more.
+const HEAL_MS_MAX: u64 = 25_000;
+
+/// The resolution of the reported recovery time.
+const RECOVERY_EVERY_MS: u64 = 10;
+
+impl Run {
+    /// Advances time until the cluster has healed. At the deadline, returns the reason why it has not.
+    pub(super) fn wait_until_healed(&mut self) -> Result<(), Finding> {
+        let mut health = Ok(());
+        let deadline = self.time.ms() + HEAL_MS_MAX + self.settling_allowance_ms;
+        while self.time.ms() < deadline {
+            self.step()?;
+            if self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
+                health = self.check_healed();
+                if health.is_ok() {
+                    break;
+                }
+            }
+        }
+        health
+    }
+
+    /// Checks that the clients are idle, every Raft group has healed, and all background work has finished.
+    fn check_healed(&self) -> Result<(), Finding> {
+        if !self.clients.iter().all(|client| client.is_idle.get()) {
+            return Err(Finding::new("healed", "a workload call did not complete"));
+        }
+
+        self.check_membership_settled()?;
+        for (region, members) in self.members_by_region().iter().enumerate() {
+            healed::check(members)
+                // Uniform means that no node is still in a joint configuration.
+                .and_then(|()| self.check_ready_and_uniform(region))
+                .map_err(|finding| in_region(region, finding))?;
+        }
+
+        self.check_domain_keys_settled()?;
+        if self.has_families() { self.check_families_converged() } else { Ok(()) }
+    }
+
+    /// Passes the nodes' status to the measurement of the recovery time, while that measurement is in progress.
+    pub(super) fn measure_recovery(&mut self) {
+        if self.time.ms().is_multiple_of(RECOVERY_EVERY_MS)
+            && self.recovery.is_pending()
+            && self.check_membership_settled().is_ok()
+        {
+            self.recovery.observe(self.time.ms() * 1_000, &self.members_by_region());
+        }
+    }
+
+    /// Returns the status of every node, grouped by Region index.
+    pub(crate) fn members_by_region(&self) -> Vec<Vec<MemberStatus>> {
+        let mut regions = vec![Vec::new(); self.monitors.len()];
+        for machine in &self.machines {
+            regions[machine.location.region].push(member_status(machine));
+        }
+        regions
+    }
+}
+
+/// Returns a node's input to the `healed` check: whether it runs, its leader, and its last and applied log indexes.
+fn member_status(machine: &Machine) -> MemberStatus {
+    let process = machine.process.borrow();
+    let running = match (&process.exit, &process.running) {
+        (Some(ExitReason::Refused(reason) | ExitReason::Stopped(reason)), _) => Err(reason.clone()),
+        (None, None) => Err("the node has not started".to_owned()),
+        (None, Some(_)) => Ok(()),
+    };
+
+    let (leader, log) = match &process.running {
+        None => (None, (None, None)),
+        Some(node) => {
+            let status = node.group.status();
+            (status.leader, (status.last_log, status.applied))
+        }
+    };
+    MemberStatus { node: machine.location.node, running, leader, log }
+}
