@@ -13,8 +13,8 @@
 //! node restarts, `record_undetectable_loss` looks for it, so that a resulting violation makes the run inconclusive
 //! instead of failed.
 //!
-//! A fault *swaps* a disk for an empty one or an old copy. The operator *replaces* a node that has exited on any kind of
-//! damage.
+//! A fault *swaps* a disk for an empty one or an old copy. The operator *replaces* a node that has exited on any kind
+//! of damage.
 //!
 //! A fault's *number* is its index in the run's plan. A *random* fault is drawn from the seed, and not written in a
 //! scenario. A `Finding` reports a violated check, and fails the run.

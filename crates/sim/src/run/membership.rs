@@ -9,9 +9,9 @@
 //! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
 //! 3. Once an attempt has succeeded, the clients learn the new node's address.
 //!
-//! The *operator's machine* is a simulated host that calls the nodes' admin APIs. The *inventory* is the simulator's list
-//! of the nodes of all Regions, and a *member* is a node in it. A new node is in the inventory from step 1, before it
-//! has joined its Raft group.
+//! The *operator's machine* is a simulated host that calls the nodes' admin APIs. The *inventory* is the simulator's
+//! list of the nodes of all Regions, and a *member* is a node in it. A new node is in the inventory from step 1, before
+//! it has joined its Raft group.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
