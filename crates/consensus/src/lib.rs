@@ -31,6 +31,7 @@ pub use history::rows::{Checkpoint, HistoryPart, PartRow};
 pub use history::search::{HistoryFilter, HistoryMatches, HistorySearch, HistoryStatus};
 pub use history::{HistoryEntry, HistoryOrigin};
 pub use membership::MembershipError;
+pub use membership::connectivity::Connectivity;
 pub use membership::voters::Voters;
 pub use multi_region::denied_moves::{DescribeDenial, MoveId};
 pub use multi_region::wire_types::{Delivery, IdentityProgress, Receipt, Receiver, Undelivered};

@@ -7,6 +7,7 @@
 //! Keyrum 1.4.0 and earlier first write a *joint configuration*, which holds both the old and the new voters, and can
 //! fail before the second entry. The next leader finishes such a change.
 
+pub(crate) mod connectivity;
 pub(crate) mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,24 +1,29 @@
 //! Determines whether this node can serve requests now, and if not, why.
 //!
 //! [`Group::not_ready`] is the one definition behind health endpoints, routing, metrics and `cluster status`. It reads
-//! the results of background probes and does no I/O. Readiness is advisory: a node that is not ready still attempts
-//! every request it receives.
+//! the results of background probes and does no I/O. Those results expire, so a probe that stops running makes the node
+//! unready. Readiness is advisory: a node that is not ready still attempts every request it receives.
 
 mod contact;
+pub(crate) mod links;
+mod probe;
 mod skew;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use keyrum_runtime::lock;
+use keyrum_types::NodeId;
 use keyrum_types::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::group::{Group, Inner};
+pub use probe::{PROBE_TIMEOUT, Probe};
 
 /// The largest tolerated clock skew. A write stamped further ahead needs an extra confirmation round, and at five
 /// minutes the node rejects valid signatures.
@@ -26,6 +31,9 @@ pub const CLOCK_SKEW_MAX_MS: u64 = keyrum_state::CLOCK_JUMP_MAX_MS;
 
 /// With less free space than this, the next extension of the log or the history may fail.
 const FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// The age at which a measurement of the free space expires. The node measures it every 2 s.
+const FREE_SPACE_AGE_MAX: Duration = Duration::from_secs(12);
 
 /// The age of an unsynced write at which a node stops being ready. A write can wait for three syncs.
 pub(crate) const UNSYNCED_AGE_MAX: Duration = Duration::from_secs(10);
@@ -36,6 +44,8 @@ pub(crate) const UNSYNCED_AGE_MAX: Duration = Duration::from_secs(10);
 pub enum Cause {
     /// The node stopped itself for a reason other than its disk.
     Stopped,
+    /// Its background tasks, which include Raft, have stopped running.
+    Stalled,
     /// It has no two-way contact with a leader that a quorum follows.
     Quorum,
     /// Its disk is full, has failed, or does not finish its syncs.
@@ -60,8 +70,9 @@ pub enum Cause {
 
 impl Cause {
     /// Every cause that this version reports.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Stopped,
+        Self::Stalled,
         Self::Quorum,
         Self::Disk,
         Self::Lag,
@@ -76,6 +87,7 @@ impl Cause {
     pub fn name(self) -> &'static str {
         match self {
             Self::Stopped => "stopped",
+            Self::Stalled => "stalled",
             Self::Quorum => "quorum",
             Self::Disk => "disk",
             Self::Lag => "lag",
@@ -120,20 +132,34 @@ impl NotReady {
 pub(crate) struct ReadinessMonitor {
     /// The debounced result of the quorum contact probe.
     contact: watch::Sender<Result<(), NotReady>>,
+    /// When that probe last finished.
+    contact_probed_at: Mutex<Instant>,
     last_leader_message_at: Mutex<Option<Instant>>,
+    responses: links::Responses,
     clock_skew_ms: AtomicI64,
-    disk_full: AtomicBool,
+    /// The latest measurement, or `None` before the first.
+    free_space: Mutex<Option<FreeSpace>>,
     /// The causes that the service has reported.
     reported: ArcSwap<Vec<NotReady>>,
+}
+
+/// A measurement of the free space on a node's disk.
+#[derive(Clone, Copy)]
+struct FreeSpace {
+    /// `None` if the file system does not report it.
+    bytes: Option<u64>,
+    measured_at: Instant,
 }
 
 impl Default for ReadinessMonitor {
     fn default() -> Self {
         Self {
             contact: watch::Sender::new(Err(NotReady::no_leader())),
+            contact_probed_at: Mutex::new(Instant::now()),
             last_leader_message_at: Mutex::default(),
+            responses: links::Responses::default(),
             clock_skew_ms: AtomicI64::new(0),
-            disk_full: AtomicBool::new(false),
+            free_space: Mutex::default(),
             reported: ArcSwap::default(),
         }
     }
@@ -149,6 +175,26 @@ impl ReadinessMonitor {
     pub(crate) fn clock_skew_ms(&self) -> i64 {
         self.clock_skew_ms.load(Ordering::Relaxed)
     }
+
+    /// Returns the peers that have recently responded in time, or `None` if this node has only just started.
+    pub(crate) fn reached_peers(&self) -> Option<BTreeSet<NodeId>> {
+        self.responses.reached()
+    }
+
+    /// Returns the reason if the disk is full, or has stopped reporting its free space.
+    fn free_space_reason(&self) -> Option<NotReady> {
+        let FreeSpace { bytes, measured_at } = (*lock(&self.free_space))?;
+        if measured_at.elapsed() > FREE_SPACE_AGE_MAX {
+            return Some(Cause::Disk.because(format!(
+                "its disk has not reported its free space for more than {} s; check the disk, and do not stop the \
+                 Region's other nodes",
+                FREE_SPACE_AGE_MAX.as_secs()
+            )));
+        }
+
+        let reason = "its disk is full; free some space in the data directory's file system";
+        (bytes? < FREE_BYTES_MIN).then(|| Cause::Disk.because(reason))
+    }
 }
 
 impl Group {
@@ -161,6 +207,10 @@ impl Group {
             return Some(cause.because(reason));
         }
 
+        if let Some(expired) = contact::expired_reason(inner) {
+            return Some(expired);
+        }
+
         // The contact probe reports a missing quorum or lag. A full disk ranks between these two.
         let contact_failure = monitor.contact.borrow().clone().err();
         let has_quorum = contact_failure.as_ref().is_none_or(|why| why.cause != Cause::Quorum);
@@ -168,9 +218,8 @@ impl Group {
         if let Some(hung) = hung_disk_reason(inner).filter(|_| has_quorum || !self.is_leader()) {
             return Some(hung);
         }
-        if has_quorum && monitor.disk_full.load(Ordering::Relaxed) {
-            let reason = "its disk is full; free some space in the data directory's file system";
-            return Some(Cause::Disk.because(reason));
+        if let Some(full) = monitor.free_space_reason().filter(|_| has_quorum) {
+            return Some(full);
         }
 
         let diverged = || Some(Cause::Diverged.because(inner.proposer.suspension()?));
@@ -198,10 +247,10 @@ impl Group {
         }
     }
 
-    /// Records the free space on this node's disk.
-    pub fn report_free_space(&self, bytes: u64) {
-        let is_full = bytes < FREE_BYTES_MIN;
-        self.inner.readiness.disk_full.store(is_full, Ordering::Relaxed);
+    /// Records the free space on this node's disk, which is `None` if the file system does not report it. After the
+    /// first call, the node stays ready only while the calls continue.
+    pub fn report_free_space(&self, bytes: Option<u64>) {
+        *lock(&self.inner.readiness.free_space) = Some(FreeSpace { bytes, measured_at: Instant::now() });
     }
 }
 

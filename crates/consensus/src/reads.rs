@@ -50,6 +50,7 @@ use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::membership::voters::Voters;
+use crate::readiness::links;
 use rounds::ReadRounds;
 
 /// How long a read may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -120,6 +121,8 @@ pub(crate) enum ReadRequest {
     Follows(u64, NodeId),
     /// Queries the leader for how long its lease requires followers to withhold their votes.
     VoteHold,
+    /// Makes a node probe its link to this other node.
+    Reaches(NodeId),
 }
 
 /// The response to a [`ReadRequest`].
@@ -129,6 +132,7 @@ pub(crate) enum ReadResponse {
     Unavailable,
     Follows(bool),
     VoteHold(Duration),
+    Reaches(bool),
 }
 
 impl Group {
@@ -232,7 +236,9 @@ async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) 
     let request = if use_lease { ReadRequest::LeaseIndex } else { ReadRequest::Index };
     match peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await {
         Ok(ReadResponse::Index(index)) => Some(index),
-        Ok(ReadResponse::Unavailable | ReadResponse::Follows(_) | ReadResponse::VoteHold(_)) => None,
+        Ok(
+            ReadResponse::Unavailable | ReadResponse::Follows(_) | ReadResponse::VoteHold(_) | ReadResponse::Reaches(_),
+        ) => None,
         Err(error) => {
             tracing::debug!(%error, "cannot get a read index from the leader");
             None
@@ -495,6 +501,7 @@ impl Inner {
                 }
             }
             ReadRequest::VoteHold => return ReadResponse::VoteHold(self.config.timing.vote_hold()),
+            ReadRequest::Reaches(node) => return ReadResponse::Reaches(Box::pin(links::probe(self, node)).await),
             ReadRequest::Index => {}
         }
 

@@ -4,6 +4,7 @@
 //! | Request | Effect |
 //! |---|---|
 //! | `GET /status` | Returns the node's own view of its status |
+//! | `GET /status?probe` | First tests the node's links, disk and Raft task. An older node ignores the query. |
 //! | `GET /log?from=INDEX&key_id=ID` | Returns one page of the event history, oldest first |
 //! | `POST /log` | Runs one step of a history search; the body is a [`history::LogRequest`] |
 //! | `POST /log/rows` `INDEX` | Returns the history's stored rows from that index on, with their secrets sealed |
@@ -199,7 +200,11 @@ impl Admin {
         let query = request.parts.uri.query();
 
         match (&request.parts.method, request.parts.uri.path()) {
-            (&Method::GET, "/status") => Ok(self.status(request)),
+            (&Method::GET, "/status") if query == Some("probe") => {
+                let probe = group.probe().await;
+                Ok(json!(self.status(request).with_probe(probe)))
+            }
+            (&Method::GET, "/status") => Ok(json!(self.status(request))),
             (&Method::GET, "/log") => history::page(group, query.unwrap_or_default()).await,
             (&Method::POST, "/log") => history::search(&self.service, parse_body(body)?).await,
             (&Method::POST, "/log/rows") => history::rows(group, parse_body(body)?).await,
@@ -251,12 +256,12 @@ impl Admin {
     }
 
     /// Returns the node's status, completed with the fields that only this layer knows.
-    fn status(&self, request: &IncomingRequest) -> Value {
-        json!(NodeStatus {
+    fn status(&self, request: &IncomingRequest) -> NodeStatus {
+        NodeStatus {
             process: self.process_id,
             machine_clock: Some(request.received_at),
             ..self.service.status().with_audit_error(self.audit.as_deref().and_then(Auditor::error))
-        })
+        }
     }
 
     fn recent_requests(&self, request: &IncomingRequest) -> Result<Value, AdminError> {

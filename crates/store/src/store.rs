@@ -321,6 +321,14 @@ impl Store {
         inner.send(queued)
     }
 
+    /// Queues a write and a sync that change no data and need no free space. `done` runs once they have finished. Like
+    /// [`append`](Self::append), this does not block.
+    pub fn probe(&self, done: AppendDone) {
+        if let Err((done, error)) = self.inner.send(QueuedRequest { request: Request::Probe, done }) {
+            done(Err(error));
+        }
+    }
+
     /// Removes all rows after `index`, or all rows if `index` is `None`. `last_id` is the log ID of the row at `index`,
     /// and is required with it. Durable on return. Blocks.
     pub fn truncate_after(&self, index: Option<LogIndex>, last_id: Option<Vec<u8>>) -> Result<(), StoreError> {

@@ -72,15 +72,14 @@ fn choose_successor(candidates: &[Candidate], started: RaftInstant, is_late: boo
 }
 
 impl Inner {
-    /// Transfers leadership, if this node has it, and waits until another node leads. Returns `None` if there is
-    /// nothing to transfer or openraft has stopped.
-    pub(crate) async fn transfer_leadership(&self) -> Option<()> {
+    /// Transfers leadership to one of these voters, if this node has it, and waits until another node leads. Returns
+    /// `None` if there is nothing to transfer or openraft has stopped.
+    pub(crate) async fn transfer_leadership(&self, mut successors: BTreeSet<NodeId>) -> Option<()> {
         let me = self.config.node;
         let mut metrics = self.raft.metrics();
         let mut leaders = self.leadership.watch_leader();
-        let mut other_voters = self.voters();
-        other_voters.remove(&me);
-        if *leaders.borrow() != Some(me) || other_voters.is_empty() {
+        successors.remove(&me);
+        if *leaders.borrow() != Some(me) || successors.is_empty() {
             return None;
         }
 
@@ -95,7 +94,7 @@ impl Inner {
         tokio::select! {
             biased;
             () = async { drop(deposed.await) } => {}
-            () = self.offer_leadership(&transfer, other_voters, &mut metrics) => {}
+            () = self.offer_leadership(&transfer, successors, &mut metrics) => {}
         }
 
         leaders.wait_for(Option::is_some).await.ok().map(drop)

@@ -16,7 +16,7 @@ impl Group {
         if self.inner.shutdown.stop_reason().is_none() {
             // openraft would campaign again if the successor is slow.
             self.inner.raft.runtime_config().elect(false);
-            let _ = timeout(HANDOVER_TIMEOUT, self.inner.transfer_leadership()).await;
+            let _ = timeout(HANDOVER_TIMEOUT, self.inner.transfer_leadership(self.inner.voters())).await;
         }
         self.shutdown_without_handover().await;
     }

@@ -1,6 +1,6 @@
 //! The status that a node reports about itself through the admin API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_peers::TlsStatus;
 use keyrum_state::State;
@@ -114,6 +114,10 @@ pub struct NodeStatus {
     /// Why it cannot serve requests. [`Self::why_not_ready`] also covers older versions.
     #[serde(default)]
     pub not_ready: Option<NotReady>,
+    /// The other nodes that have recently responded to it in time for an election. It is `None` during the node's first
+    /// seconds, and from a version that does not report them.
+    #[serde(default)]
+    pub reaches: Option<BTreeSet<NodeId>>,
     /// How far its host's clock is ahead of the majority's, in milliseconds; negative if it is behind.
     #[serde(default)]
     pub clock_skew_ms: i64,
@@ -152,7 +156,15 @@ impl NodeStatus {
 
     /// Returns whether the node can store log entries, and so counts toward a quorum.
     pub fn can_acknowledge(&self) -> bool {
-        self.stopped.is_none() && u128::from(self.oldest_unsynced_ms) < UNSYNCED_AGE_MAX.as_millis()
+        let is_stalled = self.not_ready.as_ref().is_some_and(|why| why.cause == Cause::Stalled);
+        let is_disk_hung = u128::from(self.oldest_unsynced_ms) >= UNSYNCED_AGE_MAX.as_millis();
+        self.stopped.is_none() && !is_stalled && !is_disk_hung
+    }
+
+    /// Returns the other voters that the node is known not to reach.
+    pub fn unreachable_voters(&self) -> impl Iterator<Item = NodeId> {
+        let is_missing = |voter: &NodeId| self.reaches.as_ref().is_some_and(|reached| !reached.contains(voter));
+        self.voters.iter().copied().filter(|voter| *voter != self.node).filter(is_missing)
     }
 
     /// Adds the audit trail's error, if any. A node that cannot write audit records is not ready.
@@ -176,10 +188,10 @@ impl NodeStatus {
         }
     }
 
-    /// Returns the leader that the node knows of, unless the node has stopped or lost quorum contact.
+    /// Returns the leader that the node knows of, unless the node has stopped, stalled or lost quorum contact.
     pub fn leader_with_quorum(&self) -> Option<NodeId> {
         let cause = self.not_ready.as_ref().map(|why| why.cause);
-        self.leader.filter(|_| self.stopped.is_none() && cause != Some(Cause::Quorum))
+        self.leader.filter(|_| self.stopped.is_none() && !matches!(cause, Some(Cause::Quorum | Cause::Stalled)))
     }
 
     /// Returns whether the node is a leader that a quorum follows.
@@ -249,6 +261,7 @@ impl Group {
         NodeStatus {
             ready: Some(not_ready.is_none()),
             not_ready,
+            reaches: inner.readiness.reached_peers(),
             clock_skew_ms: inner.readiness.clock_skew_ms(),
             oldest_unsynced_ms: inner.pending_writes.oldest_age().as_millis() as u64,
             unconfirmed_clock_jump_ms: self.unconfirmed_clock_jump().map(|jump| jump.as_millis() as u64),

@@ -22,13 +22,13 @@ struct Queue {
 }
 
 /// A write that is pending until this value is dropped.
-pub(super) struct PendingWrite {
+pub(crate) struct PendingWrite {
     writes: PendingWrites,
     number: u64,
 }
 
 impl PendingWrites {
-    pub(super) fn begin(&self) -> PendingWrite {
+    pub(crate) fn begin(&self) -> PendingWrite {
         let mut queue = lock(&self.0);
         let number = queue.next_number;
         queue.next_number += 1;

@@ -31,6 +31,19 @@ fn grace_period(inner: &Inner) -> Duration {
     GRACE_MIN.max(inner.config.timing.election_timeout() * 4)
 }
 
+/// Returns why the published result no longer counts, if the probe has stopped running. One round takes at most one and
+/// a half grace periods, a measurement of the clock and the interval.
+pub(super) fn expired_reason(inner: &Inner) -> Option<NotReady> {
+    let age_max = grace_period(inner) * 2 + INTERVAL * 4;
+    (lock(&inner.readiness.contact_probed_at).elapsed() > age_max).then(|| {
+        Cause::Stalled.because(format!(
+            "it has not checked its quorum for more than {} s, so the threads that run Raft are blocked; check the \
+             host's CPU and disk, or restart the node",
+            age_max.as_secs()
+        ))
+    })
+}
+
 /// Probes forever and publishes the debounced result.
 pub(super) async fn watch(inner: &Inner) {
     let published = &inner.readiness.contact;
@@ -55,7 +68,8 @@ pub(super) async fn watch(inner: &Inner) {
             }
         };
 
-        // Publish the result. A ready node stays ready until its probes have failed for the grace period.
+        // Publish the result. A ready node stays ready until its probes have failed for the grace period, unless its
+        // last success has expired.
         let pause = match result {
             Ok(()) => {
                 // A node that starts with a wrong clock must not be ready even briefly.
@@ -70,7 +84,8 @@ pub(super) async fn watch(inner: &Inner) {
             Err(why) => {
                 // Counted from the end of the first failure, so one stall of this process is never enough.
                 let since = *failing_since.get_or_insert_with(Instant::now);
-                if published.borrow().is_err() || since.elapsed() >= grace_period(inner) {
+                let was_ready = published.borrow().is_ok() && expired_reason(inner).is_none();
+                if !was_ready || since.elapsed() >= grace_period(inner) {
                     published.send_modify(|contact| *contact = Err(why));
                 }
 
@@ -79,6 +94,7 @@ pub(super) async fn watch(inner: &Inner) {
                 pause
             }
         };
+        *lock(&inner.readiness.contact_probed_at) = Instant::now();
 
         tokio::select! {
             biased;

@@ -1,7 +1,7 @@
 //! Measures the skew of this host's clock against the majority of the Region's voters.
 //!
 //! Only system clocks are compared. `keyrum clock advance` moves the time in the replicated state, so it causes no
-//! skew.
+//! skew. The same queries show which voters this node reaches, which they record in the `links` module.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_peers::RpcKind;
 use keyrum_types::{NodeId, UnixMillis};
+use tokio::time::Instant;
 
 use super::{CLOCK_SKEW_MAX_MS, Cause, NotReady};
 use crate::group::Inner;
@@ -41,7 +42,11 @@ async fn offset(inner: &Inner, node: NodeId) -> Option<i64> {
     let clock = &inner.world.clock;
     let peer = inner.directory.request_client(node);
     let sent = clock.now();
+    let started = Instant::now();
     let theirs: UnixMillis = peer.call(RpcKind::Clock, &(), TIMEOUT).await.ok()?;
+    if started.elapsed() <= inner.config.timing.response_timeout() {
+        inner.readiness.responses.record(node);
+    }
 
     // The peer read its clock between `sent` and now, so compare with the closest time in that interval.
     let ours = theirs.max(sent).min(clock.now());

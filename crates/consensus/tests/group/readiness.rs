@@ -107,3 +107,36 @@ async fn extended_a_hung_disk_ends_readiness_and_leadership() {
     cluster.faults[&hung.node()].clear(None);
     eventually("the node recovers", async || cause(&hung).is_none() && has_key(&hung.state(), 2)).await;
 }
+
+/// Catches a leader that stays ready on its last probe, and counts toward a quorum, while its threads are blocked.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn extended_a_node_whose_probe_has_stopped_is_not_ready() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let cluster = Arc::new(Cluster::with_nodes(1));
+    let starting = cluster.clone();
+    let group = runtime.spawn(async move { starting.start_all().await.remove(0) }).await.unwrap();
+    eventually("the node is ready", async || cause(&group).is_none()).await;
+
+    // Block the node's only thread.
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    runtime.spawn(async move { released.recv() });
+    eventually("the evidence expires", async || cause(&group) == Some(Cause::Stalled)).await;
+    assert!(!group.status().can_acknowledge() && !group.status().leads_quorum());
+
+    drop(release);
+    eventually("the node recovers", async || cause(&group).is_none()).await;
+    runtime.shutdown_background();
+}
+
+/// Catches a node that stays ready although the measurements of its free space have stopped.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn extended_a_measurement_of_free_space_expires() {
+    let cluster = Cluster::with_nodes(1);
+    let group = cluster.start_all().await.remove(0);
+    group.report_free_space(Some(u64::MAX));
+    eventually("the node is ready", async || cause(&group).is_none()).await;
+
+    eventually("the measurement expires", async || cause(&group) == Some(Cause::Disk)).await;
+    group.report_free_space(Some(u64::MAX));
+    assert_eq!(cause(&group), None);
+}

@@ -81,9 +81,7 @@ impl Storage {
             }
             let storage = self.clone();
             let check = move || storage.disk.space(&storage.path);
-            if let Some(space) = self.blocking.poll(check).await {
-                group.report_free_space(space.free_bytes);
-            }
+            group.report_free_space(self.blocking.poll(check).await.map(|space| space.free_bytes));
             world.sleep_aligned(FREE_SPACE_POLL_INTERVAL).await;
         }
     }

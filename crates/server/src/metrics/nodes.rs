@@ -105,6 +105,12 @@ fn add_readiness(families: &mut Families, node: &NodeMetrics, node_labels: [(&st
     }
 
     let name_and_help = (
+        "keyrum_unreachable_voters",
+        "Number of other voters in the node's Region that have not responded to it in time for 10 seconds.",
+    );
+    families.gauge(name_and_help, &node_labels, status.unreachable_voters().count() as u64);
+
+    let name_and_help = (
         "keyrum_clock_skew_seconds",
         "Number of seconds by which the node's clock is ahead of the clocks of a majority of its Region's nodes. \
          The value is negative if the clock is behind.",

@@ -72,6 +72,8 @@ pub(crate) enum Request {
     /// Makes all history rows so far durable.
     FlushHistory,
     RegisterSnapshot(LogIndex),
+    /// Rewrites the mark, only to show that the disk accepts and syncs a write.
+    Probe,
     Close,
 }
 
@@ -242,6 +244,11 @@ impl Writer {
                     self.write_pending_rows()?;
                 }
                 return Ok(());
+            }
+            Request::Probe => {
+                // The mark may cover only synced records.
+                self.write_pending_rows()?;
+                return self.log.update_mark();
             }
             Request::Vote(vote) => {
                 self.log.metadata.vote = Some(vote);

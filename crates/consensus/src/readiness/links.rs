@@ -1,0 +1,78 @@
+//! Finds out which other nodes of its Region this node reaches.
+//!
+//! A node *reaches* a peer that responds within the timeout of a pre-vote, because no slower link can carry an election.
+//! The evidence has two sources:
+//!
+//! - The `skew` module queries every voter's clock every few seconds, and records the timely responses here.
+//! - [`probe`] tests a link on request, with a new connection. A new leader has to open connections, and an old one
+//!   hides an expired certificate, a failed name lookup or a firewall that blocks only new connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use keyrum_peers::{Purpose, RpcKind};
+use keyrum_runtime::lock;
+use keyrum_types::{NodeId, UnixMillis};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::group::Inner;
+
+/// How long a timely response counts. It covers two rounds of clock queries, so that one late response changes nothing.
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// How often a probe tries a link, and its pause after a failure.
+const ATTEMPTS: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The bounds of the time that all attempts of a probe may take together.
+const PROBE_LIMIT_MIN: Duration = Duration::from_secs(4);
+pub(crate) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(8);
+
+/// The round trips of a probe: up to four to connect, one for its call, and one to spare.
+const PROBE_ROUND_TRIPS: u32 = 6;
+
+/// When each peer last responded in time.
+pub(super) struct Responses {
+    recording_since: Instant,
+    latest: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+impl Default for Responses {
+    fn default() -> Self {
+        Self { recording_since: Instant::now(), latest: Mutex::default() }
+    }
+}
+
+impl Responses {
+    /// Records that a peer has just responded in time.
+    pub(super) fn record(&self, node: NodeId) {
+        lock(&self.latest).insert(node, Instant::now());
+    }
+
+    /// Returns the peers that have recently responded in time, or `None` if this node has only just started.
+    pub(super) fn reached(&self) -> Option<BTreeSet<NodeId>> {
+        let latest = lock(&self.latest);
+        let recent = latest.iter().filter(|(_, at)| at.elapsed() < RESPONSE_AGE_MAX).map(|(node, _)| *node);
+        (self.recording_since.elapsed() >= RESPONSE_AGE_MAX).then(|| recent.collect())
+    }
+}
+
+/// Returns whether this node can open a new connection to `node`, and gets a timely response on it.
+pub(crate) async fn probe(inner: &Inner, node: NodeId) -> bool {
+    let round_trip_max = inner.config.timing.response_timeout();
+    let peer = inner.directory.dedicated_client(node, Purpose::Requests);
+    let attempts = async {
+        for _ in 0..ATTEMPTS {
+            let call = peer.call::<_, UnixMillis>(RpcKind::Clock, &(), round_trip_max);
+            if peer.ensure_connected().await.is_ok() && call.await.is_ok() {
+                return true;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        false
+    };
+
+    let limit = (round_trip_max * PROBE_ROUND_TRIPS).clamp(PROBE_LIMIT_MIN, PROBE_LIMIT_MAX);
+    timeout(limit, attempts).await.unwrap_or(false)
+}

@@ -1,0 +1,89 @@
+//! Tests, on request, everything that a node would need in a failover: its links, its disk and its Raft task.
+//!
+//! Readiness describes what a node does now, and an idle follower neither writes nor opens connections. A verdict on
+//! what would happen after a failure needs this evidence too.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_types::NodeId;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
+use crate::group::status::NodeStatus;
+use crate::group::{Group, Inner};
+
+/// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
+pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));
+const _: () = assert!(links::PROBE_LIMIT_MAX.as_millis() < PROBE_TIMEOUT.as_millis());
+
+/// The result of [`Group::probe`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probe {
+    reaches: BTreeSet<NodeId>,
+    failure: Option<NotReady>,
+}
+
+impl Group {
+    /// Connects to every other member, writes to the disk, and queries the Raft task. It changes neither the log nor the
+    /// state. A write that fails stops the node, as any other would.
+    pub async fn probe(&self) -> Probe {
+        let inner = &self.inner;
+        let peers = inner.members().into_iter().filter(|node| *node != inner.config.node);
+        let probe_link = |node| async move { links::probe(inner, node).await.then_some(node) };
+        let links = join_all(peers.map(probe_link));
+        let local = timeout(PROBE_TIMEOUT, probe_disk_and_raft(inner.clone()));
+        let (links, local) = tokio::join!(links, local);
+
+        let failure = local.unwrap_or_else(|_| {
+            let reason = "its Raft task does not respond; check the host's CPU and disk, or restart the node";
+            Some(hung_disk_reason(inner).unwrap_or_else(|| Cause::Stalled.because(reason)))
+        });
+        Probe { reaches: links.into_iter().flatten().collect(), failure }
+    }
+}
+
+/// Waits for a write to the disk and for a response of the Raft task. Returns the reason if either fails.
+async fn probe_disk_and_raft(inner: Arc<Inner>) -> Option<NotReady> {
+    // A further write would only lengthen the queue.
+    if let Some(hung) = hung_disk_reason(&inner) {
+        return Some(hung);
+    }
+
+    let write = inner.pending_writes.begin();
+    let (sender, written) = oneshot::channel();
+    inner.store.probe(Box::new(move |result| {
+        drop(write);
+        // The probe may have timed out by now.
+        drop(sender.send(result));
+    }));
+    match written.await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            if !inner.shutdown.is_closing() {
+                inner.stop(error.to_string());
+            }
+            return Some(Cause::Disk.because(error.to_string()));
+        }
+        Err(_) => return Some(Cause::Stopped.because("the node is shutting down")),
+    }
+
+    let stopped = inner.raft.with_raft_state(|_| ()).await.err()?;
+    Some(Cause::Stopped.because(stopped.to_string()))
+}
+
+impl NodeStatus {
+    /// Replaces the evidence of the periodic checks with that of a probe.
+    #[must_use]
+    pub fn with_probe(mut self, probe: Probe) -> Self {
+        self.reaches = Some(probe.reaches);
+        if let Some(failure) = probe.failure {
+            self.ready = Some(false);
+            self.not_ready = Some(failure);
+        }
+        self
+    }
+}
