@@ -62,6 +62,7 @@ async fn every_documented_operation_responds_as_documented() {
         ("DELETE", "snapshots/{handle}", ""),
         ("POST", "settle", ""),
         ("GET", "consistency", ""),
+        ("POST", "probe", ""),
         ("GET", "calls", ""),
         ("POST", "failover/check", ""),
         ("POST", "resolve", r#"{"name":"Key"}"#),

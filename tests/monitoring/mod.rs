@@ -1,6 +1,7 @@
 //! End-to-end tests of monitoring: Prometheus metrics, traces, readiness, and status output in a terminal.
 
 mod bind_warning;
+mod fault_tolerance;
 mod metrics;
 mod readiness;
 mod status_watch;

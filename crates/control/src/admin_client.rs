@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
+use keyrum_consensus::readiness::PROBE_TIMEOUT;
 use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, NodeStatus, Role};
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{MembershipGossip, SecretFilesRequest, WrappedFiles};
@@ -134,6 +135,12 @@ impl AdminClient {
     /// Returns the node's own view of its status.
     pub async fn status(&self) -> Result<NodeStatus, AdminError> {
         self.get("/status", LOCAL_TIMEOUT).await
+    }
+
+    /// Returns the node's status after it has tested its links, its disk and its Raft task. An older version tests
+    /// nothing, and its status lacks `reaches`.
+    pub async fn probe(&self) -> Result<NodeStatus, AdminError> {
+        self.get("/status?probe", PROBE_TIMEOUT + LOCAL_TIMEOUT).await
     }
 
     /// Returns whether the node responds and considers itself the leader.

@@ -25,9 +25,9 @@ use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached
 const OPENAPI: &str = include_str!("../openapi.json");
 
 /// The list of operations that the error message for an unknown operation shows.
-const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET consistency, GET, POST and \
-                     DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, \
-                     GET calls, GET log, POST resolve, POST failover/check, POST snapshots, \
+const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET consistency, POST probe, \
+                     GET, POST and DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, \
+                     POST settle, POST step, GET calls, GET log, POST resolve, POST failover/check, POST snapshots, \
                      POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
 
 /// Serves the control API of one cluster.
@@ -123,6 +123,7 @@ impl ControlServer {
                 let nodes = controller.status().await?.nodes;
                 report_response(&controller.consistency(&nodes).await?, None)
             }
+            ("POST", "probe") => report_response(&controller.probe().await?, None),
             ("POST", "nodes") => report_response(&controller.control_node(parse_body(body)?).await?, None),
             ("GET", "faults") => report_response(&controller.faults().await?, None),
             ("POST", "faults") => {

@@ -26,6 +26,7 @@ use crate::discovery::RunningCluster;
 use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
 use crate::failover;
+use crate::fault_tolerance::{self, ProbeReport};
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, InjectionResult};
 use crate::history::{self, HistoryPage, HistoryQuery, IndexProgress};
 use crate::logical_ids::{Lookup, Resolved};
@@ -201,6 +202,20 @@ impl Controller {
                 url.call(Method::GET, "consistency", None).await
             }
             Self::Remote(_) => Ok(ConsistencyReport { problems: Vec::new() }),
+        }
+    }
+
+    /// Checks that each Region serves, and would survive the loss of a node.
+    pub async fn probe(&self) -> Result<ProbeReport, ControlError> {
+        match self {
+            Self::Local(local) => Ok(fault_tolerance::check_cluster(&local.find().await?).await),
+            Self::Remote(url) => match url.call(Method::POST, "probe", None).await {
+                Err(ControlError::NotFound(_)) => {
+                    let note = format!("{url} runs an earlier version, so no link or disk was probed");
+                    Ok(ProbeReport { problems: Vec::new(), unchecked: vec![note] })
+                }
+                report => report,
+            },
         }
     }
 

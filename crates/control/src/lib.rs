@@ -15,6 +15,7 @@ pub mod discovery;
 mod error;
 pub mod explain;
 pub mod failover;
+pub mod fault_tolerance;
 pub mod faults;
 pub mod history;
 pub mod host;

@@ -1,10 +1,11 @@
 //! Adds and removes the nodes of a Region's Raft group, however the cluster was started.
 //!
-//! A membership change cannot finish without a quorum, so every step checks for one first. On a single host, the
+//! A membership change cannot finish without a quorum, so every step checks for one first, with the rules in `guard`. On a single host, the
 //! supervisor (the process that runs the nodes) also starts the added node or stops the removed node. On a multi-host
 //! cluster the operator must do that, following the instructions from [`multi_host`].
 
 pub mod gossip;
+pub(crate) mod guard;
 pub mod multi_host;
 pub mod multi_host_regions;
 #[cfg(test)]
@@ -17,10 +18,10 @@ use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
-use keyrum_types::{NodeId, Region};
+use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
-use crate::admin_client::AdminClient;
+use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;
 use crate::supervisor::error::SupervisorError;
 
@@ -35,6 +36,9 @@ const ELECTION_WAIT: Duration = Duration::from_secs(65);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
+/// The pause between two probes, each of which opens connections and writes to the disks.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Returns the leader of each selected Region, or the reason why the Region has none. If an election is in progress,
 /// waits for its result.
 pub async fn leaders(
@@ -46,7 +50,8 @@ pub async fn leaders(
         let nodes = cluster.nodes_of(region);
         let admins = || nodes.iter().filter_map(|node| cluster.admin(world, node)).collect();
         let leaving = None;
-        let leader = GroupStatus::with_quorum(region, admins, leaving).await.and_then(GroupStatus::into_leader);
+        let group = GroupStatus::with_leader(region, admins, leaving, Instant::now()).await;
+        let leader = group.and_then(GroupStatus::into_leader);
         // The errors are worded for a membership change, but this function changes nothing.
         let leader = leader.map_err(|error| error.to_string().replace("nothing was changed: ", ""));
         (region.clone(), leader)
@@ -86,13 +91,38 @@ impl GroupStatus {
     /// Queries the nodes of a Region.
     pub(crate) async fn query(region: &Region, nodes: Vec<AdminClient>) -> Self {
         let responses = join_all(nodes.iter().map(AdminClient::status)).await;
+        Self::from_responses(region, nodes, responses)
+    }
+
+    /// Has the responding nodes test their links, disks and Raft tasks, and replaces their statuses with the results.
+    pub(crate) async fn probe(self) -> Self {
+        let responses = join_all(self.admins.iter().map(AdminClient::probe)).await;
+        Self::from_responses(&self.region, self.admins, responses)
+    }
+
+    fn from_responses(
+        region: &Region,
+        nodes: Vec<AdminClient>,
+        responses: Vec<Result<NodeStatus, AdminError>>,
+    ) -> Self {
         let responding = nodes.into_iter().zip(responses);
         let (admins, statuses) = responding.filter_map(|(admin, status)| Some((admin, status.ok()?))).unzip();
         Self { region: region.clone(), admins, statuses }
     }
 
-    /// Polls the nodes of a Region until a quorum follows a leader, and would still exist without the node `leaving`.
-    /// Fails if that does not happen within the time that a restart or an election needs.
+    /// Returns the statuses of the nodes that respond.
+    pub(crate) fn statuses(&self) -> &[NodeStatus] {
+        &self.statuses
+    }
+
+    /// Returns how long to wait for a leader: four election timeouts, so that an election can fail and be repeated.
+    pub(crate) fn election_wait(&self) -> Duration {
+        let timeout = self.statuses.iter().filter_map(|status| status.election_timeout_ms).max();
+        Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT)
+    }
+
+    /// Guards a membership change. Polls the nodes of a Region until a probe shows that its leader reaches a quorum, and
+    /// that it would still serve without the node `leaving`.
     pub async fn with_quorum(
         region: &Region,
         nodes: impl Fn() -> Vec<AdminClient>,
@@ -100,20 +130,41 @@ impl GroupStatus {
     ) -> Result<Self, SupervisorError> {
         let started = Instant::now();
         loop {
-            let group = Self::query(region, nodes()).await;
-            let Err(error) = group.check_quorum(leaving) else {
-                return Ok(group);
-            };
-            // The nodes report their election timeout. Allow four times as long, so that an election can fail and be
-            // repeated.
-            let timeout = group.statuses.iter().filter_map(|status| status.election_timeout_ms).max();
-            let election = Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT);
-            let limit = if matches!(error, SupervisorError::NoLeader { .. }) { election } else { MAJORITY_WAIT };
-            if started.elapsed() > limit {
-                return Err(error);
+            let group = Self::with_leader(region, &nodes, leaving, started).await?.probe().await;
+            match guard::check_links(region, &group.statuses, leaving) {
+                Ok(()) => return Ok(group),
+                Err(error) if group.has_waited_for(&error, started) => return Err(error),
+                Err(_) => sleep(PROBE_INTERVAL).await,
             }
-            sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Polls the nodes of a Region until one leads, and a majority responds also without the node `leaving`.
+    async fn with_leader(
+        region: &Region,
+        nodes: impl Fn() -> Vec<AdminClient>,
+        leaving: Option<&NodeName>,
+        started: Instant,
+    ) -> Result<Self, SupervisorError> {
+        loop {
+            let group = Self::query(region, nodes()).await;
+            match guard::check_majority(region, &group.statuses, leaving).map(drop) {
+                Ok(()) => return Ok(group),
+                Err(error) if group.has_waited_for(&error, started) => return Err(error),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Returns whether the restart or the election that would end `error` has had enough time.
+    fn has_waited_for(&self, error: &SupervisorError, started: Instant) -> bool {
+        let limit = match error {
+            SupervisorError::NoLeader { .. } => self.election_wait(),
+            // The addition has begun, so it is worth a longer wait.
+            SupervisorError::QuorumLostWhileJoining { .. } => ELECTION_WAIT,
+            _ => MAJORITY_WAIT,
+        };
+        started.elapsed() > limit
     }
 
     fn into_leader(mut self) -> Result<AdminClient, SupervisorError> {
@@ -125,11 +176,6 @@ impl GroupStatus {
     /// Returns a node's own status, if it responded.
     pub(crate) fn status_of(&self, node: &NodeName) -> Option<&NodeStatus> {
         self.statuses.iter().find(|status| status.node == node.id)
-    }
-
-    /// Fails unless a quorum follows a leader, and would still exist without the node `leaving`.
-    pub(crate) fn check_quorum(&self, leaving: Option<&NodeName>) -> Result<(), SupervisorError> {
-        check_majority(&self.region, &self.statuses, leaving)
     }
 
     /// Fails if a node is already a voter, or was a member and has been removed.
@@ -156,9 +202,29 @@ impl GroupStatus {
         let (member, _) = self.leader_or_any_node()?;
         // Never cancel this step, because it could then take effect after the caller's rollback.
         member.add_learner(node.id, address).await?;
+        let promote = async {
+            self.wait_until_promotable(node, member).await?;
+            Ok::<_, SupervisorError>(member.promote(node.id).await?)
+        };
         tokio::select! {
-            promoted = member.promote(node.id) => Ok(promoted?),
+            promoted = promote => promoted,
             error = failed => Err(error),
+        }
+    }
+
+    /// Waits until a probe shows that the leader would reach a quorum with a learner as a voter. Fails at once if
+    /// `member`, which is to promote it, stops responding.
+    async fn wait_until_promotable(&self, learner: &NodeName, member: &AdminClient) -> Result<(), SupervisorError> {
+        let started = Instant::now();
+        loop {
+            let responses = join_all(self.admins.iter().map(AdminClient::probe)).await;
+            let probed = Vec::from_iter(responses.into_iter().flatten());
+            match guard::check_promotion(&probed, learner) {
+                Err(error) if self.has_waited_for(&error, started) => return Err(error),
+                Err(_) => sleep(PROBE_INTERVAL).await,
+                Ok(()) => return Ok(()),
+            }
+            member.status().await?;
         }
     }
 
@@ -212,102 +278,4 @@ pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(),
 pub fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
     let mut members = group.voters.iter().chain(&group.learners);
     !members.any(|member| *member == node.node) && !node.voters.is_empty()
-}
-
-/// Fails unless the responding nodes form a quorum that follows a leader, both with and without `leaving`.
-fn check_majority(region: &Region, statuses: &[NodeStatus], leaving: Option<&NodeName>) -> Result<(), SupervisorError> {
-    // Ignore new nodes that the group has not contacted yet, because they know no voters.
-    let rank = |status: &&NodeStatus| (status.role == Role::Leader, status.term, status.node);
-    let Some(best_informed) = statuses.iter().filter(|s| !s.voters.is_empty()).max_by_key(rank) else {
-        return Err(SupervisorError::NoNodeResponds { region: region.clone() });
-    };
-
-    let responds = |id: NodeId| {
-        let status = statuses.iter().find(|status| status.node == id);
-        status.is_some_and(NodeStatus::can_acknowledge)
-    };
-    let voters = best_informed.voter_sets();
-    let down: Vec<NodeId> = voters.all().into_iter().filter(|id| !responds(*id)).collect();
-    if !voters.is_quorum(responds) {
-        return Err(SupervisorError::NoQuorum { region: region.clone(), voters, down });
-    }
-    if best_informed.role != Role::Leader {
-        return Err(SupervisorError::NoLeader { region: region.clone() });
-    }
-
-    // A majority of the voters that remain after the removal must respond as well.
-    if let Some(node) = leaving {
-        let down: Vec<NodeId> = down.into_iter().filter(|id| *id != node.id).collect();
-        if voters.without(node.id).is_some_and(|rest| !rest.is_quorum(responds)) {
-            return Err(SupervisorError::WouldLoseQuorum { region: region.clone(), node: node.clone(), down });
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    pub(super) fn status(node: NodeId, role: &str, voters: &[NodeId]) -> NodeStatus {
-        let status = json!({
-            "region": "us-east-1", "node": node, "role": role, "term": 1, "leader": null,
-            "last_log": null, "committed": null, "applied": null, "digest": "", "digest_index": 0,
-            "snapshot": null, "purged": null, "voters": voters, "learners": [], "keys": 0,
-            "region_clock": 0, "stopped": null, "mutations_stopped": null,
-        });
-        serde_json::from_value(status).unwrap()
-    }
-
-    /// Catches a membership change that starts although no quorum can finish it, a possible change that is rejected,
-    /// and an error message that names the wrong node.
-    #[test]
-    fn a_change_needs_a_majority_before_and_after() {
-        let region: Region = "us-east-1".parse().unwrap();
-        // Checks a group with the voters 1, 2 and 3, of which the nodes `up` respond.
-        let check = |up: &[NodeId], leader: NodeId, leaving: Option<NodeId>| {
-            let status = |&id: &NodeId| {
-                let role = if id == leader { "leader" } else { "follower" };
-                status(id, role, &[1, 2, 3])
-            };
-            let statuses: Vec<_> = up.iter().map(status).collect();
-            let leaving = leaving.map(|id| NodeName { region: region.clone(), id });
-            let checked = check_majority(&region, &statuses, leaving.as_ref());
-            checked.map_err(|error| error.to_string())
-        };
-        // Changes that are allowed.
-        for (up, leader, leaving, case) in [
-            (&[1, 2, 3][..], 1, None, "all voters respond"),
-            (&[1, 3], 3, None, "one voter is down"),
-            (&[1, 3], 3, Some(2), "the unreachable voter leaves"),
-            (&[1, 2, 3], 1, Some(1), "the leader leaves"),
-            (&[1, 2], 2, Some(9), "a node that is not a voter leaves"),
-        ] {
-            assert_eq!(check(up, leader, leaving), Ok(()), "{case}");
-        }
-
-        // Changes that are rejected, each with a part of its error message.
-        let no_leader = 0;
-        for (up, leader, leaving, expected) in [
-            (&[2][..], 2, None, "us-east-1/1, us-east-1/3 first"),
-            (&[2], 2, Some(1), "2 of its 3 voters do not respond"),
-            (&[1, 2], no_leader, None, "no leader"),
-            (&[1, 2], 1, Some(2), "us-east-1/3 would be needed"),
-            (&[], no_leader, None, "no node of us-east-1 responds"),
-        ] {
-            let message = check(up, leader, leaving).unwrap_err();
-            assert!(message.contains(expected), "{up:?}, {leaving:?}: {message}");
-        }
-        // Two of three voters are no quorum of a joint configuration that needs the third.
-        let mut statuses = [status(1, "follower", &[1, 2, 3]), status(2, "leader", &[1, 2, 3])];
-        statuses[1].voter_sets = serde_json::from_value(json!([[1, 2, 3], [2, 3]])).unwrap();
-        let message = check_majority(&region, &statuses, None).unwrap_err().to_string();
-        assert!(message.contains("us-east-1/3 first"), "{message}");
-        // A new node that knows no voters does not count as responding.
-        let new_node = status(4, "learner", &[]);
-        let message = check_majority(&region, &[new_node], None).unwrap_err().to_string();
-        assert!(message.contains("no node of us-east-1 responds"), "{message}");
-    }
 }

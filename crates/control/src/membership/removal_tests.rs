@@ -10,9 +10,10 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use keyrum_runtime::{lock, spawn};
+use keyrum_types::NodeId;
 use serde_json::{Value, json};
 
-use super::tests::status;
+use super::guard::tests::status;
 use super::*;
 
 /// The removal requests so far: the node that received each one, and its body.

@@ -129,6 +129,17 @@ pub enum SupervisorError {
              not respond; start the unreachable nodes first (under `keyrum cluster up`, use `keyrum cluster \
              restart` or `keyrum cluster resume`)", format_nodes(region, down), if down.len() == 1 { "does" } else { "do" })]
     WouldLoseQuorum { region: Region, node: NodeName, down: Vec<NodeId> },
+    #[error("nothing was changed: {region} has no quorum, because {causes}")]
+    Partitioned { region: Region, causes: String },
+    #[error("nothing was changed: without {node}, {region} would have no quorum, because {causes}")]
+    WouldBePartitioned { region: Region, node: NodeName, causes: String },
+    #[error(
+        "{node} was not made a voter, because the quorum would need it and its leader does not reach it in time; check \
+         its `peer` port, or raise `election_timeout` above the round-trip time"
+    )]
+    LearnerUnreachable { node: NodeName },
+    #[error("{node} was not made a voter, because its Region has lost its quorum; check `keyrum cluster status`")]
+    QuorumLostWhileJoining { node: NodeName },
     #[error("{}", crate::supervisor::protocol::BUSY)]
     Busy,
     #[error("{0:?} is not a valid Region name; use a name such as ap-south-1")]

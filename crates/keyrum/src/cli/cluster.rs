@@ -211,7 +211,8 @@ pub(crate) struct Status {
 pub(crate) struct ClusterStatus {
     #[command(flatten)]
     pub(crate) status: Status,
-    /// Exit with status 1 unless every node is a ready voter and the Regions agree on identities and multi-Region keys
+    /// Exit with status 1 unless every node is a ready voter, each Region of three or more nodes would survive the loss
+    /// of any one, and the Regions agree on identities and multi-Region keys
     #[arg(long, conflicts_with = "watch")]
     pub(crate) check: bool,
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use keyrum_consensus::Role;
+use keyrum_consensus::{Connectivity, Role};
 use keyrum_control::controller::Controller;
 use keyrum_control::faults::FaultReport;
 use keyrum_control::status::NodeReport;
@@ -95,10 +95,9 @@ fn problem_line(node: &NodeReport) -> Option<String> {
 /// Returns whether a quorum of a Region's voters responds. The survivors of a quorum loss stay ready for some seconds.
 fn has_quorum(nodes: &[NodeReport]) -> bool {
     let statuses = || nodes.iter().filter_map(|node| node.status.as_ref());
-    statuses().max_by_key(|status| status.applied).is_some_and(|newest| {
-        let responds = |id| statuses().any(|status| status.node == id && status.can_acknowledge());
-        newest.voter_sets().is_quorum(responds)
-    })
+    let connectivity = Connectivity::assuming_links(statuses());
+    let newest = statuses().max_by_key(|status| status.applied);
+    newest.is_some_and(|newest| connectivity.quorum_without(&newest.voter_sets(), None).is_some())
 }
 
 /// Returns whether the Region of `nodes` has an outage, in which its nodes are ready but receive no requests.

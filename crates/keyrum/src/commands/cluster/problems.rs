@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyrum_consensus::{ChannelStatus, NodeStatus};
 use keyrum_control::status::NodeReport;
-use keyrum_control::{membership, supervisor};
+use keyrum_control::{fault_tolerance, membership, supervisor};
 use keyrum_operator::certs;
 use keyrum_types::{Region, UnixMillis};
 
@@ -76,11 +76,19 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
     text
 }
 
-/// Describes undelivered messages between Regions, and Regions in which no node responds.
+/// Describes missing links within a Region, undelivered messages between Regions, and Regions in which no node responds.
 fn describe_region_problems(reports: &[NodeReport]) -> String {
     let (mut text, mut seen_broken_channels) = (String::new(), BTreeSet::new());
     let regions: BTreeSet<Region> = reports.iter().map(|report| report.node.region.clone()).collect();
     for region in &regions {
+        // A node that is not ready has its own line.
+        let statuses = reports.iter().filter(|report| report.node.region == *region).flat_map(|report| &report.status);
+        let ready = statuses.filter(|status| status.why_not_ready().is_none());
+        let missing_links = fault_tolerance::describe_missing_links(region, ready);
+        if !missing_links.is_empty() {
+            text.push_str(&format!("{missing_links}\n"));
+        }
+
         let leader = leader_status(reports, region);
         let channels = leader.map_or(&[][..], |status| &status.channels);
         for channel in channels {

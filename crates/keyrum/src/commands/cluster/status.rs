@@ -17,7 +17,8 @@ const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the comparison of the Regions may take with `--check`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Prints the status. With `check`, fails unless every node is a ready voter and the Regions agree.
+/// Prints the status. With `check`, fails unless every node is a ready voter, the Regions agree, and each would survive
+/// the loss of a node.
 pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> {
     let controller = selection::controller(&args.cluster).await?;
     if args.watch {
@@ -53,8 +54,23 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
         if let Some(problem) = problems.next() {
             return Err(format!("every node is ready, but the check failed: {problem}").into());
         }
+        probe(&controller).await?;
     }
     Ok(())
+}
+
+/// Fails unless each Region serves, and would survive the loss of a node. Names whatever could not be checked.
+async fn probe(controller: &Controller) -> Result<(), Failure> {
+    let report = controller.probe().await?;
+    for note in &report.unchecked {
+        output::print_stderr(&format!("keyrum: unchecked: {note}"));
+    }
+
+    if report.problems.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("the check failed: {}", report.problems.join("\n")).into())
+    }
 }
 
 /// Returns the differences between the Regions. A comparison that fails or times out is reported as a difference.

@@ -1,0 +1,192 @@
+//! Checks the promise of `keyrum cluster status --check`: a Region serves requests, and with three or more voters, it
+//! still serves after any one of them is lost.
+//!
+//! Readiness cannot show this, because it describes only what each node does now. The check therefore has every node
+//! *probe* what a failover would need of it: new connections to its peers, a write to its disk, and its Raft task.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_consensus::{Connectivity, NodeStatus, Role};
+use keyrum_runtime::World;
+use keyrum_types::{NodeId, Region};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::admin_client::AdminClient;
+use crate::discovery::RunningCluster;
+use crate::membership::GroupStatus;
+
+/// The fewest voters of which one may be lost.
+const TOLERANT_VOTERS_MIN: usize = 3;
+
+/// The pause before nodes that are electing a leader are probed again.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The response to `POST /_keyrum/probe`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ProbeReport {
+    /// One message for each Region that does not keep the promise, with the cause and the next step.
+    pub problems: Vec<String>,
+    /// One message for each part of the promise that could not be checked.
+    pub unchecked: Vec<String>,
+}
+
+/// Why a Region does not pass.
+#[derive(Debug, PartialEq, Eq)]
+enum Problem {
+    /// Its voters do not all follow one leader, which an election may soon change.
+    NoCommonLeader(String),
+    Lasting(String),
+}
+
+/// Checks every Region of a cluster.
+pub async fn check_cluster(cluster: &RunningCluster) -> ProbeReport {
+    let regions = cluster.order.iter().map(|region| check_cluster_region(cluster, region));
+
+    let mut all = ProbeReport::default();
+    for report in join_all(regions).await {
+        all.problems.extend(report.problems);
+        all.unchecked.extend(report.unchecked);
+    }
+    all
+}
+
+/// Checks one Region of a cluster.
+pub async fn check_cluster_region(cluster: &RunningCluster, region: &Region) -> ProbeReport {
+    let world = World::real();
+    let nodes = cluster.nodes_of(region);
+    check_region(region, || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect()).await
+}
+
+/// Checks the Region of these nodes. If an election is in progress, waits for its result.
+pub async fn check_region(region: &Region, nodes: impl Fn() -> Vec<AdminClient>) -> ProbeReport {
+    let started = Instant::now();
+    loop {
+        let group = GroupStatus::query(region, nodes()).await.probe().await;
+        let problems = match judge(region, group.statuses()) {
+            Ok(()) => Vec::new(),
+            Err(Problem::NoCommonLeader(_)) if started.elapsed() < group.election_wait() => {
+                sleep(ELECTION_POLL_INTERVAL).await;
+                continue;
+            }
+            Err(Problem::NoCommonLeader(message) | Problem::Lasting(message)) => vec![message],
+        };
+
+        let older = group.statuses().iter().filter(|status| status.reaches.is_none());
+        let unchecked = older.map(|status| {
+            format!(
+                "{region}/{} runs an earlier version, so its disk and its links to other such nodes were not probed",
+                status.node
+            )
+        });
+        return ProbeReport { problems, unchecked: unchecked.collect() };
+    }
+}
+
+/// Decides from the statuses after a probe whether a Region keeps the promise.
+fn judge(region: &Region, statuses: &[NodeStatus]) -> Result<(), Problem> {
+    let newest = statuses.iter().max_by_key(|status| (status.term, status.role == Role::Leader, status.node));
+    let newest = newest.ok_or_else(|| Problem::Lasting(format!("{region}: no node responds")))?;
+    let voters = newest.voter_sets();
+
+    // Every voter must be ready.
+    let mut voter_statuses = Vec::new();
+    for node in voters.all() {
+        let status = statuses.iter().find(|status| status.node == node);
+        let status = status.ok_or_else(|| Problem::Lasting(format!("{region}/{node}: does not respond")))?;
+        if let Some(why) = status.why_not_ready() {
+            return Err(Problem::Lasting(format!("{region}/{node}: not ready: {}", why.reason)));
+        }
+        voter_statuses.push(status);
+    }
+
+    // They must all follow one leader, which must be able to commit.
+    let follows_newest = |status: &&NodeStatus| (status.term, status.leader) == (newest.term, Some(newest.node));
+    if newest.role != Role::Leader || !voter_statuses.iter().all(follows_newest) {
+        return Err(Problem::NoCommonLeader(format!(
+            "{region}: its nodes do not follow one leader; compare the columns TERM and LEADER of `keyrum cluster \
+             status`"
+        )));
+    }
+    let connectivity = Connectivity::of(statuses);
+    let links = || describe_missing_links(region, statuses);
+    if !connectivity.commits(&voters, newest.node) {
+        return Err(Problem::Lasting(format!("{region}: its leader does not reach a quorum, because {}", links())));
+    }
+
+    // The others must be able to do without each voter.
+    let is_fatal = |lost: &NodeId| connectivity.quorum_without(&voters, Some(*lost)).is_none();
+    let indispensable = Vec::from_iter(voters.all().into_iter().filter(is_fatal).map(|id| format!("{region}/{id}")));
+    if voters.all().len() < TOLERANT_VOTERS_MIN || indispensable.is_empty() {
+        return Ok(());
+    }
+    let cause = match voters.unfinished_change() {
+        Some(_) => "a membership change is unfinished; run the check again".to_owned(),
+        None => links(),
+    };
+    Err(Problem::Lasting(format!(
+        "{region}: would stop serving without {}, because {cause}",
+        indispensable.join(" or ")
+    )))
+}
+
+/// Returns each link between responding voters that does not work, and the next step. The text is empty if all work.
+pub fn describe_missing_links<'s>(region: &Region, statuses: impl IntoIterator<Item = &'s NodeStatus>) -> String {
+    let statuses = Vec::from_iter(statuses);
+    let responds = |node: &NodeId| statuses.iter().any(|status| status.node == *node);
+
+    let mut links = Vec::new();
+    for status in statuses.iter().filter(|status| status.voters.contains(&status.node)) {
+        let missing = Vec::from_iter(status.unreachable_voters().filter(responds).map(|id| format!("{region}/{id}")));
+        if !missing.is_empty() {
+            links.push(format!("{region}/{} does not reach {}", status.node, missing.join(" or ")));
+        }
+    }
+
+    if links.is_empty() {
+        return String::new();
+    }
+    format!(
+        "{}; check the `peer` ports in both directions and the nodes' certificates, or raise `election_timeout` above \
+         the round-trip time",
+        links.join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::guard::tests::probed_region;
+
+    fn verdict(statuses: &[NodeStatus]) -> Result<(), Problem> {
+        judge(&"us-east-1".parse().unwrap(), statuses)
+    }
+
+    /// Catches a Region that passes although the loss of its leader would stop it, and a missing link that fails a Region
+    /// which does not need it or promises no tolerance.
+    #[test]
+    fn a_region_passes_only_if_it_survives_each_loss() {
+        assert_eq!(verdict(&probed_region(3, &[])), Ok(()));
+        assert_eq!(verdict(&probed_region(5, &[(2, 3), (3, 2)])), Ok(()));
+        assert_eq!(verdict(&probed_region(2, &[])), Ok(()));
+
+        let Err(Problem::Lasting(message)) = verdict(&probed_region(3, &[(2, 3)])) else {
+            panic!("followers that cannot elect a leader pass");
+        };
+        let expected = "would stop serving without us-east-1/1, because us-east-1/2 does not reach us-east-1/3;";
+        assert!(message.contains(expected), "{message}");
+    }
+
+    /// Catches a frozen leader that passes beside its successor, because both claim to be ready.
+    #[test]
+    fn two_leaders_do_not_pass() {
+        let mut statuses = probed_region(3, &[]);
+        for status in &mut statuses[1..] {
+            (status.term, status.leader) = (2, Some(2));
+        }
+        statuses[1].role = Role::Leader;
+
+        assert!(matches!(verdict(&statuses), Err(Problem::NoCommonLeader(_))));
+    }
+}
