@@ -90,6 +90,8 @@ pub enum ControlRequest {
     AdvanceClocks(Vec<(Region, u64)>),
     /// Waits until all changes have propagated, as `keyrum settle` does.
     Settle,
+    /// Checks a Region as `keyrum cluster status --check` does, and replies with the list of its problems.
+    Check(Region),
     /// Replies at the next occurrence of an event. If a Region is given, only events in that Region count.
     AwaitEvent(Event, Option<usize>),
     /// Calls the function that a Rust test has supplied under this name, which inspects the nodes' state.
@@ -142,6 +144,11 @@ enum Action {
     Heal(Option<String>),
     AdvanceClock(Vec<FaultPlan>),
     Settle,
+    /// Checks a Region's fault tolerance. The check must pass or must fail, or with `None` may do either.
+    Check {
+        region: usize,
+        must_pass: Option<bool>,
+    },
     Sleep(Duration),
     AwaitEvent(Event, Option<usize>),
     Inspect(String),

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use keyrum_control::faults::{self, FaultInjector, FaultsByNode, effect_count};
 use keyrum_control::supervisor::protocol::{PowerLoss, Request};
-use keyrum_control::{Failure, clock, propagation};
+use keyrum_control::{Failure, clock, fault_tolerance, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::scenario::effect::{Effect, StopMode, cut_links};
@@ -250,6 +250,10 @@ impl ScenarioInjector {
                 }
             }
             ControlRequest::Settle => propagation::settle(&processes::injector(&self.data_dir)?).await?,
+            ControlRequest::Check(region) => {
+                let injector = processes::injector(&self.data_dir)?;
+                return Ok(fault_tolerance::check_cluster_region(&injector.cluster, &region).await.problems.into());
+            }
             ControlRequest::ReadRaft(node, member) => {
                 let status = observer::node_status(&self.data_dir, &node).await;
                 return Ok(member.value(status.as_ref())?);

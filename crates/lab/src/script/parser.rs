@@ -247,8 +247,8 @@ impl Parser<'_> {
             _ => (None, words),
         };
         let action = self.parse_action(words)?;
-        if within.is_some() && !matches!(action, Action::Call(_) | Action::Expect(..)) {
-            return Err("`within` applies only to a call or an `expect`".to_owned());
+        if within.is_some() && !matches!(action, Action::Call(_) | Action::Expect(..) | Action::Check { .. }) {
+            return Err("`within` applies only to a call, an `expect` or a `check`".to_owned());
         }
         // Reject a `count` of calls that concurrent clients may still be making, because its value would be a race.
         match &action {
@@ -270,7 +270,9 @@ impl Parser<'_> {
                 &self.regions[target.region..=target.region]
             }
             Action::Evaluate(Operand::Node(target)) if name.is_none() => &self.regions[target.region..=target.region],
-            Action::AwaitEvent(_, Some(region)) | Action::AwaitLeader(region) => &self.regions[*region..=*region],
+            Action::AwaitEvent(_, Some(region)) | Action::AwaitLeader(region) | Action::Check { region, .. } => {
+                &self.regions[*region..=*region]
+            }
             Action::AwaitEvent(_, None) | Action::Inspect(_) => &self.regions,
             _ => &[],
         };
@@ -320,6 +322,17 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses the words after `check`.
+    fn parse_check(&self, words: &[&str]) -> Result<Action, String> {
+        let (region, must_pass) = match *words {
+            [region] | [region, "=>", "passed"] => (region, Some(true)),
+            [region, "=>", "failed"] => (region, Some(false)),
+            [region, "=>", "any"] => (region, None),
+            _ => return usage("`check REGION`, optionally followed by `=> passed`, `=> failed` or `=> any`"),
+        };
+        Ok(Action::Check { region: self.region_index(region)?, must_pass })
+    }
+
     /// Parses the action of a line. The body of a block is left empty, for `parse_block` to fill in. The arms that
     /// return errors recognize common mistakes, and explain the correct form.
     fn parse_action(&mut self, words: &[String]) -> Result<Action, String> {
@@ -333,6 +346,7 @@ impl Parser<'_> {
         Ok(match tokens[..] {
             [] => return usage("a statement after this"),
             ["settle"] => Action::Settle,
+            ["check", ref rest @ ..] => self.parse_check(rest)?,
             ["repeat" | "clients", ..] if self.blocks.len() == NESTING_MAX => {
                 return Err(format!("blocks can be nested at most {NESTING_MAX} deep"));
             }

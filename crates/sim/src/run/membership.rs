@@ -35,7 +35,7 @@ use crate::operator::admin;
 /// How often the run polls the progress of a change.
 const POLL_EVERY_MS: u64 = 20;
 
-/// The time limit of one attempt at a change.
+/// The time limit of one attempt at a change, after its guard has allowed it.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 
 /// The delay before a failed attempt is retried.
@@ -180,23 +180,23 @@ impl Run {
         let attempt = async move {
             let name = cluster::node_name(node);
             let admins = || members.iter().map(|member| admin(&world, *member)).collect();
-            // `with_quorum` waits for a leader and a quorum, which must hold without the node that leaves, if any.
-            match kind {
-                ChangeKind::Added => {
-                    let group = GroupStatus::with_quorum(&name.region, admins, None).await?;
-                    // The last argument could abort the new node's catch-up. Here, only `ATTEMPT_LIMIT` does.
-                    group.join(&name, cluster::peer_addr(node), std::future::pending()).await
-                }
-                ChangeKind::Removed(_) => {
-                    GroupStatus::with_quorum(&name.region, admins, Some(&name)).await?.remove(&name).await
-                }
-            }
-        };
 
-        self.operator.start(&mut self.hosts, async move {
-            let result = timeout(ATTEMPT_LIMIT, attempt).await.map_err(|_| "no response")?;
+            // The guard limits its own waits.
+            let leaving = (kind != ChangeKind::Added).then_some(&name);
+            let group = GroupStatus::with_quorum(&name.region, admins, leaving).await;
+            let group = group.map_err(|error| error.to_string())?;
+
+            let change = async {
+                match kind {
+                    // The last argument could abort the new node's catch-up. Here, only `ATTEMPT_LIMIT` does.
+                    ChangeKind::Added => group.join(&name, cluster::peer_addr(node), std::future::pending()).await,
+                    ChangeKind::Removed(_) => group.remove(&name).await,
+                }
+            };
+            let result = timeout(ATTEMPT_LIMIT, change).await.map_err(|_| "no response")?;
             result.map_err(|error| error.to_string())
-        })
+        };
+        self.operator.start(&mut self.hosts, attempt)
     }
 
     /// Creates and starts a machine for a new node, which is not yet a member of the Raft group.

@@ -19,6 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keyrum_control::clock::{ClockMove, advance_in_steps};
+use keyrum_control::fault_tolerance::check_region;
 use keyrum_control::propagation::settle_nodes;
 use keyrum_lab::scenario::effect::{Effect, node_faults};
 use keyrum_lab::scenario::{Event, FaultPlan, Origin};
@@ -136,6 +137,10 @@ impl Run {
                     self.settle(reply);
                     continue;
                 }
+                ControlRequest::Check(region) => {
+                    self.check_fault_tolerance(region, reply);
+                    continue;
+                }
                 ControlRequest::AwaitEvent(event, region) => {
                     script.awaiting.push(AwaitedEvent { event, region, reply });
                     continue;
@@ -247,6 +252,17 @@ impl Run {
                 },
             };
             reply.send(result)
+        }));
+    }
+
+    /// Runs a Region's part of `keyrum cluster status --check` on the operator's machine.
+    fn check_fault_tolerance(&mut self, region: Region, reply: ControlReply) {
+        let world = self.operator.world.clone();
+        let nodes = self.inventory.nodes_in(cluster::index_of(&region));
+
+        drop(self.operator.start(&mut self.hosts, async move {
+            let admins = || nodes.iter().map(|node| admin(&world, *node)).collect();
+            reply.send(Ok(check_region(&region, admins).await.problems.into()))
         }));
     }
 

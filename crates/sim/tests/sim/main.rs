@@ -3,6 +3,7 @@
 mod child;
 mod disasters;
 mod fault_settings;
+mod fault_tolerance;
 mod generated;
 mod independent_checker;
 mod mechanisms;

@@ -199,6 +199,7 @@ impl<'s> ScriptClient<'s> {
                 let settle = async || run.request_control(ControlRequest::Settle).await;
                 run.retry_until_wait_limit(settle).await?
             }
+            Action::Check { region, must_pass } => return Ok((Value::Null, self.check(*region, *must_pass).await?)),
             Action::AwaitEvent(event, region) => run
                 .request_control(ControlRequest::AwaitEvent(*event, *region))
                 .await
@@ -232,6 +233,21 @@ impl<'s> ScriptClient<'s> {
         let allowed = comparison.describe_allowed(&expected_text);
         let message = format!("expected {allowed}, but got {actual_text}");
         Err(LineError::Mismatch(message, Vec::new()))
+    }
+
+    /// Checks a Region's fault tolerance, and returns the result as text.
+    async fn check(&self, region: usize, must_pass: Option<bool>) -> Result<String, LineError> {
+        let name = self.api.cluster().regions[region].parse().expect("the topology's Region names are valid");
+        // The check limits its own waits.
+        let problems = self.run.request_control_without_limit(ControlRequest::Check(name)).await;
+        let problems = problems.map_err(LineError::Untested)?;
+
+        let problem = problems[0].as_str();
+        let result = problem.map_or_else(|| "passed".to_owned(), |problem| format!("failed: {problem}"));
+        if must_pass.is_some_and(|must_pass| must_pass != problem.is_none()) {
+            return Err(LineError::Mismatch(format!("the check {result}"), Vec::new()));
+        }
+        Ok(result)
     }
 
     /// Returns the text that a `print` line shows.
