@@ -11,7 +11,8 @@
 //! - **An idle store costs nothing.** Within a second of the last write, the `mark` file records that this write was
 //!   acknowledged. After that there are no timers, writes or wake-ups.
 //!
-//! Methods that are documented as blocking wait for the disk, so async callers must run them on another thread.
+//! Methods that are documented as blocking wait for the disk, so async callers must run them on another thread. The other
+//! methods neither use the disk nor take a lock that is held during I/O.
 
 mod budget;
 mod corruption;

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use keyrum_types::{LogIndex, Switches};
@@ -25,10 +25,12 @@ use crate::disk::{Database, StoreDir, read_all};
 use crate::error::IoContext;
 use crate::history::History;
 use crate::history::coverage::Coverage;
+use crate::history::files::HistoryFiles;
 use crate::journal::locator::RowLocator;
 use crate::journal::record::{Cursor, IndexAndId, Metadata, PAGE_BYTES};
 use crate::journal::{HISTORY, Journal, LOG};
 use crate::log::{Log, mark, sync_dir};
+use crate::mutex::lock;
 use crate::recovery::remove_unneeded_files;
 use crate::row::LogRow;
 
@@ -215,14 +217,11 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
     let mut log = Log { journal: create_journal(LOG)?, mark: None, metadata, file_bytes_max, switches: Switches::NONE };
     let patches = Vec::new();
     let last_written_index = None;
-    let mut history = History::new(
-        create_journal(HISTORY)?,
-        Coverage::load(&log.metadata, patches),
-        last_written_index,
-        file_bytes_max,
-    );
+    let mut history_files = HistoryFiles::new(create_journal(HISTORY)?, file_bytes_max);
+    let locator = history_files.journal.locator.clone();
+    let history = Mutex::new(History::new(locator, Coverage::load(&log.metadata, patches), last_written_index));
 
-    old_database.copy_history(dir, &mut history, &mut log.metadata)?;
+    old_database.copy_history(dir, &history, &mut history_files, &mut log.metadata)?;
     old_database.copy_log(dir, &mut log)?;
     copy_old_journal(dir, old_database.mark.sequence, &mut log)?;
     sync_dir(dir, HISTORY)?;
@@ -421,7 +420,8 @@ impl OldDatabase {
     fn copy_history(
         &self,
         dir: &dyn StoreDir,
-        history: &mut History,
+        history: &Mutex<History>,
+        files: &mut HistoryFiles,
         metadata: &mut Metadata,
     ) -> Result<(), StoreError> {
         let begins = metadata.history_begins;
@@ -436,10 +436,11 @@ impl OldDatabase {
             }
             last = Some(block.last);
             let rows = block.rows.into_iter().filter(|row| row.index >= begins);
-            let needs_flush = history.put(dir, rows)?;
-            if needs_flush { history.flush(dir)?.sync(dir, metadata) } else { Ok(()) }
+            let needs_write = lock(history).put(rows);
+            if needs_write { files.write_pending(dir, history) } else { Ok(()) }
         })?;
-        history.flush(dir)?.sync(dir, metadata)?;
+        files.write_pending(dir, history)?;
+        files.sync(dir, metadata)?;
 
         match self.mark.history_last {
             Some(acknowledged) if acknowledged >= begins && last < Some(acknowledged) => {

@@ -24,6 +24,7 @@ use crate::disk::StoreDir;
 use crate::error::IoContext;
 use crate::history::History;
 use crate::history::coverage::Coverage;
+use crate::history::files::HistoryFiles;
 use crate::history::patch::{self, Patch};
 use crate::history::reclaim::TrimMarker;
 use crate::journal::locator::RowLocator;
@@ -38,6 +39,7 @@ use crate::{StoreError, migration};
 pub(crate) struct Recovered {
     pub(crate) log: Log,
     pub(crate) history: History,
+    pub(crate) history_files: HistoryFiles,
     /// The size of the latest snapshot, or 0.
     pub(crate) snapshot_bytes: u64,
     /// Whether the history was trimmed while the store could not write.
@@ -96,7 +98,8 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     Ok(Recovered {
         log,
         was_trimmed: trim_marker.is_some(),
-        history: History::new(history_journal, coverage, history_last, file_bytes_max),
+        history: History::new(history_journal.locator.clone(), coverage, history_last),
+        history_files: HistoryFiles::new(history_journal, file_bytes_max),
         snapshot_bytes: snapshot.and_then(|index| snapshot::bytes(dir, index)).unwrap_or(0),
         committed,
     })

@@ -150,7 +150,7 @@ impl Store {
             dir: RwLock::new(Some(dir.clone())),
         });
 
-        let writer = Writer::new(dir, shared.clone(), log, committed);
+        let writer = Writer::new(dir, shared.clone(), log, recovered.history_files, committed);
         let inner = StoreInner::start(writer, shared, &*disk)?;
         Ok(Self { inner: Arc::new(inner) })
     }

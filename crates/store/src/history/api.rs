@@ -23,7 +23,7 @@ use crate::store::shared::Shared;
 use crate::store::writer::{QueuedRequest, Request};
 
 impl Store {
-    /// Adds history rows, which must be in ascending order of log index. May block briefly.
+    /// Adds history rows, which must be in ascending order of log index. Never waits for the disk.
     ///
     /// The rows are buffered, and become durable no later than the next snapshot, purge or close. Rows at or before the
     /// last stored index are skipped, because a replay produces identical events.
@@ -31,11 +31,10 @@ impl Store {
         check_rows(&rows)?;
         let shared = &self.inner.shared;
         shared.check()?;
-        let dir = shared.dir()?;
-        let needs_flush = lock(&shared.history).put(&*dir, rows);
-        if needs_flush.map_err(|error| shared.poison(error))? {
+        let needs_writer = lock(&shared.history).put(rows);
+        if needs_writer {
             let done = Box::new(|_| ());
-            let request = Request::FlushHistory;
+            let request = Request::Wake;
             // Sending fails only if the store is closed, and closing flushes the history.
             let _ = self.inner.send(QueuedRequest { request, done });
         }
@@ -192,7 +191,7 @@ impl Shared {
                     let pending: Vec<_> =
                         history.pending.iter().filter(|row| range.contains(&row.index)).cloned().collect();
                     let written = history.last_written_index;
-                    let locator = history.journal.locator.clone();
+                    let locator = history.locator.clone();
                     drop(history);
 
                     if let Some(written) = written {

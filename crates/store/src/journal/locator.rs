@@ -145,6 +145,14 @@ impl RowLocator {
         earlier.map(|extent| (extent.first_row, extent.end_offset - extent.start_offset)).collect()
     }
 
+    /// Returns the extent that contains the row at `index`, or else the first one, together with the next extent.
+    fn find(&self, index: LogIndex) -> Option<(Extent, Option<Extent>)> {
+        let list = lock(&self.list);
+        let after = list.extents.partition_point(|extent| extent.first_row <= index);
+        let at = after.saturating_sub(1);
+        Some((*list.extents.get(at)?, list.extents.get(at + 1).copied()))
+    }
+
     /// Calls `visit` with the rows from log index `from` up to and including `through`, until it returns false. Each
     /// iteration reads one extent.
     pub(crate) fn read(
@@ -155,21 +163,18 @@ impl RowLocator {
         visit: &mut dyn FnMut(LogRow) -> bool,
     ) -> Result<(), StoreError> {
         while from <= through {
-            // Find the extent that contains `from`, and open its file under the lock. An obsolete segment leaves the
-            // list before it is deleted, so this one still exists.
-            let (extent, next, file) = {
-                let list = lock(&self.list);
-                let after = list.extents.partition_point(|extent| extent.first_row <= from);
-                let at = after.saturating_sub(1);
-                let Some(extent) = list.extents.get(at).copied() else {
-                    return Ok(());
-                };
-                let next = list.extents.get(at + 1).copied();
-                let file = dir.open_file(&journal::path(self.subdir, extent.segment));
-                (extent, next, file)
+            let Some((extent, next)) = self.find(from) else {
+                return Ok(());
             };
 
+            // Open the file without the lock, which async threads take. An obsolete segment leaves the list before it
+            // is deleted, so look again if this one has left meanwhile.
             let path = journal::path(self.subdir, extent.segment);
+            let file = dir.open_file(&path);
+            if file.is_err() && self.find(from).is_none_or(|(current, _)| current.segment != extent.segment) {
+                continue;
+            }
+
             let name = format!("{}/{path}", dir.display_path());
             if extent.is_placeholder {
                 // Replace the placeholder with the segment's extents, and look up `from` again.

@@ -31,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) view: Mutex<View>,
     /// Locates the log's rows.
     pub(crate) log: Arc<RowLocator>,
+    /// Async threads take this lock, so it must not be held during I/O.
     pub(crate) history: Mutex<History>,
     /// The log indexes that the history covers.
     pub(crate) history_ranges: Arc<Mutex<Ranges>>,

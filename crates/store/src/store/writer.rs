@@ -19,6 +19,7 @@ use crate::StoreError;
 use crate::budget::Retention;
 use crate::disk::StoreDir;
 use crate::error::IoContext;
+use crate::history::files::HistoryFiles;
 use crate::history::patch;
 use crate::journal::record::IndexAndId;
 use crate::journal::{HISTORY, LOG};
@@ -34,8 +35,6 @@ const MARK_LAG_MAX: Duration = Duration::from_secs(1);
 pub(super) const GROUP_REQUESTS_MAX: usize = 4096;
 /// The size at which pending rows are written as a record, even if more appends are waiting.
 const RECORD_BYTES_MAX: usize = 16 << 20;
-/// The history is synced once this much of it is unsynced, because one large sync would delay appends.
-const UNSYNCED_HISTORY_BYTES_MAX: u64 = 256 << 10;
 
 /// A request to the writer. The store validates it against the log's range before queueing it.
 pub(crate) enum Request {
@@ -74,6 +73,8 @@ pub(crate) enum Request {
     RegisterSnapshot(LogIndex),
     /// Rewrites the mark, only to show that the disk accepts and syncs a write.
     Probe,
+    /// Changes nothing. The maintenance that follows every request writes the buffered history rows.
+    Wake,
     Close,
 }
 
@@ -91,6 +92,7 @@ pub(crate) struct Writer {
     dir: Arc<dyn StoreDir>,
     shared: Arc<Shared>,
     log: Log,
+    history_files: HistoryFiles,
     /// Whether the metadata has changed since it was last written.
     is_metadata_dirty: bool,
     /// Whether the log has records that the mark does not cover.
@@ -112,12 +114,19 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(dir: Arc<dyn StoreDir>, shared: Arc<Shared>, log: Log, committed: Option<Vec<u8>>) -> Self {
+    pub(crate) fn new(
+        dir: Arc<dyn StoreDir>,
+        shared: Arc<Shared>,
+        log: Log,
+        history_files: HistoryFiles,
+        committed: Option<Vec<u8>>,
+    ) -> Self {
         let history_floor = lock(&shared.history).coverage.floor();
         Self {
             dir,
             shared,
             log,
+            history_files,
             is_metadata_dirty: false,
             is_mark_behind: false,
             mark_due: None,
@@ -250,6 +259,7 @@ impl Writer {
                 self.write_pending_rows()?;
                 return self.log.update_mark();
             }
+            Request::Wake => return Ok(()),
             Request::Vote(vote) => {
                 self.log.metadata.vote = Some(vote);
                 if self.log.switches.skips(Mechanism::PersistedVote) {
@@ -291,7 +301,10 @@ impl Writer {
                 self.flush_history()?;
             }
             Request::ReplaceHistory(rows) => {
-                lock(&self.shared.history).replace(&*self.dir, &rows)?;
+                // The earlier segments become obsolete with the flush.
+                lock(&self.shared.history).clear();
+                self.history_files.start_segment(&*self.dir)?;
+                lock(&self.shared.history).put(rows.iter().cloned());
                 self.flush_history()?;
             }
             Request::FlushHistory | Request::Close => self.flush_history()?,
@@ -361,9 +374,8 @@ impl Writer {
     /// Writes and syncs the history, applies its size limit, and updates the metadata in memory to match.
     fn flush_history(&mut self) -> Result<(), StoreError> {
         let metadata = &mut self.log.metadata;
-        // Sync without holding the lock, so that callers who add history rows do not wait.
-        let unsynced = lock(&self.shared.history).flush(&*self.dir)?;
-        unsynced.sync(&*self.dir, metadata)?;
+        self.history_files.write_pending(&*self.dir, &self.shared.history)?;
+        self.history_files.sync(&*self.dir, metadata)?;
         let Shared { budget, index, .. } = &*self.shared;
         budget.refresh(None);
         index.delete_if_low_on_space(budget.spare_bytes());
@@ -371,7 +383,7 @@ impl Writer {
         // The measured free space is too low while obsolete files are waiting to be deleted.
         let is_space_current = self.obsolete_files.is_empty();
         history.trim_to(budget, index.bytes(), is_space_current);
-        history.update_metadata(metadata);
+        history.update_metadata(metadata, self.history_files.journal.first);
         self.history_floor = history.coverage.floor();
         Ok(())
     }
@@ -392,8 +404,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Does the work that can wait until the callbacks have run: deletes one obsolete file, and syncs the history if
-    /// enough of it is unsynced.
+    /// Does the work that can wait until the callbacks have run: deletes one obsolete file, and writes and syncs the
+    /// history if enough of it is waiting.
     pub(crate) fn run_maintenance(&mut self) {
         if self.shared.check().is_err() {
             self.obsolete_files.clear();
@@ -404,7 +416,10 @@ impl Writer {
             let name = format_args!("{}/{path}", self.dir.display_path());
             outcome = self.dir.remove(&path).io_context(name, "removing");
         }
-        if lock(&self.shared.history).unsynced_bytes >= UNSYNCED_HISTORY_BYTES_MAX {
+        if lock(&self.shared.history).is_write_due() {
+            outcome = outcome.and_then(|()| self.history_files.write_pending(&*self.dir, &self.shared.history));
+        }
+        if self.history_files.is_sync_due() {
             let previous_first_record = self.log.metadata.history_first_record;
             outcome = outcome.and_then(|()| self.flush_history());
             // A segment can be deleted only after the metadata that makes it obsolete has been written.

@@ -1,0 +1,106 @@
+//! Writes and syncs the *journal* of the event history: the append-only *segment* files that hold its rows.
+
+use std::sync::{Arc, Mutex};
+
+use super::{History, RECORD_BYTES};
+use crate::StoreError;
+use crate::disk::{DiskFile, StoreDir};
+use crate::error::IoContext;
+use crate::journal::record::{Metadata, NewRecord};
+use crate::journal::{HISTORY, Journal};
+use crate::log::sync_dir;
+use crate::mutex::lock;
+use crate::row::LogRow;
+
+/// The history is synced once this much of it is unsynced, because one large sync would delay appends to the log.
+const UNSYNCED_BYTES_MAX: u64 = 256 << 10;
+
+/// The writable end of the history's journal, which only the store's writer uses.
+pub(crate) struct HistoryFiles {
+    pub(crate) journal: Journal,
+    /// The segments that have unsynced records.
+    unsynced_segments: Vec<Arc<dyn DiskFile>>,
+    unsynced_bytes: u64,
+    /// Whether a segment was created since the directory was last synced.
+    needs_dir_sync: bool,
+    /// The size at which a new segment is started.
+    file_bytes_max: u64,
+}
+
+impl HistoryFiles {
+    pub(crate) fn new(journal: Journal, file_bytes_max: u64) -> Self {
+        Self { journal, unsynced_segments: Vec::new(), unsynced_bytes: 0, needs_dir_sync: false, file_bytes_max }
+    }
+
+    /// Writes the rows that `history` has buffered, without syncing. Does not hold its lock during I/O.
+    pub(crate) fn write_pending(&mut self, dir: &dyn StoreDir, history: &Mutex<History>) -> Result<(), StoreError> {
+        let rows = lock(history).claim_pending();
+
+        // Reading one row reads its whole record, so split a backlog into records of the usual size. The last record
+        // takes any remainder, because each record is padded to whole pages.
+        let mut remaining_bytes: usize = rows.iter().map(|row| row.bytes.len()).sum();
+        let mut record_bytes = 0;
+        let ends_record = |row: &LogRow| {
+            record_bytes += row.bytes.len();
+            remaining_bytes -= row.bytes.len();
+            let is_full = record_bytes >= RECORD_BYTES && remaining_bytes >= RECORD_BYTES;
+            if is_full {
+                record_bytes = 0;
+            }
+            is_full
+        };
+        for record_rows in rows.split_inclusive(ends_record) {
+            self.write_record(dir, record_rows)?;
+        }
+
+        lock(history).mark_written(rows.len());
+        Ok(())
+    }
+
+    fn write_record(&mut self, dir: &dyn StoreDir, rows: &[LogRow]) -> Result<(), StoreError> {
+        if self.journal.bytes() > self.file_bytes_max {
+            self.start_segment(dir)?;
+        } else if self.unsynced_segments.is_empty() {
+            self.unsynced_segments.push(self.journal.file.clone());
+        }
+
+        let bytes_before = self.journal.bytes();
+        self.journal.write(&NewRecord { rows, ..NewRecord::default() })?;
+        self.unsynced_bytes += self.journal.bytes() - bytes_before;
+        Ok(())
+    }
+
+    /// Starts an empty segment, whose first record is also the next one to write, unless the newest segment is empty.
+    pub(crate) fn start_segment(&mut self, dir: &dyn StoreDir) -> Result<(), StoreError> {
+        if self.journal.bytes() == 0 {
+            return Ok(());
+        }
+
+        let (locator, next_record) = (self.journal.locator.clone(), self.journal.next);
+        self.journal = Journal::create_segment(dir, locator, next_record, next_record, &[])?;
+        self.journal.publish(dir)?;
+        self.unsynced_segments.push(self.journal.file.clone());
+        self.needs_dir_sync = true;
+        Ok(())
+    }
+
+    /// Returns whether enough is unsynced to sync it without a request.
+    pub(crate) fn is_sync_due(&self) -> bool {
+        self.unsynced_bytes >= UNSYNCED_BYTES_MAX
+    }
+
+    /// Makes the written rows durable, and then records the history's new end in `metadata`.
+    pub(crate) fn sync(&mut self, dir: &dyn StoreDir, metadata: &mut Metadata) -> Result<(), StoreError> {
+        self.unsynced_bytes = 0;
+        for file in self.unsynced_segments.drain(..) {
+            let name = format_args!("{}/{HISTORY}", dir.display_path());
+            file.sync().io_context(name, "syncing")?;
+        }
+        if std::mem::take(&mut self.needs_dir_sync) {
+            sync_dir(dir, HISTORY)?;
+        }
+
+        metadata.history_next_record = self.journal.next;
+        Ok(())
+    }
+}
