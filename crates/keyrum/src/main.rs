@@ -18,8 +18,11 @@ mod serve;
 mod trace_export;
 mod watch;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::panic::PanicHookInfo;
 use std::process::ExitCode;
 
+use keyrum_runtime::stdio::{self, LogWriter};
 use keyrum_runtime::{Tasks, World, background_threads, serving_threads};
 use keyrum_terminal::output;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -54,7 +57,11 @@ fn main() -> ExitCode {
         Ok(code)
     });
     match outcome {
-        Ok(code) => code,
+        Ok(code) => {
+            stdio::flush();
+            code
+        }
+        // Printing the error flushes the queues.
         Err(failure) => {
             // The steps that succeeded before the failure must not be lost.
             let _ = output::report_messages(json!({ "error": failure.to_string() }));
@@ -70,9 +77,26 @@ fn main() -> ExitCode {
 fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        print_message(panic);
+        // The default hook would wait forever for a stalled reader of standard error.
+        if stdio::has_queues() {
+            stdio::write_last_message(&describe_panic(panic));
+        } else {
+            print_message(panic);
+        }
         std::process::abort();
     }));
+}
+
+/// Returns the text of a panic, with a backtrace if `RUST_BACKTRACE` requests one.
+fn describe_panic(panic: &PanicHookInfo<'_>) -> String {
+    let thread = std::thread::current();
+    let message = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+
+    let backtrace = Backtrace::capture();
+    match backtrace.status() {
+        BacktraceStatus::Captured => format!("{message}stack backtrace:\n{backtrace}"),
+        _ => message,
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit. Every connection needs a file descriptor, so many clients, or
@@ -118,8 +142,21 @@ fn print_completions(shell: clap_complete::Shell) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns whether a subcommand serves requests, which a stalled reader of its output must not delay.
+fn is_server(command: &CliCommand) -> bool {
+    match command {
+        CliCommand::Dev(_) | CliCommand::Node(_) | CliCommand::Endpoint(_) => true,
+        CliCommand::Cluster(command) => matches!(command, cli::Cluster::Up(_)),
+        CliCommand::XksProxy(args) => args.command.is_none(),
+        _ => false,
+    }
+}
+
 /// Creates the async runtimes and the trace exporter, runs the subcommand, and returns its exit code.
 fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
+    if is_server(&command) {
+        stdio::start_queues()?;
+    }
     notices::warn_about_regions(&command);
     // A single simulation creates its own single-threaded runtime.
     if let CliCommand::Lab(cli::Lab::Sim(args)) = &command
@@ -221,6 +258,6 @@ fn init_logging() {
         // The subscriber would report a failed write on standard error, and panic if that failed too. A node's standard
         // error is a file, possibly on the same full disk that the log line is about.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr)
+        .with_writer(|| LogWriter)
         .init();
 }

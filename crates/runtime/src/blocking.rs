@@ -1,6 +1,7 @@
 //! Runs work that blocks a thread or keeps it busy, without stalling the async tasks that serve requests.
 //!
 //! - [`Blocking::run`] is for blocking I/O, and uses tokio's blocking threads.
+//! - [`Blocking::in_place`] and [`Blocking::poll_in_place`] are for infrequent I/O in code that borrows or awaits.
 //! - [`Blocking::compute_on_calling_thread`] is for computations of a few milliseconds at most.
 //! - [`Blocking::compute_on_new_thread`] is for longer computations.
 //! - [`Blocking::spawn_precomputation`] is for optional work that no caller waits for.
@@ -8,11 +9,14 @@
 use std::io;
 use std::sync::LazyLock;
 
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinHandle;
 
 use crate::disk_latency::SimulatedDiskLatency;
 use crate::priority::lower_thread_priority;
 use crate::slow_work::SlowWorkLimiter;
+use crate::tasks::spawn;
 
 /// Selects how blocking work, such as disk I/O or bulk key derivation, is run.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +31,7 @@ pub enum Blocking {
 
 /// Runs `work` on a blocking thread. It is not generic, so that tokio's task code is compiled once and not once per
 /// closure.
-fn spawn_blocking(work: Box<dyn FnOnce() + Send>) -> tokio::task::JoinHandle<()> {
+fn spawn_blocking(work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
     #[expect(clippy::disallowed_methods, reason = "all other code runs blocking work through this wrapper")]
     tokio::task::spawn_blocking(work)
 }
@@ -48,6 +52,29 @@ impl Blocking {
             Self::Inline => work(),
             Self::Slowed(latency) => latency.run(work).await,
         }
+    }
+
+    /// Runs `work` on the calling thread, after handing that thread's other tasks to another thread. Only the calling
+    /// task waits, including its timeouts. Prefer [`run`](Self::run), which is cheaper.
+    pub fn in_place<T>(self, work: impl FnOnce() -> T) -> T {
+        let has_workers =
+            || Handle::try_current().is_ok_and(|pool| pool.runtime_flavor() == RuntimeFlavor::MultiThread);
+        if !(matches!(self, Self::Threads) && has_workers()) {
+            return work();
+        }
+
+        // The trait object lets tokio's code be compiled once and not once per closure.
+        let (mut work, mut result) = (Some(work), None);
+        let call: &mut dyn FnMut() = &mut || result = work.take().map(|work| work());
+        tokio::task::block_in_place(call);
+        result.expect("the work has run")
+    }
+
+    /// Runs each step of `future` [in place](Self::in_place), so that any of its code may use files. The tasks that it
+    /// spawns are not covered.
+    pub fn poll_in_place<F: Future>(self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        let mut future = Box::pin(future);
+        std::future::poll_fn(move |cx| self.in_place(|| future.as_mut().poll(cx)))
     }
 
     /// Runs a computation of 0.1 to a few milliseconds, such as an RSA signature, on the calling thread. Another thread
@@ -101,6 +128,11 @@ impl Blocking {
     }
 }
 
+/// Spawns a task of the control plane, whose code uses files directly. See [`Blocking::poll_in_place`].
+pub fn spawn_in_place<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    spawn(Blocking::Threads.poll_in_place(future))
+}
+
 /// Returns the number of CPU cores.
 fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
@@ -124,7 +156,18 @@ const PRECOMPUTATION_NICE: i32 = 19;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tasks::spawn;
+
+    /// Catches a future whose blocking step keeps the other tasks of its thread from running.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_a_future_blocks_in_place() {
+        let blocked = spawn_in_place(async {
+            tokio::task::yield_now().await;
+            let (release, released) = std::sync::mpsc::channel();
+            spawn(async move { release.send(()) });
+            released.recv_timeout(std::time::Duration::from_secs(30))
+        });
+        assert_eq!(blocked.await.unwrap(), Ok(()));
+    }
 
     /// Catches long work that runs on a request thread or at its priority, holds no permit, or hides a panic. Also
     /// catches precomputation that does not have the lowest priority.

@@ -16,11 +16,12 @@ mod priority;
 pub mod random;
 mod slow_work;
 mod spans;
+pub mod stdio;
 mod task_group;
 mod tasks;
 mod world;
 
-pub use blocking::Blocking;
+pub use blocking::{Blocking, spawn_in_place};
 pub use deadline::{deadline_within, excluded_from_deadline, with_request_deadline};
 pub use disk_latency::SimulatedDiskLatency;
 pub use idle_connections::IdleConnections;

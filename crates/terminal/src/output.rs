@@ -1,5 +1,5 @@
 //! Prints to standard output and standard error. Unlike `println!`, these functions do not panic on a closed pipe,
-//! which would stop a running cluster.
+//! which would stop a running cluster. In a server, they write through the queues of [`keyrum_runtime::stdio`].
 //!
 //! A command prints its progress with [`print`], and its result with [`report`]. After [`use_json`], standard output
 //! carries only JSON, in which the lines of progress become the field `messages`.
@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::sync::{Mutex, OnceLock};
 
 use keyrum_runtime::lock;
+use keyrum_runtime::stdio::StdStream;
 use keyrum_types::escape_for_terminal;
 use serde_json::{Value, json};
 
@@ -60,13 +61,12 @@ pub fn print_best_effort(text: &str) {
 /// Prints `prefix` and then `text` to standard output, and ignores all errors. The prefix is printed verbatim, so it
 /// may contain color codes and must not come from a user.
 pub fn print_styled(prefix: &str, text: &str) {
-    let mut out = io::stdout().lock();
-    let _ = write!(out, "{prefix}{}", escape_for_terminal(text)).and_then(|()| out.flush());
+    let _ = StdStream::Out.write_all(format!("{prefix}{}", escape_for_terminal(text)).as_bytes());
 }
 
 /// Prints a line to standard error, and ignores all errors.
 pub fn print_stderr(line: &str) {
-    let _ = io::stderr().lock().write_all(format!("{}\n", escape_for_terminal(line)).as_bytes());
+    let _ = StdStream::Err.write_all(format!("{}\n", escape_for_terminal(line)).as_bytes());
 }
 
 /// Prints a message to standard output, or collects it for [`report_messages`]. A closed pipe, as with `head`, is not
@@ -81,8 +81,7 @@ pub fn print(text: &str) -> io::Result<()> {
 
 /// Prints the contents of a file to standard output, without escaping any characters.
 pub fn print_file(text: &str) -> io::Result<()> {
-    let mut out = IgnoreBrokenPipe::new(io::stdout().lock());
-    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    IgnoreBrokenPipe::new(StdStream::Out).write_all(text.as_bytes())
 }
 
 /// Formats rows as a table, in which each column is as wide as its widest cell.

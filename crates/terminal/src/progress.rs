@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use keyrum_runtime::lock;
+use keyrum_runtime::stdio::StdStream;
 use tokio::time::{Instant, sleep_until};
 
 use crate::output;
@@ -96,7 +97,5 @@ impl Progress {
 /// Overwrites the terminal's last line, and ignores all errors.
 fn rewrite(line: &str) {
     const ERASE: &str = "\r\x1b[K";
-    let mut out = io::stderr().lock();
-    let _ = out.write_all(format!("{ERASE}{line}").as_bytes());
-    let _ = out.flush();
+    let _ = StdStream::Err.write_all(format!("{ERASE}{line}").as_bytes());
 }

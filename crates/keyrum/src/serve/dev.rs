@@ -481,6 +481,8 @@ impl Session<'_> {
         let region = addresses.first_region();
         self.first_use.open();
         self.hooks.run_scripts(&addresses.endpoint, region).await;
+        // A program that sees the ready file may expect the warnings of the start in the output.
+        keyrum_runtime::stdio::flush();
         let addresses = self.supervisor.publish_ready_file()?;
         if self.args.command.is_empty() {
             let data_dir = self.supervisor.data_dir();

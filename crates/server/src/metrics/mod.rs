@@ -19,7 +19,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use keyrum_types::Region;
-use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
 
 pub use nodes::{DiskMetrics, NodeMetrics, NodeMetricsSource, SyncHistogram};
@@ -128,6 +128,17 @@ pub fn render(
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     let name_and_help = ("keyrum_build_info", "The version of Keyrum, in the `version` label. The value is always 1.");
     families.gauge(name_and_help, &version, 1_u64);
+
+    let name_and_help = (
+        "keyrum_output_dropped_messages_total",
+        "Number of log messages that this process has dropped, because its standard error or standard output did not \
+         accept them in time.",
+    );
+    let mut dropped = Counter::default();
+    dropped.set_value(keyrum_runtime::stdio::dropped_messages().to_f64());
+    let mut metric = Metric::default();
+    metric.set_counter(dropped);
+    families.add(MetricType::COUNTER, name_and_help, &[], metric);
 
     let mut all: Vec<_> = families.0.into_values().collect();
     all.extend(request_metrics.gather());

@@ -17,7 +17,7 @@ use keyrum_control::supervisor::protocol::{Request, RequestHandler as _};
 use keyrum_endpoint::{LocalRegions, RegionGate};
 use keyrum_node::data::CancelFlag;
 use keyrum_provision::first_use::FirstUsePolicy;
-use keyrum_runtime::{BoxFuture, lock, spawn};
+use keyrum_runtime::{BoxFuture, lock, spawn_in_place};
 use keyrum_terminal::output;
 use keyrum_types::{Region, escape_for_terminal};
 use tokio::sync::watch;
@@ -91,7 +91,7 @@ impl FirstUseGate {
         }
         match self.policy.admit(&name) {
             // Start the Region in a separate task, so that a client that disconnects does not interrupt it.
-            Ok(region) => spawn(self.start(region)).await.map_err(|error| error.to_string())?,
+            Ok(region) => spawn_in_place(self.start(region)).await.map_err(|error| error.to_string())?,
             Err(reason) => {
                 self.log_rejection(&name, reason);
                 Ok(())
@@ -102,8 +102,11 @@ impl FirstUseGate {
     /// Logs a rejected Region name, once per name.
     fn log_rejection(&self, name: &str, reason: &str) {
         let name: String = name.chars().take(LOGGED_NAME_CHARS_MAX).collect();
-        let mut reported = lock(&self.reported);
-        if reported.len() < REPORTS_MAX && reported.insert(name.clone()) {
+        let is_new = {
+            let mut reported = lock(&self.reported);
+            reported.len() < REPORTS_MAX && reported.insert(name.clone())
+        };
+        if is_new {
             let name = escape_for_terminal(&name);
             output::print_stderr(&format!("keyrum: rejected a request that names the Region {name}, which {reason}"));
         }

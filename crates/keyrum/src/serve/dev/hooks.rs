@@ -11,7 +11,7 @@ use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::supervisor::Supervisor;
 use keyrum_endpoint::forward::Upstream;
 use keyrum_endpoint::{HookResponse, Hooks, LocalStackRoute};
-use keyrum_runtime::{BoxFuture, spawn};
+use keyrum_runtime::{BoxFuture, spawn_in_place};
 use keyrum_terminal::output;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -89,7 +89,7 @@ impl DevHooks {
             return (400, json!({ "error": r#"the body must be {"action": "restart"}"# }));
         }
         // Restart in a separate task, so that a client that disconnects does not interrupt it.
-        match spawn(self.restart()).await.unwrap_or_else(|error| Err(error.to_string())) {
+        match spawn_in_place(self.restart()).await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(()) => (200, json!({ "status": "OK" })),
             Err(error) => (503, json!({ "error": error })),
         }
