@@ -209,6 +209,11 @@ impl Faults {
         self.clear_where(|entry| number.is_none_or(|number| entry.number == number))
     }
 
+    /// Clears the faults that hang the disk. A node that stops calls this, because it waits for its disk's threads.
+    pub fn release_hung_disk(&self) {
+        self.clear_where(|entry| entry.fault == Fault::HungDisk);
+    }
+
     fn clear_where(&self, should_clear: impl Fn(&FaultEntry) -> bool) -> Vec<ActiveNodeFault> {
         let mut table = lock(&self.table);
         let entries = std::mem::take(&mut table.entries);
@@ -349,6 +354,7 @@ impl Faults {
             Fault::SyncFails { .. }
             | Fault::DiskFull { .. }
             | Fault::SlowDisk { .. }
+            | Fault::HungDisk
             | Fault::ReadFails { .. }
             | Fault::Outage { .. }
             | Fault::Lag
@@ -470,6 +476,7 @@ fn disk_fault(fault: &Fault) -> Option<DiskFault> {
         Fault::DiskFull { after } => DiskFault::Full { after },
         Fault::ReadFails { after } => DiskFault::ReadFails { after },
         Fault::SlowDisk { by_ms } => DiskFault::Slow { by: Duration::from_millis(by_ms) },
+        Fault::HungDisk => DiskFault::Hung,
         Fault::Cut { .. }
         | Fault::Delay { .. }
         | Fault::Lose { .. }

@@ -40,6 +40,14 @@ pub struct SimulatedDiskLatency {
 }
 
 impl SimulatedDiskLatency {
+    /// The value of `ms` for a disk that hangs. It is a year, which outlasts every simulation.
+    pub const HUNG_MS: u64 = 365 * 24 * 3_600_000;
+
+    /// Returns whether every operation waits until a fault is cleared.
+    pub fn is_hung(&self) -> bool {
+        self.ms.load(Relaxed) == Self::HUNG_MS
+    }
+
     /// Returns whether a sync takes time.
     pub fn delays_syncs(&self) -> bool {
         self.healthy_sync_ms.load(Relaxed) > 0 || self.ms.load(Relaxed) > 0
@@ -55,16 +63,20 @@ impl SimulatedDiskLatency {
         WAITS.set(Some(waits));
     }
 
-    /// Delays a read of a file. A read outside blocking work blocks the async thread, and so stalls every task of the
-    /// simulated process.
-    pub fn delay_read(&self) {
+    /// Delays a read of a file, or any operation of a hung disk. Outside blocking work, the operation blocks the async
+    /// thread, and so stalls every task of the simulated process.
+    pub fn delay_read(&'static self) {
         let ms = self.ms.load(Relaxed);
         WAITS.with_borrow_mut(|waits| match waits {
             _ if ms == 0 => {}
             Some(waits) => waits.has_slow_read = true,
             None => {
                 self.waits.fetch_add(1, Relaxed);
-                TaskGroup::stall_current(Duration::from_millis(ms));
+                if self.is_hung() {
+                    TaskGroup::stall_current_while(move || self.is_hung());
+                } else {
+                    TaskGroup::stall_current(Duration::from_millis(ms));
+                }
             }
         });
     }

@@ -15,6 +15,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::lock::lock;
 use crate::tasks::BoxFuture;
 
+/// How soon a stalled task notices that the condition of its stall has ended.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
 thread_local! {
     static CURRENT: RefCell<Option<TaskGroup>> = const { RefCell::new(None) };
 }
@@ -32,6 +35,8 @@ struct GroupState {
     has_run: AtomicBool,
     /// The end of the group's latest stall.
     stalled_until: Mutex<Option<Instant>>,
+    /// The condition of a stall that has no fixed end.
+    stalled_while: Mutex<Option<Box<dyn Fn() -> bool + Send>>>,
 }
 
 /// Removes a task from its group when the task ends or is aborted.
@@ -87,6 +92,21 @@ impl TaskGroup {
         }
     }
 
+    /// Keeps all tasks of the current group from running for as long as `is_stalled` returns true.
+    pub(crate) fn stall_current_while(is_stalled: impl Fn() -> bool + Send + 'static) {
+        if let Some(group) = CURRENT.with_borrow(Clone::clone) {
+            *lock(&group.0.stalled_while) = Some(Box::new(is_stalled));
+        }
+    }
+
+    /// Returns the time before which no task of the group may run.
+    fn stalled_until(&self) -> Option<Instant> {
+        let mut condition = lock(&self.0.stalled_while);
+        condition.take_if(|is_stalled| !is_stalled());
+        let next_check = condition.as_ref().map(|_| Instant::now() + STALL_CHECK_INTERVAL);
+        next_check.max(*lock(&self.0.stalled_until))
+    }
+
     /// Makes a future that is about to be spawned a member of the current group, if there is one.
     pub(crate) fn adopt<T: 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
         let Some(group) = CURRENT.with_borrow(Clone::clone) else {
@@ -100,7 +120,7 @@ impl TaskGroup {
         let membership = Membership { group, task_id };
         let mut stall = None;
         Box::pin(std::future::poll_fn(move |cx| {
-            let stalled_until = *lock(&membership.group().0.stalled_until);
+            let stalled_until = membership.group().stalled_until();
             if let Some(until) = stalled_until.filter(|until| *until > Instant::now()) {
                 ready!(stall.insert(Box::pin(sleep_until(until))).as_mut().poll(cx));
             }

@@ -39,6 +39,9 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, _directory: &Path) -> Option<DiskSpace> {
         None
     }
+
+    /// Blocks while an injected fault hangs this disk. A node calls this before it uses a file outside its store.
+    fn wait_if_hung(&self) {}
 }
 
 /// The size and free space of a file system.

@@ -90,6 +90,8 @@ enum Kind {
     ReadFails(FailingDisk),
     /// Add latency to each of a node's disk syncs
     SlowDisk(SlowDisk),
+    /// Make all of a node's disk I/O hang until the fault is cleared, as a suspended volume does
+    HungDisk(HungDisk),
     /// Flip a bit in a file of a killed node
     #[command(after_help = "Examples:
   # Corrupt the journal of a killed node
@@ -201,6 +203,7 @@ impl Inject {
                 let by_ms = to_millis(by);
                 (FaultSpec::SlowDisk { node, by_ms }, common)
             }
+            Kind::HungDisk(HungDisk { node, common }) => (FaultSpec::HungDisk { node }, common),
             Kind::Flip(CorruptFile { node, file }) => (FaultSpec::Flip { node, file }, CommonFaultArgs::default()),
             Kind::Tear(CorruptFile { node, file }) => (FaultSpec::Tear { node, file }, CommonFaultArgs::default()),
             Kind::MockStore(fault) => fault.into_spec(),
@@ -268,6 +271,15 @@ struct SlowDisk {
     /// Latency to add, such as 200ms; at most 5m
     #[arg(value_parser = parse_delay, value_name = "DURATION")]
     by: Duration,
+    /// Node, such as us-east-1/2, us-east-1/leader or us-east-1/follower
+    #[arg(value_name = "REGION/ID")]
+    node: OrLeader<NodeName>,
+    #[command(flatten)]
+    common: CommonFaultArgs,
+}
+
+#[derive(Debug, Args)]
+struct HungDisk {
     /// Node, such as us-east-1/2, us-east-1/leader or us-east-1/follower
     #[arg(value_name = "REGION/ID")]
     node: OrLeader<NodeName>,

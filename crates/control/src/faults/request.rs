@@ -140,6 +140,8 @@ pub enum FaultSpec {
     },
     /// Slows a node's syncs.
     SlowDisk { node: OrLeader<NodeName>, by_ms: u64 },
+    /// Hangs all of a node's disk I/O.
+    HungDisk { node: OrLeader<NodeName> },
     /// Flips a bit in a file of a killed node.
     Flip { node: OrLeader<NodeName>, file: Option<String> },
     /// Removes the last bytes written to a file of a killed node.
@@ -165,6 +167,7 @@ impl FaultSpec {
             | Self::DiskFull { node, .. }
             | Self::ReadFails { node, .. }
             | Self::SlowDisk { node, .. }
+            | Self::HungDisk { node }
             | Self::Flip { node, .. }
             | Self::Tear { node, .. } => vec![node.region()],
             Self::Hold { .. } | Self::Store { .. } => Vec::new(),
@@ -347,6 +350,7 @@ impl FaultRequest {
             FaultSpec::DiskFull { node, after } => FaultAction::Node(node, Fault::DiskFull { after }),
             FaultSpec::ReadFails { node, after } => FaultAction::Node(node, Fault::ReadFails { after }),
             FaultSpec::SlowDisk { node, by_ms } => FaultAction::Node(node, Fault::SlowDisk { by_ms }),
+            FaultSpec::HungDisk { node } => FaultAction::Node(node, Fault::HungDisk),
             FaultSpec::Flip { node, file } => FaultAction::File(node, Corruption::Flip, file),
             FaultSpec::Tear { node, file } => FaultAction::File(node, Corruption::Tear, file),
             FaultSpec::Store { fault, only } => FaultAction::Stores(fault, only),

@@ -127,6 +127,8 @@ pub enum DiskChange {
     ReadFails(u64),
     /// Operations take this many milliseconds longer.
     Slow(u64),
+    /// Every operation waits until the fault ends.
+    Hung,
 }
 
 /// How a node's clock is wrong. Offsets are in milliseconds.
@@ -174,6 +176,7 @@ impl DiskChange {
             Self::Full(after) => Fault::DiskFull { after },
             Self::ReadFails(after) => Fault::ReadFails { after },
             Self::Slow(by_ms) => Fault::SlowDisk { by_ms },
+            Self::Hung => Fault::HungDisk,
         }
     }
 }

@@ -198,6 +198,8 @@ pub enum FaultKind {
     Hold,
     /// Reads of the node's disk fail, which stops the node. Only `keyrum lab run` supports it.
     ReadFails,
+    /// Every operation on the node's disk waits until the fault ends.
+    HungDisk,
 }
 
 /// The properties of a kind of fault. [`FaultPlan::effects`](super::FaultPlan::effects) says what it does.

@@ -122,7 +122,7 @@ impl ParsedFault {
         Self::from_command(words, origin).or_else(|error| {
             // An event can supply the target that the command line requires.
             let has_event = arguments.iter().any(|word| word.starts_with("--when"));
-            if has_event && ["cut", "kill", "flip", "sync-fails", "disk-full"].contains(&name.as_str()) {
+            if has_event && ["cut", "kill", "flip", "sync-fails", "disk-full", "hung-disk"].contains(&name.as_str()) {
                 Self::from_settings(words, origin)
             } else if may_be_older {
                 Self::from_settings(words, origin).or(Err(error))

@@ -167,6 +167,8 @@ pub enum Fault {
         /// The added time, in milliseconds.
         by_ms: u64,
     },
+    /// Every disk operation blocks until the fault is cleared.
+    HungDisk,
     /// Disk reads fail.
     ReadFails {
         /// The number of reads that still succeed.
@@ -311,6 +313,7 @@ impl Fault {
             Fault::SyncFails { .. }
             | Fault::DiskFull { .. }
             | Fault::SlowDisk { .. }
+            | Fault::HungDisk
             | Fault::ReadFails { .. }
             | Fault::Outage { .. }
             | Fault::Lag
@@ -391,6 +394,7 @@ impl Fault {
             Fault::SlowDisk { by_ms } => {
                 format!("each disk sync takes {} longer", format_millis(*by_ms))
             }
+            Fault::HungDisk => "all disk I/O hangs".to_owned(),
             Fault::ReadFails { after } => {
                 format!("disk reads fail{}", after_suffix(*after, "reads"))
             }

@@ -247,6 +247,7 @@ fn fault_requests_parse_from_json() {
     for (text, fault) in [
         (r#"{"fault":"sync-fails"}"#, Fault::SyncFails { after: 0 }),
         (r#"{"fault":"slow-disk","by_ms":3}"#, Fault::SlowDisk { by_ms: 3 }),
+        (r#"{"fault":"hung-disk"}"#, Fault::HungDisk),
     ] {
         assert_eq!(serde_json::from_str::<NodeFaultRequest>(text).unwrap().fault, fault);
     }

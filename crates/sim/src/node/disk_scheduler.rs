@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 /// The disk scheduler for one start of a node's process.
 #[derive(Debug)]
 pub(super) struct ProcessDiskScheduler {
-    /// The machine's disk latency, which a `slow-disk` fault raises.
+    /// The machine's disk latency, which the faults `slow-disk` and `hung-disk` raise.
     latency: &'static SimulatedDiskLatency,
     /// Wakes the writer when there is something to write.
     has_request: Arc<Notify>,
@@ -62,5 +62,11 @@ impl DiskScheduler for ProcessDiskScheduler {
 
     fn delay_read(&self) {
         self.latency.delay_read();
+    }
+
+    fn delay_if_hung(&self) {
+        if self.latency.is_hung() {
+            self.latency.delay_read();
+        }
     }
 }

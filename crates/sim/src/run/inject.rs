@@ -42,6 +42,7 @@ use keyrum_lab::scenario::effect::{ClockChange, DiskChange, Effect, LinkChange, 
 use keyrum_lab::scenario::{Direction, FaultPlan};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
+use keyrum_runtime::SimulatedDiskLatency;
 use keyrum_store::{CrashMode, SimDisk, Store, StoreConfig, StoreError};
 use keyrum_types::Region;
 
@@ -329,7 +330,7 @@ impl Run {
         Ok(())
     }
 
-    /// Makes a node's disk fail or slow down.
+    /// Makes a node's disk fail, slow down or hang.
     fn change_disk(&mut self, node: NodeLocation, number: usize, change: DiskChange) -> Result<(), String> {
         let crash = Crash::DiskError;
         match change {
@@ -338,6 +339,7 @@ impl Run {
             DiskChange::Full(0) => self.fail_disk(node, number, crash, |disk| disk.set_full(true)),
             DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(UNSUPPORTED.to_owned()),
             DiskChange::Slow(ms) => self.slow_down_disk(node, number, ms),
+            DiskChange::Hung => self.slow_down_disk(node, number, SimulatedDiskLatency::HUNG_MS),
         }
         Ok(())
     }
@@ -426,7 +428,7 @@ impl Run {
                 }
                 0
             }
-            Effect::Disk(node, DiskChange::Slow(_)) => {
+            Effect::Disk(node, DiskChange::Slow(_) | DiskChange::Hung) => {
                 if_still_member(node).map_or(0, |node| self.end_slow_disk(node, number))
             }
             Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => self.correct_clock(location_of(node)),

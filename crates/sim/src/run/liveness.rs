@@ -133,11 +133,11 @@ impl Run {
         (total_ms <= millis(timeout) * 9 / 10).then_some(delay_ms)
     }
 
-    /// Returns the input of the `log-size` check for each running node with a working disk.
+    /// Returns the input of the `log-size` check for each running node whose disk works and does not hang.
     fn log_statuses(&self, statuses: &Statuses) -> BTreeMap<NodeId, LogStatus> {
         statuses
             .iter()
-            .filter(|(member, _)| self.has_working_disk(**member))
+            .filter(|(member, _)| self.has_working_disk(**member) && !self.machine(**member).disk_latency.is_hung())
             .map(|(member, status)| (member.node, self.log_status(*member, status, statuses)))
             .collect()
     }

@@ -36,6 +36,8 @@ pub enum DiskFault {
         /// The number of reads that still succeed.
         after: u64,
     },
+    /// Every operation on a file or a directory blocks, as on a suspended volume. The free space can still be queried.
+    Hung,
 }
 
 /// The kinds of operation that a fault can affect.
@@ -71,7 +73,7 @@ impl DiskFaults {
         self.is_any_active.store(true, Ordering::Release);
     }
 
-    /// Clears a fault. A sync that the fault is delaying resumes immediately.
+    /// Clears a fault. An operation that the fault is delaying resumes immediately.
     pub fn clear(&self, id: u64) {
         let mut active = self.lock();
         active.retain(|fault| fault.id != id);
@@ -103,13 +105,14 @@ impl DiskFaults {
             return Ok(());
         }
 
-        let mut active = self.lock();
+        let mut active = self.lock_when_responsive();
         let mut slow = None;
         for fault in &mut *active {
             let (affected_kind, after, errno) = match fault.fault {
                 DiskFault::SyncFails { after } => (Operation::Sync, after, EIO),
                 DiskFault::Full { after } => (Operation::Grow, after, ENOSPC),
                 DiskFault::ReadFails { after } => (Operation::Read, after, EIO),
+                DiskFault::Hung => continue,
                 DiskFault::Slow { by: delay } => {
                     if operation == Operation::Sync {
                         fault.affected_operations += 1;
@@ -137,6 +140,24 @@ impl DiskFaults {
             drop(waited.unwrap_or_else(PoisonError::into_inner));
         }
         Ok(())
+    }
+
+    /// Blocks while a fault hangs the disk.
+    fn wait_if_hung(&self) {
+        if self.is_any_active.load(Ordering::Acquire) {
+            drop(self.lock_when_responsive());
+        }
+    }
+
+    /// Waits until no fault hangs the disk, and locks the faults.
+    fn lock_when_responsive(&self) -> MutexGuard<'_, Vec<ActiveFault>> {
+        let mut active = self.lock();
+        for hang in active.iter_mut().filter(|active| active.fault == DiskFault::Hung) {
+            hang.affected_operations += 1;
+        }
+
+        let is_hung = |active: &mut Vec<ActiveFault>| active.iter().any(|active| active.fault == DiskFault::Hung);
+        self.cleared.wait_while(active, is_hung).unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the faults. Poisoning is ignored, because the values are consistent after every statement.
@@ -168,10 +189,12 @@ impl Disk for FailingDisk {
     }
 
     fn open(&self, dir: &Path) -> Result<Box<dyn StoreDir>, StoreError> {
+        self.faults.wait_if_hung();
         Ok(Box::new(FailingDir { inner: self.inner.open(dir)?, faults: self.faults.clone() }))
     }
 
     fn has_free_space(&self, dir: &Path) -> bool {
+        self.faults.wait_if_hung();
         !self.faults.is_full() && self.inner.has_free_space(dir)
     }
 
@@ -181,6 +204,10 @@ impl Disk for FailingDisk {
             space.free_bytes = 0;
         }
         Some(space)
+    }
+
+    fn wait_if_hung(&self) {
+        self.faults.wait_if_hung();
     }
 }
 
@@ -195,6 +222,7 @@ impl StoreDir for FailingDir {
     }
 
     fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
+        self.faults.wait_if_hung();
         Ok(Box::new(FailingFile { inner: self.inner.open(name, if_missing)?, faults: self.faults.clone() }))
     }
 
@@ -204,10 +232,12 @@ impl StoreDir for FailingDir {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.faults.wait_if_hung();
         self.inner.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        self.faults.wait_if_hung();
         self.inner.remove(name)
     }
 
@@ -217,10 +247,12 @@ impl StoreDir for FailingDir {
     }
 
     fn open_database(&self) -> io::Result<Option<Box<dyn Database>>> {
+        self.faults.wait_if_hung();
         self.inner.open_database()
     }
 
     fn remove_database(&self) -> io::Result<()> {
+        self.faults.wait_if_hung();
         self.inner.remove_database()
     }
 }
@@ -232,6 +264,7 @@ struct FailingFile {
 
 impl DiskFile for FailingFile {
     fn len(&self) -> io::Result<u64> {
+        self.faults.wait_if_hung();
         self.inner.len()
     }
 
@@ -241,6 +274,7 @@ impl DiskFile for FailingFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.faults.wait_if_hung();
         let is_any_active = self.faults.is_any_active.load(Ordering::Acquire);
         if is_any_active && offset + bytes.len() as u64 > self.inner.len()? {
             self.faults.apply(Operation::Grow)?;
@@ -337,6 +371,52 @@ mod tests {
         faults.clear(FAULT_ID);
         done.recv().unwrap().unwrap();
         append(&store, 2).unwrap();
+    }
+
+    /// Catches a method for async threads that uses a hung disk, or waits for a lock that a hung reader or writer
+    /// holds. Also catches history rows that are lost or unreadable because they arrived during the hang.
+    #[test]
+    fn a_hung_disk_blocks_only_the_blocking_methods() {
+        let dir = tempfile::tempdir().unwrap();
+        let faults = Arc::<DiskFaults>::default();
+        let config = StoreConfig { recent_bytes_max: 0, ..StoreConfig::default() };
+        let open = || Store::open(FailingDisk::wrap(RealDisk::shared(), faults.clone()), dir.path(), config.clone());
+        let store = open().unwrap();
+        (0..3).for_each(|index| append(&store, index).unwrap());
+        let rows = Vec::from_iter((0..2000).map(|index| LogRow { index, bytes: vec![7; 1000].into() }));
+        let (early_rows, late_rows) = rows.split_at(1000);
+
+        faults.inject(FAULT_ID, DiskFault::Hung);
+        std::thread::scope(|scope| {
+            // Hang a reader while it opens a segment, and the writer while it writes history rows.
+            let reader = scope.spawn(|| store.read_log(0, 1, usize::MAX));
+            let (finished, has_finished) = channel();
+            let (store, faults) = (&store, &faults);
+            scope.spawn(move || {
+                store.put_history(early_rows.to_vec()).unwrap();
+                while faults.affected_operations(FAULT_ID) < 2 {
+                    std::thread::yield_now();
+                }
+
+                store.put_history(late_rows.to_vec()).unwrap();
+                assert_eq!(store.history_last(), Some(1999));
+                assert_eq!(store.history_missing().count(), 0);
+                assert_eq!(store.log_pressure(0), crate::LogPressure::Low);
+                assert_eq!(store.first_log_index_within_budget(2), 0);
+                finished.send(start_append(store, 3)).unwrap();
+            });
+
+            let appended = has_finished.recv_timeout(Duration::from_secs(30));
+            let was_hung = !reader.is_finished() && appended.as_ref().is_ok_and(|done| done.try_recv().is_err());
+            faults.clear(FAULT_ID);
+            appended.expect("a method waited for the disk").recv().unwrap().unwrap();
+            assert!(was_hung);
+            assert_eq!(reader.join().unwrap().unwrap().len(), 1);
+        });
+
+        assert_eq!(store.read_history(0, usize::MAX).unwrap(), rows);
+        store.close();
+        assert_eq!(open().unwrap().read_history(0, usize::MAX).unwrap(), rows);
     }
 
     /// Catches a read fault that has no effect, and a failed read that is mistaken for an empty directory.

@@ -26,4 +26,7 @@ pub trait DiskScheduler: Debug + Send + Sync {
 
     /// Delays the caller by a read of a file.
     fn delay_read(&self);
+
+    /// Delays the caller for as long as the disk hangs, if it does.
+    fn delay_if_hung(&self);
 }

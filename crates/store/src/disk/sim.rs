@@ -279,6 +279,12 @@ impl Disk for SimDisk {
     fn has_free_space(&self, _dir: &Path) -> bool {
         !self.lock().full
     }
+
+    fn wait_if_hung(&self) {
+        if let Some(scheduler) = &self.scheduler {
+            scheduler.delay_if_hung();
+        }
+    }
 }
 
 impl DirState {
@@ -446,6 +452,7 @@ impl DirHandle {
         if state.generation != self.generation {
             return Err(io::Error::other("the simulated machine lost power"));
         }
+        self.disk.wait_if_hung();
         work(&mut state, &self.path)
     }
 

@@ -41,6 +41,10 @@ impl Disk for TimedDisk {
     fn space(&self, directory: &Path) -> Option<DiskSpace> {
         self.inner.space(directory)
     }
+
+    fn wait_if_hung(&self) {
+        self.inner.wait_if_hung();
+    }
 }
 
 struct TimedDir {

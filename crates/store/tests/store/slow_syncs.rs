@@ -35,6 +35,8 @@ impl DiskScheduler for ManualScheduler {
     }
 
     fn delay_read(&self) {}
+
+    fn delay_if_hung(&self) {}
 }
 
 impl ManualScheduler {

@@ -424,4 +424,10 @@ descriptors! {
         component: Disk, nodes_min: 1, adds_node: false, random: Never,
         modes: OnlyProcesses(CANNOT_FAIL_READS), why_no_effect: NO_READ, ends_sessions: true,
     }
+    HungDisk {
+        name: "hung-disk", settings: &[For, Node],
+        example: Command("hung-disk us-east-1/follower"),
+        component: Disk, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_WRITE, ends_sessions: false,
+    }
 }

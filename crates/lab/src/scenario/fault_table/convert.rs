@@ -106,6 +106,7 @@ impl FaultTable {
             Kind::DiskFull => Action::Disk(DiskChange::Full(0)),
             Kind::ReadFails => Action::Disk(DiskChange::ReadFails(0)),
             Kind::SlowDisk => Action::Disk(DiskChange::Slow(latency_ms)),
+            Kind::HungDisk => Action::Disk(DiskChange::Hung),
             Kind::BitFlip => Action::Corrupt(Corruption::Flip, None),
             Kind::Tear => Action::Corrupt(Corruption::Tear, None),
             Kind::OldDisk => Action::RestoreDisk,

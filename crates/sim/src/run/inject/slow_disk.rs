@@ -1,6 +1,7 @@
 //! Slows down a node's disk, and counts the delayed operations, which show that the fault took effect. If such faults
 //! overlap, the newest active one sets the latency, and a delayed operation counts for each of them, as on a real node.
-//! `inject.rs` calls this module when a `slow-disk` fault begins or ends.
+//! A hung disk has a latency that never elapses, and that no newer fault lowers. `inject.rs` calls this module when a
+//! `slow-disk` or `hung-disk` fault begins or ends.
 //!
 //! For example, fault 1 adds 50 ms to a disk, and fault 2 then adds 200 ms. The latency is 200 ms until fault 2 ends,
 //! and then 50 ms again. The disk has only one counter of delayed operations, so every change of the latency first
@@ -9,6 +10,7 @@
 use std::sync::atomic::Ordering;
 
 use keyrum_lab::scenario::effect::{DiskChange, Effect};
+use keyrum_runtime::SimulatedDiskLatency;
 
 use crate::cluster::{NodeLocation, location_of};
 use crate::run::Run;
@@ -37,7 +39,8 @@ impl Run {
     /// to each fault in `others`.
     fn set_disk_latency(&self, node: NodeLocation, ms: u64, others: &[Slowdown]) -> u64 {
         let latency = self.machine(node).disk_latency;
-        latency.ms.store(ms, Ordering::Relaxed);
+        let hang = others.iter().find(|other| other.latency_ms == SimulatedDiskLatency::HUNG_MS);
+        latency.ms.store(hang.map_or(ms, |hang| hang.latency_ms), Ordering::Relaxed);
         let waits = latency.waits.swap(0, Ordering::Relaxed);
         for other in others {
             self.effects.add(other.fault_number, waits);
@@ -50,11 +53,13 @@ impl Run {
         let mut others = Vec::new();
         for (number, injected) in self.active_faults() {
             for effect in &injected.effects {
-                if let Effect::Disk(name, DiskChange::Slow(ms)) = effect
-                    && location_of(name) == node
-                    && number != fault_number
-                {
-                    others.push(Slowdown { fault_number: number, latency_ms: *ms });
+                let (name, latency_ms) = match effect {
+                    Effect::Disk(name, DiskChange::Slow(ms)) => (name, *ms),
+                    Effect::Disk(name, DiskChange::Hung) => (name, SimulatedDiskLatency::HUNG_MS),
+                    _ => continue,
+                };
+                if location_of(name) == node && number != fault_number {
+                    others.push(Slowdown { fault_number: number, latency_ms });
                 }
             }
         }
