@@ -18,6 +18,7 @@ mod key_metadata;
 mod parameters;
 mod record;
 mod request;
+mod shared_storage;
 mod storage;
 mod writer;
 
@@ -50,6 +51,7 @@ use request::{
     PendingRecord, RequestMetadata, error_code, executed_unrecorded_error, identity, request_rejected_error,
     response_withheld_error,
 };
+use shared_storage::SharedStorage;
 use storage::TrailStorage;
 use writer::Trail;
 
@@ -119,10 +121,12 @@ impl Audit {
     /// Opens the node's trail, and starts a task that records the event history from the last checkpoint on.
     ///
     /// `cluster` identifies the cluster, so that a new cluster in the same directory does not resume from the old
-    /// cluster's checkpoint.
+    /// cluster's checkpoint. `wait_if_hung` runs before each use of the files, and blocks while an injected fault hangs
+    /// the node's disk.
     pub async fn start(
         world: &World,
         target: AuditTarget,
+        wait_if_hung: Box<dyn Fn() + Send + Sync>,
         service: Service,
         cluster: &str,
     ) -> Result<Self, AuditError> {
@@ -143,7 +147,7 @@ impl Audit {
         };
 
         // Find the log index at which recording resumes, and the records that were written after the checkpoint.
-        let trail = Trail::start(storage, required, world.blocking);
+        let trail = Trail::start(SharedStorage::new(storage, wait_if_hung, world.blocking), required);
         let resumed = trail.resume().await.map_err(open_error)?;
         let (last_recorded_index, written_ids) = match resumed.filter(|(checkpoint, _)| checkpoint.cluster == cluster) {
             Some((checkpoint, written_ids)) => (checkpoint.through, written_ids),

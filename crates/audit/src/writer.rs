@@ -6,6 +6,9 @@
 //!
 //! After a failed write, the task keeps the buffered records and retries every second. Until it succeeds, new requests
 //! are rejected if records are required. Otherwise, the records that do not fit in the buffer are dropped and counted.
+//!
+//! A write that hangs drops nothing. Once it has taken 10 s and requests are waiting for it, the trail reports an error,
+//! which makes the node unready. If records are required, new requests are then rejected too.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -14,13 +17,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{mem, str};
 
-use keyrum_runtime::{Blocking, lock, spawn};
+use keyrum_runtime::{lock, spawn};
 use keyrum_types::{LogIndex, escape_for_terminal};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::storage::{ResumePoint, TrailStorage};
+use crate::shared_storage::{SharedStorage, closed_error};
+use crate::storage::ResumePoint;
 
 /// The buffer size at which requests have to wait for space.
 const BUFFERED_BYTES_MAX: usize = 8 << 20;
@@ -33,6 +37,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// The pause before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The age at which an operation on the audit file counts as hung. A write to the Raft log has the same limit.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 /// Audit records are required, and a record cannot be written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -75,9 +82,7 @@ struct Shared {
     wake: Notify,
     progress: watch::Sender<Progress>,
     required: bool,
-    /// Set to `None` when the trail is closed, which releases the file's lock.
-    storage: Arc<Mutex<Option<Box<dyn TrailStorage>>>>,
-    blocking: Blocking,
+    storage: Arc<SharedStorage>,
 }
 
 /// The result of [`Trail::prepare`], which must be passed to [`Trail::submit`].
@@ -97,14 +102,13 @@ pub(crate) struct Trail {
 }
 
 impl Trail {
-    pub(crate) fn start(file: Box<dyn TrailStorage>, required: bool, blocking: Blocking) -> Self {
+    pub(crate) fn start(storage: Arc<SharedStorage>, required: bool) -> Self {
         let shared = Arc::new(Shared {
             buffer: Mutex::default(),
             wake: Notify::new(),
             progress: watch::Sender::default(),
             required,
-            storage: Arc::new(Mutex::new(Some(file))),
-            blocking,
+            storage,
         });
         let task = spawn(run_writer(shared.clone()));
         Self { shared, task: Mutex::new(Some(task)) }
@@ -115,13 +119,33 @@ impl Trail {
         if !self.shared.required {
             return Ok(());
         }
+        if let Some(reason) = self.hang_reason() {
+            return Err(AuditWriteError { reason });
+        }
         let current = self.shared.progress.borrow();
         if current.failure.is_some() || current.is_closed { Err(current.write_error()) } else { Ok(()) }
     }
 
-    /// If writes are failing, returns a message with the reason and the effect on requests.
+    /// Returns the reason if an operation on the storage hangs.
+    fn hang_reason(&self) -> Option<Arc<str>> {
+        let is_hung = self.shared.storage.busy_for() >= HUNG_AFTER;
+        is_hung.then(|| {
+            format!("a write to the audit file has waited more than {} s; check its disk", HUNG_AFTER.as_secs()).into()
+        })
+    }
+
+    /// If writes are failing, or hang and hold up requests, returns a message with the reason and the effect on requests.
     pub(crate) fn error_message(&self) -> Option<String> {
-        let reason = self.shared.progress.borrow().failure.clone()?;
+        let hang_reason = self.hang_reason();
+        if !self.shared.required
+            && let Some(reason) = &hang_reason
+            && lock(&self.shared.buffer).bytes.len() >= BUFFERED_BYTES_MAX
+        {
+            return Some(format!("audit records cannot be written ({reason}): the buffer is full, so requests wait"));
+        }
+
+        let failure = self.shared.progress.borrow().failure.clone();
+        let reason = hang_reason.filter(|_| self.shared.required).or(failure)?;
         let effect = match (self.shared.required, lock(&self.shared.buffer).dropped) {
             (true, _) => "requests are rejected until records can be written again".to_owned(),
             (false, 0) => "requests are still served, and records will be lost when the buffer is full".to_owned(),
@@ -237,12 +261,13 @@ impl Trail {
 
     /// Saves a checkpoint, which states that the records up to the log index `through` have been written.
     pub(crate) async fn save_checkpoint(&self, cluster: &str, through: LogIndex) {
-        let (storage, cluster) = (self.shared.storage.clone(), cluster.to_owned());
-        let save = move || match &mut *lock(&storage) {
-            Some(storage) => storage.save_checkpoint(&cluster, through),
-            None => Ok(()),
-        };
-        if let Err(error) = self.shared.blocking.run(save).await {
+        let cluster = cluster.to_owned();
+        // A closed trail has saved its last checkpoint.
+        let saved = self
+            .shared
+            .storage
+            .run(move |storage| storage.map_or(Ok(()), |storage| storage.save_checkpoint(&cluster, through)));
+        if let Err(error) = saved.await {
             // The previous checkpoint remains. If the records could not be synced, the next append retries that.
             tracing::warn!(%error, "cannot save the Raft log index up to which audit records have been written");
         }
@@ -250,9 +275,7 @@ impl Trail {
 
     /// Returns the last checkpoint, and the IDs of the records after it.
     pub(crate) async fn resume(&self) -> io::Result<ResumePoint> {
-        let storage = self.shared.storage.clone();
-        let read = move || lock(&storage).as_ref().ok_or_else(closed_error)?.resume();
-        self.shared.blocking.run(read).await
+        self.shared.storage.run(|storage| storage?.resume()).await
     }
 
     /// Writes the buffered records if possible, stops the writer task and releases the storage.
@@ -264,7 +287,7 @@ impl Trail {
             // If the task panicked, the panic has already been reported.
             let _ = task.await;
         }
-        *lock(&self.shared.storage) = None;
+        self.shared.storage.close().await;
     }
 }
 
@@ -274,10 +297,6 @@ impl Drop for Trail {
             task.abort();
         }
     }
-}
-
-fn closed_error() -> io::Error {
-    io::Error::other("the audit trail was closed")
 }
 
 /// Escapes the characters that a terminal would interpret or hide, which callers can put in names. The lines still
@@ -322,15 +341,8 @@ async fn run_writer(shared: Arc<Shared>) {
         }
 
         let lines = mem::replace(&mut lock(&shared.buffer).bytes, mem::take(&mut spare));
-        let storage = shared.storage.clone();
-        let write = move || {
-            let result = match &mut *lock(&storage) {
-                Some(storage) => storage.append(&lines),
-                None => Err(closed_error()),
-            };
-            (result, lines)
-        };
-        let (result, lines) = shared.blocking.run(write).await;
+        let written = shared.storage.run(move |storage| (storage.and_then(|storage| storage.append(&lines)), lines));
+        let (result, lines) = written.await;
 
         match result {
             Ok(()) => {
@@ -381,6 +393,8 @@ async fn run_writer(shared: Arc<Shared>) {
 mod tests {
     use std::fs;
 
+    use keyrum_runtime::Blocking;
+
     use super::*;
     use crate::file::{Rotation, TrailFile};
 
@@ -398,7 +412,7 @@ mod tests {
     fn start(dir: &std::path::Path, required: bool) -> Trail {
         let sync = false;
         let file = TrailFile::open(dir, "n", ONE_LINE, sync).unwrap();
-        Trail::start(Box::new(file), required, Blocking::Threads)
+        Trail::start(SharedStorage::new(Box::new(file), Box::new(|| ()), Blocking::Threads), required)
     }
 
     /// Catches three bugs with required records: a response before its record is in the file, a request that is
@@ -462,5 +476,40 @@ mod tests {
         let buffer = lock(&trail.shared.buffer);
         assert!(buffer.bytes.len() <= BUFFERED_BYTES_MAX + line.len());
         assert!(buffer.dropped > 0);
+    }
+
+    /// Catches a hung audit file that leaves the node ready while requests wait for it, one that makes it unready while
+    /// requests are still served, and records that the hang loses.
+    #[tokio::test(start_paused = true)]
+    async fn a_hung_write_is_an_error_once_it_holds_up_requests() {
+        for required in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let sync = false;
+            let file = TrailFile::open(dir.path(), "n", Rotation::default(), sync).unwrap();
+            // Every operation blocks until `release` is dropped.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let (released, has_begun) = (Mutex::new(released), Arc::new(Notify::new()));
+            let begun = has_begun.clone();
+            let wait_if_hung = Box::new(move || {
+                begun.notify_one();
+                let _ = lock(&released).recv();
+            });
+            let trail = Trail::start(SharedStorage::new(Box::new(file), wait_if_hung, Blocking::Threads), required);
+            let add = |line: &[u8]| assert!(trail.try_buffer(line).is_some());
+
+            add(b"1\n");
+            has_begun.notified().await;
+            assert_eq!((trail.error_message(), trail.check_writable()), (None, Ok(())));
+            tokio::time::advance(HUNG_AFTER).await;
+            assert_eq!(trail.error_message().is_some(), required);
+            assert_eq!(trail.check_writable().is_err(), required);
+            add(&vec![b'\n'; BUFFERED_BYTES_MAX]);
+            assert!(trail.error_message().unwrap().contains("has waited more than 10 s"));
+
+            drop(release);
+            assert!(trail.write_and_wait(b"2\n").await);
+            assert_eq!((trail.error_message(), trail.check_writable()), (None, Ok(())));
+            assert_eq!(fs::read(dir.path().join("n.jsonl")).unwrap().len(), BUFFERED_BYTES_MAX + 4);
+        }
     }
 }

@@ -26,6 +26,7 @@ use crate::data::DataDir;
 use crate::topology::{Credentials, HISTORY_BYTES_MAX, History, Topology};
 
 mod blueprint;
+mod disk_usage;
 mod error;
 mod listeners;
 mod metrics;
@@ -238,7 +239,7 @@ impl RunningNode {
         }
         // The node rejects requests from here on, until the `admission` task finds that its Region can authorize them.
         let admission = service.identities().start_admission();
-        let audit = start_audit(&world, blueprint.audit, &service, &cluster_id).await;
+        let audit = start_audit(&world, blueprint.audit, &storage, &service, &cluster_id).await;
         let audit = or_shut_down(&group, audit).await?;
 
         // Build the handlers of the KMS API and the admin API, and open their listeners.
@@ -332,6 +333,7 @@ impl RunningNode {
         drop((self.api, self.admin));
         self.tasks.iter().for_each(JoinHandle::abort);
         let group = self.service.group();
+        self.storage.release_hung_disk();
         group.crash().await;
         if let Some(audit) = &self.audit {
             audit.stop().await;
@@ -341,6 +343,7 @@ impl RunningNode {
     /// Stops accepting KMS requests, finishes those in flight, and commits the keys' last-use times to the log.
     pub async fn drain(self) -> DrainedNode {
         let started_at = Instant::now();
+        self.storage.release_hung_disk();
         self.api.stop().await;
         self.tasks.iter().for_each(JoinHandle::abort);
         let deadline = (started_at + STOP_WAIT).max(Instant::now() + LAST_USE_COMMIT_WAIT_MIN);
@@ -365,13 +368,16 @@ impl RunningNode {
 async fn start_audit(
     world: &World,
     target: Option<AuditTarget>,
+    storage: &Storage,
     service: &Service,
     cluster_id: &str,
 ) -> Result<Option<Audit>, NodeError> {
     let Some(target) = target else {
         return Ok(None);
     };
-    let audit = Audit::start(world, target, service.clone(), cluster_id).await?;
+    let disk = storage.disk.clone();
+    let wait_if_hung = Box::new(move || disk.wait_if_hung());
+    let audit = Audit::start(world, target, wait_if_hung, service.clone(), cluster_id).await?;
     Ok(Some(audit))
 }
 

@@ -104,11 +104,11 @@ impl fmt::Debug for MockKeyStores {
 
 impl MockKeyStores {
     /// Starts the mock proxy and the mock HSMs for the nodes of this process. Their keys and faults are stored in the
-    /// data directory, so several processes can share them.
+    /// data directory, so several processes can share them. Blocks, so call it before the nodes start.
     pub async fn start(world: &World, data_dir: &Path) -> io::Result<Self> {
         let [proxy, main_hsm, unrelated_hsm] = Self::open(world, data_dir)?;
         let ca_certificate = proxy.certificate(&[MOCK_PROXY_HOST.to_owned()])?;
-        let credential = std::fs::read(proxy_dir(data_dir).join("credential.json"))?;
+        let credential = read_proxy_credential(data_dir)?;
         let cluster_config = |mock: MockKeyStore, requires_anchor: bool| {
             let anchor = mock.trust_anchor()?;
             Ok::<_, io::Error>(HsmClusterConfig {
@@ -182,6 +182,10 @@ impl MockKeyStores {
 
 fn proxy_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("key-stores/proxy")
+}
+
+fn read_proxy_credential(data_dir: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(proxy_dir(data_dir).join("credential.json"))
 }
 
 fn cluster_dir(data_dir: &Path) -> PathBuf {

@@ -1,6 +1,5 @@
 //! Collects the metrics that a node serves at `/metrics`.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use keyrum_audit::Audit;
@@ -12,6 +11,7 @@ use keyrum_server::http::Tls;
 use keyrum_server::{DiskMetrics, NodeMetrics, NodeMetricsSource};
 use keyrum_service::Service;
 
+use super::disk_usage::DiskUsage;
 use super::storage::Storage;
 
 /// A handle that reads a node's metrics and status. It remains usable while the node stops.
@@ -63,10 +63,8 @@ impl NodeMetricsSource for NodeInstruments {
 
 impl Storage {
     async fn disk_metrics(&self) -> DiskMetrics {
-        let path = self.path.clone();
-        let sizes = move || ["log", "history", "snapshots"].map(|name| directory_bytes(&path.join(name)));
-        let [log_bytes, history_bytes, snapshots_bytes] = self.blocking.run(sizes).await;
-        let space = self.space().await;
+        let usage = self.usage.measure(self.blocking, self.disk.clone(), self.path.clone()).await;
+        let DiskUsage { log_bytes, history_bytes, snapshots_bytes, space } = usage;
         DiskMetrics {
             free_bytes: space.map(|space| space.free_bytes),
             total_bytes: space.map(|space| space.total_bytes),
@@ -76,11 +74,4 @@ impl Storage {
             syncs: self.syncs.clone(),
         }
     }
-}
-
-/// Returns the total size of the files in a directory, in bytes. A file that is deleted meanwhile counts as empty.
-fn directory_bytes(dir: &Path) -> u64 {
-    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let lengths = files.filter_map(|file| Some(file.metadata().ok()?.len()));
-    lengths.sum()
 }

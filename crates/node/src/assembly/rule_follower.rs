@@ -48,10 +48,11 @@ impl RuleFollower {
     pub(super) fn into_route(self: Arc<Self>, service: Service) -> HostRouteHandler {
         Box::new(move |_| {
             let (follower, service) = (self.clone(), service.clone());
-            Box::pin(async move {
+            // The rules are files.
+            Box::pin(self.world.blocking.poll_in_place(async move {
                 follower.apply(&service).await;
                 Ok(json!({}))
-            })
+            }))
         })
     }
 

@@ -9,10 +9,11 @@ use keyrum_peers::NodeName;
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::SyncHistogram;
-use keyrum_store::{Disk, DiskSpace, FailingDisk, RealDisk, TimedDisk};
+use keyrum_store::{Disk, FailingDisk, RealDisk, TimedDisk};
 use tokio::time::sleep;
 
 use super::NodeError;
+use super::disk_usage::DiskUsageMeter;
 use super::rule_follower::RuleFollower;
 use crate::data::DataDir;
 use crate::fault_rules::FaultRules;
@@ -32,6 +33,7 @@ pub struct Storage {
     pub(super) rule_follower: Option<Arc<RuleFollower>>,
     pub(super) blocking: Blocking,
     pub(super) syncs: SyncHistogram,
+    pub(super) usage: Arc<DiskUsageMeter>,
 }
 
 impl Storage {
@@ -54,18 +56,35 @@ impl Storage {
         let syncs = SyncHistogram::default();
         let histogram = syncs.clone();
         let disk = TimedDisk::wrap(disk, Arc::new(move |duration| histogram.observe(duration)));
-        Arc::new(Self { syncs, disk, path: data_dir.store(name), faults, rule_follower, blocking: world.blocking })
+        Arc::new(Self {
+            syncs,
+            disk,
+            path: data_dir.store(name),
+            faults,
+            rule_follower,
+            blocking: world.blocking,
+            usage: Arc::default(),
+        })
     }
 
     /// Returns the storage of a node on a simulated disk, which injects its own faults.
     pub fn simulated(disk: Arc<dyn Disk>, path: PathBuf, blocking: Blocking) -> Arc<Self> {
-        Arc::new(Self { disk, path, faults: None, rule_follower: None, blocking, syncs: SyncHistogram::default() })
+        Arc::new(Self {
+            disk,
+            path,
+            faults: None,
+            rule_follower: None,
+            blocking,
+            syncs: SyncHistogram::default(),
+            usage: Arc::default(),
+        })
     }
 
-    /// Returns the size and free space of the node's file system.
-    pub(super) async fn space(&self) -> Option<DiskSpace> {
-        let (disk, path) = (self.disk.clone(), self.path.clone());
-        self.blocking.run(move || disk.space(&path)).await
+    /// Clears an injected fault that hangs the disk, which would keep the node from stopping.
+    pub(super) fn release_hung_disk(&self) {
+        if let Some(faults) = &self.faults {
+            faults.release_hung_disk();
+        }
     }
 
     /// Reports the free space to the Raft group periodically, so that a node with a full disk becomes unready before a
