@@ -6,6 +6,7 @@ mod commands;
 #[cfg(target_os = "linux")]
 mod core_dumps;
 mod disks;
+mod hung_io;
 mod in_process;
 mod links;
 mod regions;

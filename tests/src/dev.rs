@@ -59,9 +59,14 @@ impl Dev {
     /// Starts `keyrum dev` with debug logging to `/dev/full`, so that every write to standard error fails as on a full
     /// disk.
     pub async fn start_with_full_log(args: &[&str]) -> Self {
+        Self::start_with_debug_log(Path::new("/dev/full"), &[], args).await
+    }
+
+    /// Starts `keyrum dev` with debug logging to the file `log`, and with additional environment variables.
+    pub async fn start_with_debug_log(log: &Path, envs: &[(String, String)], args: &[&str]) -> Self {
         let mut shell = Command::new("sh");
-        shell.args(["-c", r#"exec "$@" 2>/dev/full"#, "sh"]);
-        shell.arg(binary::keyrum()).env("KEYRUM_LOG", "debug");
+        shell.args(["-c", r#"exec "$@" 2>"$0""#]).arg(log);
+        shell.arg(binary::keyrum()).env("KEYRUM_LOG", "debug").envs(envs.iter().cloned());
         Self::launch(shell, args).await
     }
 

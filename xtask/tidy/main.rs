@@ -1,6 +1,7 @@
 //! Repository checks that the compiler cannot make: dependencies between crates, import cycles, licenses, links in the
 //! documentation, and source conventions.
 
+mod blocking_io;
 mod conventions;
 mod dependencies;
 mod experiments;

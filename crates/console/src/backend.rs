@@ -91,7 +91,7 @@ impl Backend {
 
     /// Responds to a `GET` of a view.
     pub(crate) fn handle_get<'a>(&'a self, view: &'a str, query: Query) -> BoxFuture<'a, HookResponse> {
-        Box::pin(async move { respond(self.view(view, &query).await) })
+        Box::pin(self.world.blocking.poll_in_place(async move { respond(self.view(view, &query).await) }))
     }
 
     /// Responds to a `POST` of an action.

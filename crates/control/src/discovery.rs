@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{CancelFlag, DataDir};
 use keyrum_peers::{NodeName, OperatorConnector, TlsCredentialsError, certs};
-use keyrum_runtime::World;
+use keyrum_runtime::{Blocking, World};
 use keyrum_types::Region;
 
 use crate::ControlError;
@@ -135,21 +135,25 @@ impl RunningCluster {
 
     /// Finds the cluster of a data directory, in any run mode.
     pub async fn find(directory: &Path) -> Result<Self, ControlError> {
-        let not_running = match Self::supervised(directory) {
+        let root = directory.to_owned();
+        let not_running = match Blocking::Threads.run(move || Self::supervised(&root)).await {
             Ok(cluster) => return Ok(cluster),
             Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
             Err(error) => error,
         };
-        let Ok(data_dir) = DataDir::read(directory) else {
+
+        let root = directory.to_owned();
+        let read = move || {
+            let data_dir = DataDir::read(&root).ok()?;
+            Some((Self::standalone(&data_dir), data_dir.record().is_multi_host()))
+        };
+        let Some((cluster, is_multi_host)) = Blocking::Threads.run(read).await else {
             return Err(not_running.into());
         };
-        let cluster = Self::standalone(&data_dir)?;
+
         // In a multi-host cluster, the nodes of this host may all be down while the cluster is running.
-        if data_dir.record().is_multi_host() || cluster.is_any_node_running().await {
-            Ok(cluster)
-        } else {
-            Err(not_running.into())
-        }
+        let cluster = cluster?;
+        if is_multi_host || cluster.is_any_node_running().await { Ok(cluster) } else { Err(not_running.into()) }
     }
 
     /// Returns the standalone nodes that a data directory records, whether or not they run.

@@ -26,7 +26,7 @@ pub fn respond(result: JsonResult) -> HookResponse {
 /// Runs `work` in a separate task and returns its response, so that a client that disconnects cannot leave an operation
 /// half done.
 pub fn respond_detached(work: impl Future<Output = HookResponse> + Send + 'static) -> BoxFuture<'static, HookResponse> {
-    let task = keyrum_runtime::spawn(work);
+    let task = keyrum_runtime::spawn_in_place(work);
     Box::pin(async move {
         let aborted = |error| respond(Err(HttpError(500, format!("the request was aborted: {error}"))));
         task.await.unwrap_or_else(aborted)

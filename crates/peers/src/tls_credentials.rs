@@ -90,7 +90,10 @@ pub struct TlsCredentials {
     removed: ArcSwap<RemovedNodes>,
     /// Incremented whenever new credentials are loaded, so that connections learn that theirs are outdated.
     changes: watch::Sender<u64>,
+    /// Async threads take this lock, so it must not be held while files are read.
     reload: Mutex<ReloadState>,
+    /// Held during a reload, so that older contents cannot replace newer ones.
+    reload_turn: Mutex<()>,
 }
 
 /// The paths of a certificate, its key and the trusted CAs, with the name that the certificate must have.
@@ -155,6 +158,7 @@ impl TlsCredentials {
             removed: ArcSwap::default(),
             changes: watch::Sender::new(0),
             reload: Mutex::new(ReloadState { stamps, problem, previous: Vec::new() }),
+            reload_turn: Mutex::default(),
         })
     }
 
@@ -188,9 +192,8 @@ impl TlsCredentials {
     /// within one tick of the file system's clock, and a certificate may become valid.
     fn is_stale(&self) -> bool {
         let stamps = self.files.stamps();
-        // A reload holds the lock while it reads the files. Do not wait for it, and report the files as stale instead.
-        let state = self.reload.try_lock();
-        !state.is_ok_and(|state| stamps == state.stamps && state.problem.is_none())
+        let state = lock(&self.reload);
+        stamps != state.stamps || state.problem.is_some()
     }
 
     /// Reloads the files if they have changed. If their contents are unusable, the previous credentials stay in use.
@@ -200,14 +203,16 @@ impl TlsCredentials {
             return;
         }
 
-        let mut state = lock(&self.reload);
-        state.stamps = self.files.stamps();
+        let _turn = lock(&self.reload_turn);
+        let stamps = self.files.stamps();
         let read = self.files.read_with_time(time_provider(&self.clock)).map_err(|error| error.to_string());
         let checked = read.and_then(|loaded| {
             loaded.check(&self.files.name, self.clock.now())?;
             Ok(loaded)
         });
 
+        let mut state = lock(&self.reload);
+        state.stamps = stamps;
         match checked {
             Ok(loaded) => {
                 state.problem = None;

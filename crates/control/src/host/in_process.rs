@@ -24,7 +24,7 @@ use keyrum_node::assembly::{DrainedNode, NodeError, NodeInstruments, RunningNode
 use keyrum_node::data::{DataDir, DataError};
 use keyrum_node::topology::Topology;
 use keyrum_peers::NodeName;
-use keyrum_runtime::{BoxFuture, World, lock, spawn};
+use keyrum_runtime::{BoxFuture, World, lock, spawn, spawn_in_place};
 use keyrum_server::{NodeMetrics, NodeMetricsSource};
 use keyrum_service::Service;
 use keyrum_terminal::output;
@@ -334,7 +334,7 @@ impl NodeInstance {
             ));
 
             // Restart from a separate task, because stopping the node aborts this one.
-            spawn(async move {
+            spawn_in_place(async move {
                 loop {
                     storage.wait_for_free_space().await;
                     let Some(instance) = instance.upgrade() else {

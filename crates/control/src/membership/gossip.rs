@@ -67,14 +67,13 @@ pub async fn refresh(root: &Path) -> Result<(), DataError> {
 /// Returns clients for the nodes on other hosts, or `None` for a single-host cluster or an unreadable data directory.
 async fn remote_nodes(world: &World, root: &Path) -> Option<Vec<AdminClient>> {
     let root = root.to_owned();
-    let read = move || DataDir::read(&root).ok();
-    let data_dir = world.blocking.run(read).await?;
-    if !data_dir.record().is_multi_host() {
-        return None;
-    }
-    let mut nodes = data_dir.nodes();
-    nodes.retain(|node| !data_dir.is_own(node));
-    let cluster = RunningCluster::standalone(&data_dir).ok()?;
+    let read = move || {
+        let data_dir = DataDir::read(&root).ok().filter(|data_dir| data_dir.record().is_multi_host())?;
+        let mut nodes = data_dir.nodes();
+        nodes.retain(|node| !data_dir.is_own(node));
+        Some((RunningCluster::standalone(&data_dir).ok()?, nodes))
+    };
+    let (cluster, nodes) = world.blocking.run(read).await?;
     let admin = |node| cluster.admin(world, node);
     Some(nodes.iter().filter_map(admin).collect())
 }

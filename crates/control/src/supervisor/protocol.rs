@@ -338,7 +338,7 @@ impl ControlSocket {
             let handler = handler.clone();
             let stopped = stopped.clone();
             // Errors are ignored, because a caller may disconnect early.
-            keyrum_runtime::spawn(async move { respond(stream, handler, &stopped).await.ok() });
+            keyrum_runtime::spawn_in_place(async move { respond(stream, handler, &stopped).await.ok() });
         }
     }
 }

@@ -222,7 +222,7 @@ impl Supervisor {
                 unnotified.push(format!("{node} ({reason})"));
                 let this = self.clone();
                 let new_regions = new_regions.clone();
-                keyrum_runtime::spawn(async move { this.notify_when_reachable(&node, &new_regions).await });
+                keyrum_runtime::spawn_in_place(async move { this.notify_when_reachable(&node, &new_regions).await });
             }
         }
         Ok(unnotified)

@@ -251,7 +251,7 @@ impl Supervisor {
 
         let supervisor = Arc::downgrade(self);
         let slot = Arc::downgrade(&slot);
-        keyrum_runtime::spawn(async move {
+        keyrum_runtime::spawn_in_place(async move {
             tokio::time::sleep(Duration::from_millis(for_ms)).await;
             let (Some(supervisor), Some(slot)) = (supervisor.upgrade(), slot.upgrade()) else {
                 return;

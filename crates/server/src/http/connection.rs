@@ -336,7 +336,7 @@ async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Re
     let is_remote_proxy = hello.server_name().is_some_and(|name| name.ends_with(NODE_NAME_SUFFIX));
     let config = match (remote_proxies.filter(|_| is_remote_proxy), tls) {
         (Some(credentials), _) => credentials.for_operators()?,
-        (None, Some(tls)) => tls.current()?,
+        (None, Some(tls)) => tls.current(shared.blocking).await?,
         (None, None) => {
             return Err(io::Error::other("TLS is not enabled for clients on this port"));
         }

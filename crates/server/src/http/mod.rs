@@ -39,7 +39,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_peers::TlsCredentials;
-use keyrum_runtime::{BoxFuture, Listener, World, spawn};
+use keyrum_runtime::{Blocking, BoxFuture, Listener, World, spawn};
 use keyrum_types::{Clock, Entropy, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -194,6 +194,7 @@ struct Shared {
     browser_policy: browser::BrowserPolicy,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
+    blocking: Blocking,
     dates: date_header::DateCache,
     for_operators: bool,
     admission: admission::Admission,
@@ -255,6 +256,7 @@ impl Server {
             browser_policy: browser::BrowserPolicy::new(origins, for_operators),
             clock: world.clock.clone(),
             entropy: world.entropy.clone(),
+            blocking: world.blocking,
             dates: date_header::DateCache::new(world.clock.clone()),
             for_operators,
             _alive: alive,

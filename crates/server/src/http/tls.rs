@@ -13,16 +13,19 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use keyrum_peers::TlsCredentials;
 use keyrum_peers::certs::Certificate;
-use keyrum_runtime::{FileStamps, lock};
+use keyrum_runtime::{Blocking, FileStamps, lock};
 use keyrum_types::text;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use zeroize::Zeroizing;
 
 /// The minimum time between two checks of the files. Only a new connection triggers a check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the connection that triggers a check waits for it, before it uses the previous certificate.
+const CHECK_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The HTTP versions that are offered through ALPN, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -72,15 +75,16 @@ struct CertificateFiles {
     config: ArcSwap<ServerConfig>,
     /// The certificate's expiry time in seconds since 1970, or 0 if it cannot be parsed.
     expires_at: AtomicU64,
-    last_check: Mutex<FileCheck>,
+    /// Locked while the files are being checked.
+    last_check: Arc<tokio::sync::Mutex<FileCheck>>,
+    /// Why the files could not be used, if the last reload failed.
+    error: Mutex<Option<TlsError>>,
 }
 
-/// The result of the last check of the files, and the earliest time for the next one.
+/// The files' metadata at the last check, and the earliest time for the next one.
 struct FileCheck {
     next_check: Instant,
     stamps: FileStamps,
-    /// Why the files could not be used, if loading failed.
-    error: Option<TlsError>,
 }
 
 impl Tls {
@@ -93,7 +97,8 @@ impl Tls {
             key: key.to_owned(),
             config: ArcSwap::from_pointee(config),
             expires_at: expires_at.into(),
-            last_check: Mutex::new(FileCheck { next_check: Instant::now() + CHECK_INTERVAL, stamps, error: None }),
+            last_check: Arc::new(FileCheck { next_check: Instant::now() + CHECK_INTERVAL, stamps }.into()),
+            error: Mutex::default(),
         }))))
     }
 
@@ -123,17 +128,18 @@ impl Tls {
 
     /// Returns the configuration for a new connection, after reloading the files if a check is due. While the files are
     /// unusable, the previous certificate stays in use.
-    pub(super) fn current(&self) -> io::Result<Arc<ServerConfig>> {
+    pub(super) async fn current(&self, blocking: Blocking) -> io::Result<Arc<ServerConfig>> {
         let files = match &self.source {
             CertificateSource::Files(files) => files,
             CertificateSource::Operators(credentials) => return credentials.for_operators(),
         };
         // Only one connection checks the files. The others do not wait for its disk I/O.
-        if let Ok(mut check) = files.last_check.try_lock()
+        if let Ok(mut check) = files.last_check.clone().try_lock_owned()
             && Instant::now() >= check.next_check
         {
             check.next_check = Instant::now() + CHECK_INTERVAL;
-            files.reload_if_changed(&mut check);
+            let files = files.clone();
+            let _ = timeout(CHECK_WAIT_MAX, blocking.run(move || files.reload_if_changed(&mut check))).await;
         }
         Ok(files.config.load_full())
     }
@@ -152,7 +158,7 @@ impl Tls {
     /// Returns why the current files could not be loaded, if the last reload failed.
     pub fn reload_error(&self) -> Option<TlsError> {
         match &self.source {
-            CertificateSource::Files(files) => lock(&files.last_check).error.clone(),
+            CertificateSource::Files(files) => lock(&files.error).clone(),
             CertificateSource::Operators(_) => None,
         }
     }
@@ -162,7 +168,7 @@ impl CertificateFiles {
     fn reload_if_changed(&self, check: &mut FileCheck) {
         let stamps = FileStamps::of([&self.certificate, &self.key]);
         // Always retry after a failure, because a file can change without a visible change to its modification time.
-        if stamps == check.stamps && check.error.is_none() {
+        if stamps == check.stamps && lock(&self.error).is_none() {
             return;
         }
 
@@ -171,17 +177,17 @@ impl CertificateFiles {
             Ok((config, expires_at)) => {
                 self.config.store(Arc::new(config));
                 self.expires_at.store(expires_at, Ordering::Relaxed);
-                check.error = None;
+                *lock(&self.error) = None;
                 tracing::info!(certificate = %self.certificate.display(), "the API's new TLS certificate is in use");
             }
             Err(error) => {
-                if check.error.as_ref() != Some(&error) {
+                if lock(&self.error).as_ref() != Some(&error) {
                     tracing::warn!(
                         "the API's new TLS certificate cannot be used, so the previous one stays in use: {error}; \
                          install a valid certificate and its key (no restart is needed)"
                     );
                 }
-                check.error = Some(error);
+                *lock(&self.error) = Some(error);
             }
         }
     }

@@ -144,7 +144,8 @@ impl HsmConnection {
             return Ok(open);
         }
 
-        let (stream, process) = self.hsm.connect().map_err(unreachable_error)?;
+        // Starting a helper process waits until its binary has been loaded.
+        let (stream, process) = self.world.blocking.in_place(|| self.hsm.connect()).map_err(unreachable_error)?;
         let executor = TokioExecutor::new();
         let (mut sender, connection) = handshake(executor, TokioIo::new(stream)).await.map_err(transport_error)?;
         self.world.tasks.spawn_serving(async move {

@@ -138,7 +138,10 @@ impl MockKeyStore {
 
     /// Handles a request, subject to the active faults. Returns `None` to close the connection without a response.
     async fn handle_request(&self, session: &Session, path: &str, body: &[u8]) -> Option<Reply> {
-        let active = self.faults().and_then(|mut faults| {
+        // The mock shares its threads with nodes, so it must not block them on its files.
+        let blocking = self.0.world.blocking;
+        let active = blocking.in_place(|| -> io::Result<_> {
+            let mut faults = self.faults()?;
             let drops_response = self.apply_numbered_faults(path, session.is_hsm, &mut faults)?;
             Ok((faults, drops_response))
         });
@@ -162,7 +165,7 @@ impl MockKeyStore {
             return Some(Err(ProxyError::KeyNotFound.into()));
         }
 
-        let reply = faults.apply(|| respond(session, path, body));
+        let reply = blocking.in_place(|| faults.apply(|| respond(session, path, body)));
         (!drops_response).then_some(reply)
     }
 }

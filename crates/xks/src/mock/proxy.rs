@@ -168,7 +168,7 @@ impl Handler for ProxyHandler {
             let message = format!("the path must start with {}", self.path);
             return Some(Err(Rejection::new(ProxyError::InvalidUriPath, message)));
         };
-        if let Err(rejection) = self.authenticate(&request) {
+        if let Err(rejection) = mock.0.world.blocking.in_place(|| self.authenticate(&request)) {
             return Some(Err(rejection));
         }
 
