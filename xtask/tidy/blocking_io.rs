@@ -42,8 +42,8 @@ const FILE_MODULES: &[&str] = &[
     "xks/src/mock/storage.rs",
 ];
 
-/// The files below `crates` that may name the process's output.
-const OUTPUT_MODULES: &[&str] = &["runtime/src/stdio.rs", "runtime/src/descriptors.rs"];
+/// The file below `crates` that writes the process's output.
+const OUTPUT_MODULE: &str = "runtime/src/stdio.rs";
 
 /// Returns the path below `crates` and the code, without tests, of each source file of the node's crates.
 fn node_sources() -> Vec<(String, String)> {
@@ -97,7 +97,7 @@ fn only_blocking_code_uses_files() {
 /// Catches output that a stalled reader could block.
 #[test]
 fn output_goes_through_the_queue() {
-    for (path, code) in node_sources().iter().filter(|(path, _)| !OUTPUT_MODULES.contains(&path.as_str())) {
+    for (path, code) in node_sources().iter().filter(|(path, _)| path != OUTPUT_MODULE) {
         let call = repository::code_lines(code).find(|line| has_call(line, OUTPUT_CALLS));
         assert_eq!(call, None, "{path} must use `tracing` or `keyrum_terminal::output`");
     }

@@ -411,7 +411,8 @@ impl AdminClient {
             AdminAuth::Certificate(_) => None,
             AdminAuth::Token(token) => Some(token.clone()),
             AdminAuth::TokenFile(file) => {
-                let read = std::fs::read_to_string(file);
+                let path = file.clone();
+                let read = self.world.blocking.run(move || std::fs::read_to_string(path)).await;
                 Some(read.map_err(|cause| AdminError::TokenUnreadable { file: file.clone(), cause })?)
             }
         };

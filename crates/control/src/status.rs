@@ -131,7 +131,11 @@ async fn report_node(
             Some(format!("another process (PID {responding_pid}) responds on this node's ports; stop that process"));
     }
 
-    if is_running && status.is_none() && !cluster.is_multi_host() && !addresses.data.is_dir() {
+    if is_running
+        && status.is_none()
+        && !cluster.is_multi_host()
+        && !world.blocking.in_place(|| addresses.data.is_dir())
+    {
         problem = Some(format!(
             "the node's directory {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID",
             addresses.data.display()

@@ -21,6 +21,7 @@ mod watch;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyrum_runtime::stdio::{self, LogWriter};
 use keyrum_runtime::{Tasks, World, background_threads, serving_threads};
@@ -71,12 +72,21 @@ fn main() -> ExitCode {
     }
 }
 
+/// Whether the subcommand has finished, and its async runtimes are being shut down.
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
+
 /// Makes a panic end the process. Otherwise it would end only one task, and a node would keep serving without it.
 ///
 /// `panic = "abort"` does the same, but Cargo builds tests with unwinding, so they could not reuse this build.
 fn abort_on_panic() {
     let print_message = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        // A task that blocks in place can outlast its runtime, and then panics at its next timer. Stop only its thread,
+        // so that the process keeps its exit code.
+        while IS_EXITING.load(Ordering::SeqCst) && std::thread::current().name() != Some("main") {
+            std::thread::park();
+        }
+
         // The default hook would wait forever for a stalled reader of standard error.
         if stdio::has_queues() {
             stdio::write_last_message(&describe_panic(panic));
@@ -201,6 +211,7 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
 
     // Do not wait for blocking work that may still be running, such as a flush. The stores have already been closed
     // cleanly.
+    IS_EXITING.store(true, Ordering::SeqCst);
     for runtime in background.into_iter().chain([runtime]) {
         runtime.shutdown_background();
     }

@@ -26,10 +26,11 @@ fn reserve(limit: usize) -> usize {
 /// Returns whether only the reserve is left, so that no further descriptor may be opened for a client.
 pub fn are_scarce() -> bool {
     let limit = limit();
-    // POSIX assigns the lowest free number, so all descriptors below it are in use.
-    match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0) {
+    // POSIX assigns the lowest free number, so all descriptors below it are in use. The probe is a socket, because
+    // closing a copy of a file's descriptor can wait for its disk.
+    match std::os::unix::net::UnixDatagram::unbound() {
         Ok(lowest) => usize::try_from(lowest.as_raw_fd()).is_ok_and(|used| used >= limit - reserve(limit)),
-        Err(error) => error == rustix::io::Errno::MFILE,
+        Err(error) => rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::MFILE),
     }
 }
 
