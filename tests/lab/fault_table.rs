@@ -74,7 +74,12 @@ fn run_lab_column(mode: ExecutionMode, arguments: &[&str], others: &[Example]) {
         let example = (row.words, row.kind);
         let is_lasting = matches!(
             row.kind,
-            FaultKind::BitFlip | FaultKind::OldDisk | FaultKind::LostDisk | FaultKind::CertificatesEnd
+            FaultKind::BitFlip
+                | FaultKind::OldDisk
+                | FaultKind::LostDisk
+                | FaultKind::FilesDeleted
+                | FaultKind::BitRot
+                | FaultKind::CertificatesEnd
         );
         match row.lab_error(mode) {
             Some(reason) => assert_rejected(&run(&[example]), &reason),

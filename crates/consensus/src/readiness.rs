@@ -222,6 +222,10 @@ impl Group {
             return Some(full);
         }
 
+        if let Some(damaged) = inner.shared.snapshot_damage.not_ready_reason() {
+            return Some(damaged);
+        }
+
         let diverged = || Some(Cause::Diverged.because(inner.proposer.suspension()?));
         contact_failure
             .or_else(|| skew::not_ready_reason(monitor.clock_skew_ms()))

@@ -6,6 +6,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod compaction;
+pub(crate) mod repair;
 pub(crate) mod transfer;
 pub(crate) mod transfer_tracker;
 
@@ -13,10 +14,10 @@ use std::io;
 use std::sync::Arc;
 
 use keyrum_peers::codec;
-use keyrum_runtime::Blocking;
+use keyrum_runtime::{Blocking, lock};
 use keyrum_state::codec::{StateDecoder, encode_state};
 use keyrum_state::{Digest, State};
-use keyrum_store::{SnapshotReader, Store};
+use keyrum_store::{SnapshotReader, Store, StoreError};
 use openraft::storage::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 
@@ -48,33 +49,32 @@ pub(crate) fn read_state(reader: &mut SnapshotReader) -> Result<State, io::Error
 /// The source of a snapshot's data.
 pub(crate) enum SnapshotSource {
     /// This node's latest snapshot file, which is read when the snapshot is sent.
-    Stored(Store),
+    Stored(StoredSnapshot),
     /// The state that was decoded as it arrived from a peer.
     Received(Box<State>),
 }
 
-impl SnapshotSource {
-    /// Opens the latest snapshot file, and returns its header and reader. It may be newer than the snapshot that
-    /// openraft requested.
-    pub(crate) async fn open(&self, blocking: Blocking) -> Result<(SnapshotHeader, SnapshotReader), io::Error> {
-        let Self::Stored(store) = self else {
-            return Err(io::Error::other("a received snapshot can only be installed, not sent"));
-        };
-        let latest = open_latest(store.clone(), blocking).await?;
-        latest.ok_or_else(|| io::Error::other("the snapshot no longer exists"))
-    }
+/// A node's latest snapshot file. If it cannot be read, the `repair` module has it replaced.
+pub(crate) struct StoredSnapshot {
+    pub(crate) store: Store,
+    pub(crate) shared: Arc<SharedState>,
 }
 
-/// Opens a store's latest snapshot file, if it has one, and returns its header and reader.
-pub(crate) async fn open_latest(
-    store: Store,
-    blocking: Blocking,
-) -> Result<Option<(SnapshotHeader, SnapshotReader)>, io::Error> {
-    let latest = blocking.run(move || store.latest_snapshot()).await;
-    let Some(reader) = latest.map_err(io::Error::other)? else {
-        return Ok(None);
-    };
-    Ok(Some((codec::decode(reader.meta())?, reader)))
+impl StoredSnapshot {
+    /// Opens the file, and returns its header and reader. It may be newer than the snapshot that openraft requested.
+    pub(crate) async fn open(&self, blocking: Blocking) -> Result<(SnapshotHeader, SnapshotReader), io::Error> {
+        let store = self.store.clone();
+        let latest = blocking.run(move || store.latest_snapshot()).await;
+        let reader = latest.map_err(|error| self.report_damage(error))?;
+        let reader = reader.ok_or_else(|| io::Error::other("the snapshot no longer exists"))?;
+        Ok((codec::decode(reader.meta())?, reader))
+    }
+
+    /// Reports an error in reading the file, and returns it.
+    pub(crate) fn report_damage(&self, error: StoreError) -> io::Error {
+        self.shared.snapshot_damage.report(&self.store, &error);
+        io::Error::other(error)
+    }
 }
 
 /// Writes a copy of the state to a snapshot file, while the state machine continues to apply entries.
@@ -104,6 +104,7 @@ impl SnapshotBuilder {
             return Ok(());
         }
 
+        let is_repair = self.shared.snapshot_damage.is_reported();
         let write = move || -> Result<(), io::Error> {
             // A cached encoding was verified when it was created.
             let is_cached = encoded.as_ref().is_some_and(|encoded| encoded.get().is_some());
@@ -128,11 +129,19 @@ impl SnapshotBuilder {
                 }
             };
             written.map_err(io::Error::other)?;
+            if is_repair {
+                // If the disk damages this file too, the node stops instead of writing snapshots forever.
+                store.verify_latest_snapshot().map_err(io::Error::other)?;
+            }
             store.remove_old_snapshots(index).map_err(io::Error::other)
         };
         self.blocking.run(write).await?;
 
+        *lock(&self.shared.snapshot_meta) = Some(self.meta.clone());
         self.shared.snapshot_index.send_replace(index);
+        if is_repair {
+            self.shared.snapshot_damage.clear();
+        }
         Ok(())
     }
 }
@@ -143,6 +152,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let received = false;
         self.write(received).await?;
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotSource::Stored(self.store.clone()) })
+        let stored = StoredSnapshot { store: self.store.clone(), shared: self.shared.clone() };
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotSource::Stored(stored) })
     }
 }

@@ -23,7 +23,7 @@ use openraft::{EntryPayload, Membership, OptionalSend};
 
 use crate::history::{EntryContext, encode_history_row};
 use crate::raft::types::{ApplyResult, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::snapshot::{Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, open_latest, read_state};
+use crate::snapshot::{Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, StoredSnapshot, read_state};
 use shared::{LiveState, SharedState};
 
 /// The most entries that are applied before readers and proposers are served. A batch takes about half a millisecond.
@@ -49,6 +49,7 @@ impl StateMachine {
         let mut state = State::new(region.clone());
         let mut last_applied = None;
         let mut membership = StoredMembership::default();
+        let mut snapshot_meta = None;
         if let Some(mut reader) = store.latest_snapshot().map_err(io::Error::other)? {
             let header: SnapshotHeader = codec::decode(reader.meta())?;
             state = read_state(&mut reader)?;
@@ -67,6 +68,7 @@ impl StateMachine {
                 ));
             }
 
+            snapshot_meta = Some(header.meta.clone());
             last_applied = header.meta.last_log_id;
             membership = header.meta.last_membership;
             if header.received {
@@ -76,6 +78,7 @@ impl StateMachine {
         }
 
         let shared = SharedState::new(LiveState { state, last_applied, membership, rewind: None }, node);
+        *lock(&shared.snapshot_meta) = snapshot_meta;
         let machine = Self { shared: shared.clone(), store, blocking, switches };
         Ok((machine, shared))
     }
@@ -298,8 +301,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotSource) -> Result<(), io::Error> {
         let state = match snapshot {
             SnapshotSource::Received(state) => *state,
-            SnapshotSource::Stored(_) => {
-                let (_, mut reader) = snapshot.open(self.blocking).await?;
+            SnapshotSource::Stored(stored) => {
+                let (_, mut reader) = stored.open(self.blocking).await?;
                 self.blocking.run(move || read_state(&mut reader)).await?
             }
         };
@@ -343,10 +346,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let Some((header, _)) = open_latest(self.store.clone(), self.blocking).await? else {
-            return Ok(None);
-        };
-        let snapshot = SnapshotSource::Stored(self.store.clone());
-        Ok(Some(Snapshot { meta: header.meta, snapshot }))
+        let meta = lock(&self.shared.snapshot_meta).clone();
+        let stored = StoredSnapshot { store: self.store.clone(), shared: self.shared.clone() };
+        Ok(meta.map(|meta| Snapshot { meta, snapshot: SnapshotSource::Stored(stored) }))
     }
 }

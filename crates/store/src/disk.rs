@@ -84,6 +84,9 @@ pub trait StoreDir: Send + Sync {
         self.open(name, IfMissing::Create)
     }
 
+    /// Returns whether a file exists. Reads only metadata.
+    fn exists(&self, name: &str) -> io::Result<bool>;
+
     /// Returns the sorted names of the files in a subdirectory.
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>>;
 
@@ -134,6 +137,25 @@ pub trait DiskFile: Send + Sync {
 
     /// Makes the bytes written so far durable.
     fn sync(&self) -> io::Result<()>;
+
+    /// Returns how another program has changed this file, if it has. The file must have the path `name` in the store's
+    /// directory, and the bytes `expected` at `offset`. Those must have been written recently, so that reading them
+    /// does not wait for the disk.
+    fn find_change(&self, name: &str, offset: u64, expected: &[u8]) -> io::Result<Option<FileChange>>;
+}
+
+/// What another program has done to an open file. Writes to the file still succeed, but a restart would not find them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FileChange {
+    /// The path leads to no file.
+    #[error("deleted or moved")]
+    Deleted,
+    /// The path leads to another file.
+    #[error("replaced")]
+    Replaced,
+    /// The file has other contents.
+    #[error("truncated or overwritten")]
+    Overwritten,
 }
 
 /// Reads a whole file.

@@ -4,6 +4,8 @@
 use std::fmt::Display;
 use std::io;
 
+use crate::disk::FileChange;
+
 /// The advice for a data directory whose contents cannot be trusted.
 const REPLACE_NODE_ADVICE: &str = "stop using this node's data directory: move it away and add the node again under a new id, \
     so that it catches up from the other nodes";
@@ -23,6 +25,18 @@ pub enum StoreError {
         row: String,
         /// A description of the problem.
         what: String,
+    },
+    /// Another program has deleted, moved or replaced a file of the open store.
+    #[error(
+        "{file}: {change} while the node was running, so the node acknowledges nothing more. If the file was only \
+         moved, put it back and restart the node. Otherwise, replace the node with `keyrum cluster remove` and \
+         `keyrum cluster add`, or restore a backup if it was its Region's only node"
+    )]
+    Lost {
+        /// The file's path.
+        file: String,
+        /// What happened to the file.
+        change: FileChange,
     },
     /// The disk is full. No acknowledged write was lost.
     #[error(
@@ -111,6 +125,16 @@ impl StoreError {
 
     pub(crate) fn corrupt(file: &str, row: impl Into<String>, what: impl Into<String>) -> Self {
         Self::Corrupt { file: file.to_owned(), row: row.into(), what: what.into() }
+    }
+
+    /// Returns the file and what is wrong with it, without the advice for a node that has to stop.
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Corrupt { file, row, what } => format!("{file}: {row}: {what}"),
+            Self::Lost { file, change } => format!("{file}: {change}"),
+            Self::Io { file, during, message } => format!("{file}: {during} failed ({message})"),
+            other => other.to_string(),
+        }
     }
 
     /// Returns whether the store failed because its files could not grow. Such a store can be reopened once they can.

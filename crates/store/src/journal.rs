@@ -19,6 +19,7 @@ use keyrum_types::LogIndex;
 use crate::StoreError;
 use crate::disk::{DiskFile, StoreDir, read_all};
 use crate::error::IoContext;
+use crate::presence::OpenFile;
 use locator::RowLocator;
 use record::{NewRecord, PAGE_BYTES, Record};
 
@@ -58,6 +59,9 @@ pub(crate) struct Journal {
     offset: u64,
     /// The length of the file, including the preallocated zeros.
     length: u64,
+    /// The header and the offset of the last record that was written. The header is empty if there is none.
+    last_header: Vec<u8>,
+    last_offset: u64,
     buffer: Vec<u8>,
 }
 
@@ -95,6 +99,8 @@ impl Journal {
             next,
             offset: records.len() as u64,
             length: records.len() as u64,
+            last_header: Vec::new(),
+            last_offset: 0,
             buffer: Vec::new(),
         })
     }
@@ -110,6 +116,16 @@ impl Journal {
     /// Returns the size of the segment's records, without the preallocated zeros.
     pub(crate) fn bytes(&self) -> u64 {
         self.offset
+    }
+
+    /// Returns the published segment, which must keep the header of the last record that was written.
+    pub(crate) fn open_file(&self) -> OpenFile {
+        OpenFile {
+            file: self.file.clone(),
+            name: path(self.locator.subdir, self.first),
+            expected: self.last_header.clone(),
+            offset: self.last_offset,
+        }
     }
 
     /// Appends a record, which is durable after `sync`.
@@ -137,6 +153,8 @@ impl Journal {
         if let Some(row) = new_record.rows.first() {
             self.locator.add(row.index, self.first, self.offset, end);
         }
+        self.buffer[..record::HEADER_BYTES].clone_into(&mut self.last_header);
+        self.last_offset = self.offset;
         self.offset = end;
         self.next += 1;
         // Release the memory of an unusually large record.

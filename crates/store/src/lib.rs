@@ -8,6 +8,8 @@
 //!   log. A method that is documented as durable returns only after its sync.
 //! - **Data is never lost silently.** Every record has a format version, a number and a checksum. Recovery
 //!   distinguishes an interrupted final write from corruption, and fails to open a store in which it finds corruption.
+//! - **Nothing is acknowledged into a deleted log.** The store fails once another program has deleted, moved or
+//!   replaced the log's files.
 //! - **An idle store costs nothing.** Within a second of the last write, the `mark` file records that this write was
 //!   acknowledged. After that there are no timers, writes or wake-ups.
 //!
@@ -24,6 +26,7 @@ mod journal;
 mod log;
 mod migration;
 mod mutex;
+mod presence;
 mod ranges;
 mod recovery;
 mod row;
@@ -38,7 +41,7 @@ pub use disk::real::RealDisk;
 pub use disk::scheduler::{AfterSync, DiskScheduler, WriterStep};
 pub use disk::sim::{CrashEffects, CrashMode, SimDisk};
 pub use disk::timed::{SyncObserver, TimedDisk};
-pub use disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
+pub use disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
 pub use error::StoreError;
 pub use index::{Schema, Search, SearchResult, Term};
 pub use ranges::{IndexRange, Ranges};

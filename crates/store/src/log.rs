@@ -13,6 +13,8 @@
 
 pub(crate) mod mark;
 
+use std::sync::Arc;
+
 use keyrum_types::{Mechanism, Switches};
 
 use crate::StoreError;
@@ -20,6 +22,7 @@ use crate::disk::StoreDir;
 use crate::error::IoContext;
 use crate::journal::record::{Metadata, NewRecord};
 use crate::journal::{Journal, LOG};
+use crate::presence::OpenFiles;
 use crate::row::LogRow;
 use mark::MarkFile;
 
@@ -93,6 +96,12 @@ impl Log {
             Some(mark) => mark.write(self.journal.next),
             None => Ok(()),
         }
+    }
+
+    /// Returns the files that are open for writing.
+    pub(crate) fn open_files(&self) -> OpenFiles {
+        let mark = self.mark.as_ref().map(|mark| Arc::new(mark.open_file()));
+        OpenFiles { segment: Arc::new(self.journal.open_file()), mark }
     }
 
     /// Removes the purged rows from the locator, which maps log indexes to file positions. Returns the number of the

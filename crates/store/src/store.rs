@@ -142,6 +142,7 @@ impl Store {
                 committed: committed.clone(),
             }),
             log: log.journal.locator.clone(),
+            open_files: Mutex::new(log.open_files()),
             history_ranges: recovered.history.coverage.published(),
             history: Mutex::new(recovered.history),
             index,
@@ -178,6 +179,8 @@ impl Store {
 
     /// Returns the log's rows in `from..to_exclusive`, including queued rows. Stops before their size exceeds
     /// `bytes_max`, but returns at least one row if the range has any. Blocks if a row is no longer in memory.
+    ///
+    /// A row that cannot be read is the store's [failure](Self::failure).
     pub fn read_log(
         &self,
         from: LogIndex,
@@ -185,7 +188,9 @@ impl Store {
         bytes_max: usize,
     ) -> Result<Vec<LogRow>, StoreError> {
         let may_block = true;
-        let rows = self.read_rows(from, to_exclusive, bytes_max, may_block)?;
+        let rows = self
+            .read_rows(from, to_exclusive, bytes_max, may_block)
+            .map_err(|error| self.inner.shared.poison(error))?;
         Ok(rows.expect("a read that may block returns rows"))
     }
 
@@ -493,9 +498,16 @@ impl Store {
     pub fn latest_snapshot(&self) -> Result<Option<SnapshotReader>, StoreError> {
         let shared = &self.inner.shared;
         shared.check()?;
+        self.check_snapshot_exists()?;
         let dir = shared.dir()?;
         let list = || snapshot::list(&*dir).io_context(&shared.name, "listing snapshots");
         snapshot::open_latest(&*dir, list)
+    }
+
+    /// Reads and verifies the whole of the newest snapshot. An error is the store's [failure](Self::failure). Blocks.
+    pub fn verify_latest_snapshot(&self) -> Result<(), StoreError> {
+        let verified = self.latest_snapshot().and_then(|latest| latest.map_or(Ok(()), SnapshotReader::verify));
+        verified.map_err(|error| self.inner.shared.poison(error))
     }
 
     /// Removes the snapshots older than `keep`, but never the newest. Blocks.

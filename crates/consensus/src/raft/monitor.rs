@@ -15,6 +15,7 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
     let mut stop = inner.shutdown.watch_stop();
     let mut known_membership = None;
     let mut snapshot_requested = inner.snapshots.watch_requests();
+    let mut snapshot_damage = inner.shared.snapshot_damage.watch();
     let mut compaction = Compaction::default();
 
     loop {
@@ -63,6 +64,7 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
             }
             changed = metrics.changed() => if changed.is_err() { return },
             _ = snapshot_requested.changed() => {}
+            _ = snapshot_damage.changed() => {}
             () = retry => {}
         }
     }

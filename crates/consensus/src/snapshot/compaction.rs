@@ -2,7 +2,8 @@
 //!
 //! A snapshot is due after `snapshot_every` log entries (the `snapshot_entries` setting), or after a quarter as many
 //! entries as there are keys if that is more. Larger snapshots are thus taken less often, which bounds the snapshot
-//! cost per command. A log that grows large in bytes triggers a snapshot earlier. Callers can also request a snapshot.
+//! cost per command. A log that grows large in bytes triggers a snapshot earlier. Callers can also request a snapshot,
+//! and a damaged one is replaced at once.
 //!
 //! While a leader sends a snapshot to a follower, it postpones its next snapshot by up to a million log entries, 1 GiB
 //! or the free disk space, whichever comes first. The follower can then catch up from the log instead of needing
@@ -71,14 +72,14 @@ impl Compaction {
 }
 
 impl Inner {
-    /// Returns whether to take a snapshot now: one was requested, or the log has enough entries or bytes. A snapshot
-    /// transfer to a follower postpones a snapshot that was not requested, unless it is urgent.
+    /// Returns whether to take a snapshot now: one was requested, the latest is damaged, or the log has enough entries
+    /// or bytes. In the last case, a snapshot transfer to a follower postpones the snapshot, unless it is urgent.
     fn is_snapshot_due(&self) -> bool {
         let snapshot = *self.shared.snapshot_index.borrow();
         if snapshot > 0 && planted::is(Bug::SnapshotsStop) {
             return false;
         }
-        if self.snapshots.requested() > snapshot {
+        if self.snapshots.requested() > snapshot || self.shared.snapshot_damage.is_reported() {
             return true;
         }
 

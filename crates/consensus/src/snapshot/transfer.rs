@@ -88,7 +88,10 @@ async fn send_steps(
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     let long_timeout = step_timeout.max(LONG_STEP_TIMEOUT);
     let blocking = directory.world.blocking;
-    let (SnapshotHeader { meta, digest, .. }, mut reader) = source.open(blocking).await?;
+    let SnapshotSource::Stored(stored) = source else {
+        return Err("a received snapshot can only be installed, not sent".into());
+    };
+    let (SnapshotHeader { meta, digest, .. }, mut reader) = stored.open(blocking).await?;
     let header = TransferHeader { vote, meta, digest };
 
     // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
@@ -107,7 +110,7 @@ async fn send_steps(
     loop {
         let chunk;
         (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
-        let Some(chunk) = chunk? else { break };
+        let Some(chunk) = chunk.map_err(|error| stored.report_damage(error))? else { break };
         if !in_pieces {
             () = pacer.call(peer, RpcKind::SnapshotChunk, &chunk, chunk.len(), long_timeout).await?;
             continue;

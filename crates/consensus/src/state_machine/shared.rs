@@ -15,8 +15,9 @@ use keyrum_types::{LogIndex, NodeId};
 use tokio::sync::watch;
 
 use crate::multi_region::denied_moves::DeniedMoves;
-use crate::raft::types::{LogId, StoredMembership};
+use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
 use crate::reads::recent_views::RecentViews;
+use crate::snapshot::repair::SnapshotDamage;
 use crate::state_machine::denials::RecentDenials;
 use crate::state_machine::view::View;
 
@@ -62,6 +63,9 @@ pub(crate) struct SharedState {
     digests: Mutex<VecDeque<(LogIndex, Digest)>>,
     /// Log index of the latest snapshot, 0 for none.
     pub(crate) snapshot_index: watch::Sender<LogIndex>,
+    /// The metadata of the latest snapshot. openraft gets it from here, because it would stop at a damaged file.
+    pub(crate) snapshot_meta: Mutex<Option<SnapshotMeta>>,
+    pub(crate) snapshot_damage: SnapshotDamage,
     /// Held while a snapshot file is written. openraft may install a snapshot while it builds one.
     pub(crate) snapshot_writer: tokio::sync::Mutex<()>,
 }
@@ -145,6 +149,8 @@ impl SharedState {
             clock_offset_ms: AtomicU64::new(0),
             digests: Mutex::new(VecDeque::new()),
             snapshot_index: watch::Sender::new(index),
+            snapshot_meta: Mutex::default(),
+            snapshot_damage: SnapshotDamage::default(),
             snapshot_writer: tokio::sync::Mutex::default(),
         });
 

@@ -13,6 +13,7 @@ use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, FaultScope, Rate};
 use keyrum_types::Region;
 use keyrum_xks::KeyStoreFault;
+use serde::Deserialize;
 
 /// One change that a fault makes to the cluster.
 #[derive(Debug, Clone)]
@@ -29,6 +30,8 @@ pub enum Effect {
     Disk(NodeName, DiskChange),
     /// Kills a node and corrupts this file, or else one that the backend chooses.
     Corrupt(NodeName, Corruption, Option<String>),
+    /// Damages these files of a running node, or else files that the seed chooses.
+    DamageFiles(NodeName, FileDamage, Option<StoreFiles>),
     /// Copies a node's disk, and restores the copy at the end.
     RestoreDisk(NodeName),
     /// Kills a node and erases its disk.
@@ -59,6 +62,29 @@ pub enum Effect {
     SecondStart(NodeName),
     /// Rotates a Region's domain key, or destroys an old version.
     RotateDomainKey(Region),
+}
+
+/// What happens to the files of a running node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileDamage {
+    /// All of them are deleted.
+    Delete,
+    /// One bit is flipped in one of them.
+    FlipBit,
+}
+
+/// Some of the files in a node's store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StoreFiles {
+    /// The Raft log, which also holds the vote.
+    Log,
+    /// The snapshot.
+    Snapshot,
+    /// The file that counts the log's acknowledged records.
+    Mark,
+    /// All of these, and the event history.
+    All,
 }
 
 /// A change to some of one node's links.

@@ -53,6 +53,8 @@ pub enum Setting {
     Times,
     /// The rate of a monotonic clock.
     Speed,
+    /// The files that are damaged.
+    File,
 }
 
 impl fmt::Display for Setting {
@@ -77,6 +79,7 @@ impl fmt::Display for Setting {
             Self::BetweenRegions => "between_regions",
             Self::Times => "times",
             Self::Speed => "speed",
+            Self::File => "file",
         })
     }
 }
@@ -200,6 +203,11 @@ pub enum FaultKind {
     ReadFails,
     /// Every operation on the node's disk waits until the fault ends.
     HungDisk,
+    /// Files are deleted while the node runs. The lab replaces the node if it stops. Needs 3 nodes. Simulation only.
+    FilesDeleted,
+    /// One bit is flipped in a file while the node runs. The lab replaces the node if it stops. Needs 3 nodes.
+    /// Simulation only.
+    BitRot,
 }
 
 /// The properties of a kind of fault. [`FaultPlan::effects`](super::FaultPlan::effects) says what it does.

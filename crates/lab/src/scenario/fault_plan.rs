@@ -22,7 +22,7 @@ use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_peers::faults::{Direction, HeldKey, PartitionShape};
 use keyrum_xks::KeyStoreFault;
 
-use super::effect::{ClockChange, DiskChange, LinkChange, StopMode};
+use super::effect::{ClockChange, DiskChange, FileDamage, LinkChange, StopMode, StoreFiles};
 use super::fault_table::FaultTable;
 use super::fault_targets::{End, Targets};
 use super::{Event, FaultKind};
@@ -97,6 +97,8 @@ pub(crate) enum Action {
     Disk(DiskChange),
     /// Kills the node and corrupts this file, or else one that the backend chooses.
     Corrupt(Corruption, Option<String>),
+    /// Damages these files of the running node, or else files that the seed chooses.
+    DamageFiles(FileDamage, Option<StoreFiles>),
     /// Restores the node's disk, at the end of the fault, to its state at the start.
     RestoreDisk,
     /// Kills the node and erases its disk.

@@ -31,6 +31,7 @@ use keyrum_types::UnixMillis;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
+use super::effect::StoreFiles;
 use super::{Direction, Event, FaultKind, NodeChoice, Origin, Rate, Setting, fault_names, some_time, time};
 use crate::formatting::compact_duration;
 use crate::node_choice::NodeSetting;
@@ -145,6 +146,9 @@ pub(super) struct FaultTable {
     /// The rate of a monotonic clock, from 0.05 to 20. For example, `0.5` is half as fast as true time.
     #[serde(default)]
     pub(super) speed: Option<f64>,
+    /// The files that are damaged. Default: the seed chooses.
+    #[serde(default)]
+    pub(super) file: Option<StoreFiles>,
 }
 
 /// How a fault was written.
@@ -194,6 +198,7 @@ impl FaultTable {
             (Setting::BetweenRegions, text(self.between_regions)),
             (Setting::Times, text(self.times)),
             (Setting::Speed, text(self.speed)),
+            (Setting::File, lowercase_variant(self.file)),
             (Setting::For, time(self.lasts)),
         ];
         all.into_iter().filter_map(|(setting, value)| Some((setting, value?))).collect()

@@ -59,6 +59,7 @@ impl FaultPlan {
             Action::StopRegion(how) => Effect::Stop(members_of(nodes, &region), how),
             Action::Disk(change) => Effect::Disk(node, change),
             Action::Corrupt(corruption, file) => Effect::Corrupt(node, corruption, file),
+            Action::DamageFiles(damage, files) => Effect::DamageFiles(node, damage, files),
             Action::RestoreDisk => Effect::RestoreDisk(node),
             Action::EraseDisk => Effect::EraseDisk(node),
             Action::Clock(change) => Effect::Clock(node, change),

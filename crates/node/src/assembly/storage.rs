@@ -1,4 +1,4 @@
-//! Sets up a node's disk, and monitors its free space.
+//! Sets up a node's disk, and monitors its files and its free space.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::topology::Topology;
 /// How often a full disk is checked for free space.
 const FULL_DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often free space is checked for readiness.
+/// How often the files and the free space are checked for readiness.
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node's disk, store directory and injected faults. They are kept when the node restarts after a full disk.
@@ -88,7 +88,8 @@ impl Storage {
     }
 
     /// Reports the free space to the Raft group periodically, so that a node with a full disk becomes unready before a
-    /// write fails. Logs one warning if the history had to be trimmed. Never returns.
+    /// write fails. Also has the group check its files, whose loss an idle node would not notice. Logs one warning if
+    /// the history had to be trimmed. Never returns.
     pub(super) async fn watch_space(self: Arc<Self>, world: World, group: Group) {
         let mut has_warned = false;
         loop {
@@ -98,8 +99,11 @@ impl Storage {
                     "old event history was deleted to fit the free disk space or the `history` setting; to keep more, \
                      enlarge the disk or raise the setting");
             }
-            let storage = self.clone();
-            let check = move || storage.disk.space(&storage.path);
+            let (storage, checked_group) = (self.clone(), group.clone());
+            let check = move || {
+                checked_group.check_files();
+                storage.disk.space(&storage.path)
+            };
             group.report_free_space(self.blocking.poll(check).await.map(|space| space.free_bytes));
             world.sleep_aligned(FREE_SPACE_POLL_INTERVAL).await;
         }

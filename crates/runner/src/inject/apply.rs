@@ -70,6 +70,7 @@ impl ScenarioInjector {
                 }
                 Effect::HalfOpen(_)
                 | Effect::ExpireCertificates(_)
+                | Effect::DamageFiles(..)
                 | Effect::RestoreDisk(_)
                 | Effect::EraseDisk(_)
                 | Effect::Clock(..)

@@ -1,6 +1,6 @@
-//! Faults that change a node's stored data: a bit flips while the node is down, an old copy of the disk is restored, or
-//! the disk is wiped. Fault injection calls `flip_bit` or `swap_disk`, and the main loop calls `check_damaged_nodes`
-//! after each step.
+//! Faults that change a node's stored data: a bit flips, files are deleted, an old copy of the disk is restored, or the
+//! disk is wiped. Fault injection calls `flip_bit`, `damage_files` or `swap_disk`, and the main loop calls
+//! `check_damaged_nodes` after each step. Only `damage_files` leaves the node running.
 //!
 //! The node must then fail to start, or stop as soon as it detects the damage, with an error that names the damage. The
 //! simulator then replaces it, as an operator would. A node may also keep running if the damage is harmless, and its
@@ -22,6 +22,7 @@
 use std::path::Path;
 
 use keyrum_lab::scenario::Origin;
+use keyrum_lab::scenario::effect::{FileDamage, StoreFiles};
 use keyrum_lab::state_checks::Finding;
 use keyrum_store::SimDisk;
 
@@ -34,6 +35,8 @@ use crate::node::ExitReason;
 pub(crate) enum DamageKind {
     /// One bit has flipped in this file.
     FlippedBit { file: String },
+    /// The files whose paths begin with this text were deleted.
+    Deleted { prefix: String },
     /// The disk was swapped for an empty one.
     Wiped,
     /// The disk was swapped for an old copy of itself.
@@ -45,6 +48,7 @@ impl DamageKind {
     fn expected_error(&self) -> &str {
         match self {
             Self::FlippedBit { file } => file,
+            Self::Deleted { prefix } => prefix,
             Self::Wiped => "no data",
             Self::RolledBack => "is older than the node",
         }
@@ -56,10 +60,9 @@ pub(crate) struct DiskDamage {
     /// The number of the fault that caused the damage.
     fault: usize,
     kind: DamageKind,
-    /// The number of times that the node had started before the damage.
-    boots_before: u64,
-    /// Whether the node has started, or tried to start, since the damage.
-    has_restarted: bool,
+    /// The number of times that the node had started before the damage, or `None` once the node has run, or tried to
+    /// start, on the damaged disk.
+    boots_before: Option<u64>,
     /// Whether the node's replacement by a new node has been requested.
     is_being_replaced: bool,
 }
@@ -76,7 +79,20 @@ impl DiskDamage {
 
     /// Returns whether an error message names this damage.
     pub(crate) fn is_named_in(&self, message: &str) -> bool {
+        // If all files were deleted, a restart finds an empty store, which lacks the node's last start.
+        let is_emptied = matches!(&self.kind, DamageKind::Deleted { prefix } if prefix.ends_with('/'));
         message.contains(self.kind.expected_error())
+            || is_emptied && message.contains(DamageKind::RolledBack.expected_error())
+    }
+}
+
+/// Returns how the paths of these files begin, in a store's directory.
+fn path_prefix(files: StoreFiles) -> &'static str {
+    match files {
+        StoreFiles::Log => "log",
+        StoreFiles::Snapshot => "snapshots",
+        StoreFiles::Mark => "mark",
+        StoreFiles::All => "",
     }
 }
 
@@ -90,14 +106,60 @@ impl Run {
             return;
         }
 
+        if let Some(kind) = self.flip_bit_in(location, StoreFiles::All) {
+            self.record_damage(location, fault, kind);
+        }
+    }
+
+    /// Damages the files of a running node. Without `files`, the seed chooses among those that exist.
+    pub(crate) fn damage_files(
+        &mut self,
+        location: NodeLocation,
+        fault: usize,
+        damage: FileDamage,
+        files: Option<StoreFiles>,
+    ) {
+        use StoreFiles::{All, Log, Mark, Snapshot};
+        if !self.may_damage_disk(location) || !self.machine(location).is_running() {
+            return;
+        }
+
+        // Every store has a log, but not every store has a snapshot.
+        let candidates = match (files, damage) {
+            (Some(files), _) => vec![files],
+            (None, FileDamage::Delete) => vec![self.rng.pick(&[Log, Snapshot, Snapshot, Mark, All]), Log],
+            (None, FileDamage::FlipBit) => vec![self.rng.pick(&[Log, Snapshot]), Log],
+        };
+        let kind = candidates.into_iter().find_map(|files| match damage {
+            FileDamage::Delete => self.delete_files(location, files),
+            FileDamage::FlipBit => self.flip_bit_in(location, files),
+        });
+        let Some(kind) = kind else { return };
+
+        self.effects.add(fault, 1);
+        self.damaged_disks.insert(location, DiskDamage { fault, kind, boots_before: None, is_being_replaced: false });
+    }
+
+    /// Flips a bit in one of these files, if there is one.
+    fn flip_bit_in(&mut self, location: NodeLocation, files: StoreFiles) -> Option<DamageKind> {
         let host = location.host();
         let random = self.rng.number();
-        let flipped = self.machine(location).disk.borrow().flip_bit(Path::new(&host), random);
-        let Some(flipped) = flipped else { return };
+        let flipped = self.machine(location).disk.borrow().flip_bit(Path::new(&host), path_prefix(files), random)?;
 
         self.trace.line(&host, format_args!("a bit flips in what it stored: {flipped}"));
         let (file, _offset) = flipped.split_once(" byte ").expect("`flip_bit` returns `FILE byte OFFSET`");
-        self.record_damage(location, fault, DamageKind::FlippedBit { file: file.to_owned() });
+        Some(DamageKind::FlippedBit { file: file.to_owned() })
+    }
+
+    /// Deletes these files, if there are any.
+    fn delete_files(&self, location: NodeLocation, files: StoreFiles) -> Option<DamageKind> {
+        let (host, prefix) = (location.host(), path_prefix(files));
+        if !self.machine(location).disk.borrow().delete_files(Path::new(&host), prefix) {
+            return None;
+        }
+
+        self.trace.line(&host, format_args!("its files are deleted: {prefix}*"));
+        Some(DamageKind::Deleted { prefix: format!("{host}/{prefix}") })
     }
 
     /// Returns whether a node's disk can be damaged without the risk of losing acknowledged writes.
@@ -106,10 +168,10 @@ impl Run {
         self.inventory.nodes_in(location.region).len() >= 3 && !region_has_damage
     }
 
-    /// Records the damage to a node's disk, so that `check_damaged_nodes` checks the node's reaction.
+    /// Records the damage to the disk of a node that is down, so that `check_damaged_nodes` checks the node's reaction.
     fn record_damage(&mut self, location: NodeLocation, fault: usize, kind: DamageKind) {
         let boots = self.machine(location).process.borrow().boots;
-        let damage = DiskDamage { fault, kind, boots_before: boots, has_restarted: false, is_being_replaced: false };
+        let damage = DiskDamage { fault, kind, boots_before: Some(boots), is_being_replaced: false };
         self.damaged_disks.insert(location, damage);
     }
 
@@ -146,20 +208,20 @@ impl Run {
     /// Checks that each node that exited on a damaged disk named the damage in its error, and requests the replacement
     /// of that node.
     pub(crate) fn check_damaged_nodes(&mut self) -> Result<(), Finding> {
-        // Check the nodes that have been started since their damage, and are not being replaced yet.
+        // Check the nodes that have run since their damage, and are not being replaced yet.
         let mut to_replace = Vec::new();
         for (&location, damage) in &mut self.damaged_disks {
             let Some(machine) = self.machines.iter().find(|machine| machine.location == location) else {
                 continue;
             };
             let process = machine.process.borrow();
-            if process.boots == damage.boots_before || damage.is_being_replaced {
+            if damage.boots_before == Some(process.boots) || damage.is_being_replaced {
                 continue;
             }
 
             // The fault takes effect when the node first starts, or fails to start, on the damaged disk.
-            if !damage.has_restarted && (process.running.is_some() || process.exit.is_some()) {
-                damage.has_restarted = true;
+            if damage.boots_before.is_some() && (process.running.is_some() || process.exit.is_some()) {
+                damage.boots_before = None;
                 self.effects.add(damage.fault, 1);
             }
 

@@ -258,6 +258,9 @@ impl Run {
                 Effect::Corrupt(_, Corruption::Tear, _) | Effect::Corrupt(_, _, Some(_)) => {
                     return Err(UNSUPPORTED.to_owned());
                 }
+                Effect::DamageFiles(node, damage, files) => {
+                    self.damage_files(location_of(&node), number, damage, files)
+                }
                 // Only copy the disk now. `undo` puts the copy back, which loses all writes in between.
                 Effect::RestoreDisk(node) => {
                     let copy = self.machine(location_of(&node)).disk.borrow().copy();
@@ -444,6 +447,7 @@ impl Run {
             | Effect::Disk(_, DiskChange::SyncFails(_) | DiskChange::Full(_) | DiskChange::ReadFails(_)) => 0,
             // These leave nothing to undo.
             Effect::Clock(_, ClockChange::Rate(_))
+            | Effect::DamageFiles(..)
             | Effect::HalfOpen(_)
             | Effect::AdvanceClock(..)
             | Effect::RecordClockAdvance(..)

@@ -37,6 +37,7 @@ fn setting_value(kind: FaultKind, setting: Setting) -> String {
         (Setting::Speed, _) => "0.9",
         (Setting::Answer, _) => "'KMSInternalException'",
         (Setting::Operations, _) => "['DescribeKey', 'EnableKey', 'DisableKey']",
+        (Setting::File, _) => "'log'",
         (Setting::Times, _) => "100",
     };
     value.to_owned()
@@ -53,6 +54,8 @@ fn setting_lists(kind: FaultKind) -> Vec<Vec<Setting>> {
         _ if kind.settings().contains(&Setting::BetweenRegions) => {
             vec![without(&[Setting::Node]), without(&[Setting::BetweenRegions, Setting::To])]
         }
+        // A Region has only one damaged disk at a time, so the scripts in `scenarios/files` cover these.
+        FaultKind::FilesDeleted | FaultKind::BitRot => Vec::new(),
         // `fault_table.rs` covers the key stores, and each kind that has only a duration and a node.
         FaultKind::Store(_) => Vec::new(),
         _ if without(&[Setting::For, Setting::Node]).is_empty() => Vec::new(),

@@ -76,6 +76,7 @@ fn fault(rng: &mut SeededRng) -> String {
             Setting::Times => (30, &["1", "20"]),
             // A greater difference in clock rates breaks leases, which is expected.
             Setting::Speed => (100, &["0.9", "1.1"]),
+            Setting::File => (50, &["log", "snapshot", "mark", "all"]),
             Setting::Rate => (100, &["50kbit", "1Mbit"]),
             Setting::Node => (60, &["leader", "follower", "1", "2", "3", "4"]),
             Setting::To => (70, &REGIONS),

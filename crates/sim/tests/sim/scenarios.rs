@@ -47,6 +47,12 @@ fn one_region() {
     pass_all("one-region");
 }
 
+/// Catches violations of the behavior that each file's title states, for files that are damaged while their node runs.
+#[test]
+fn damaged_files() {
+    pass_all("files");
+}
+
 /// Catches violations of the behavior that each file's title states, for multi-Region keys under faults.
 #[test]
 fn multi_region() {

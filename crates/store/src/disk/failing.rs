@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::StoreError;
-use crate::disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
 
 /// A disk fault, which stays active until it is cleared. The first `after` operations of the affected kind still
 /// succeed.
@@ -226,6 +226,10 @@ impl StoreDir for FailingDir {
         Ok(Box::new(FailingFile { inner: self.inner.open(name, if_missing)?, faults: self.faults.clone() }))
     }
 
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        self.inner.exists(name)
+    }
+
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>> {
         self.faults.apply(Operation::Read)?;
         self.inner.list_files(subdir)
@@ -266,6 +270,10 @@ impl DiskFile for FailingFile {
     fn len(&self) -> io::Result<u64> {
         self.faults.wait_if_hung();
         self.inner.len()
+    }
+
+    fn find_change(&self, name: &str, offset: u64, expected: &[u8]) -> io::Result<Option<FileChange>> {
+        self.inner.find_change(name, offset, expected)
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {

@@ -2,13 +2,13 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use keyrum_types::durability;
 
-use crate::disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
 use crate::error::IoContext;
 use crate::journal::{HISTORY, LOG};
 use crate::sled_db::SledDatabase;
@@ -106,7 +106,7 @@ pub(crate) fn lock(dir: &Path, create: bool) -> Result<File, StoreError> {
 }
 
 struct RealDir {
-    path: PathBuf,
+    path: Arc<Path>,
     _lock: File,
 }
 
@@ -122,7 +122,15 @@ impl RealDir {
         for dir in [path, parent.unwrap_or(Path::new("."))] {
             sync_directory(dir).io_context(dir.display(), "syncing the directory")?;
         }
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        Ok(Self { path: path.into(), _lock: lock })
+    }
+
+    /// Creates the snapshots' directory again if it was deleted, so that a running node can replace its snapshot.
+    fn restore_snapshot_directory(&self) -> io::Result<()> {
+        match fs::create_dir(self.path.join(snapshot::SUBDIR)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => created.and_then(|()| sync_directory(&self.path)),
+        }
     }
 }
 
@@ -136,13 +144,20 @@ impl StoreDir for RealDir {
     }
 
     fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
+        if if_missing == IfMissing::Create && name.starts_with(snapshot::SUBDIR) {
+            self.restore_snapshot_directory()?;
+        }
         let file = File::options()
             .read(true)
             .write(true)
             .create(if_missing == IfMissing::Create)
             .truncate(false)
             .open(self.path.join(name))?;
-        Ok(Box::new(RealFile(file)))
+        Ok(Box::new(RealFile { file, dir: self.path.clone(), identity: OnceLock::new() }))
+    }
+
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        Ok(identity_at(&self.path.join(name))?.is_some())
     }
 
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>> {
@@ -179,17 +194,61 @@ impl StoreDir for RealDir {
     }
 }
 
-struct RealFile(File);
+/// A file's device and inode numbers. No other file can get them while the file is open.
+type Identity = (u64, u64);
+
+/// Returns the identity of the file at `path`, or `None` if there is none.
+fn identity_at(path: &Path) -> io::Result<Option<Identity>> {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match read_identity(path) {
+        Ok(identity) => Ok(Some(identity)),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads a file's identity, if possible without its timestamps. Since Linux 6.13, reading those makes the next write
+/// renew them, which can cost each sync another disk write.
+fn read_identity(path: &Path) -> io::Result<Identity> {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+        match statx(CWD, path, AtFlags::empty(), StatxFlags::INO) {
+            Err(rustix::io::Errno::NOSYS) => {}
+            Err(error) => return Err(error.into()),
+            Ok(file) => return Ok((makedev(file.stx_dev_major, file.stx_dev_minor), file.stx_ino)),
+        }
+    }
+    fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
+struct RealFile {
+    file: File,
+    /// The store's directory.
+    dir: Arc<Path>,
+    /// Set on first use, because some network file systems change it when the file gets its final name.
+    identity: OnceLock<Identity>,
+}
+
+impl RealFile {
+    fn identity(&self) -> io::Result<Identity> {
+        if let Some(identity) = self.identity.get() {
+            return Ok(*identity);
+        }
+        let metadata = self.file.metadata()?;
+        Ok(*self.identity.get_or_init(|| (metadata.dev(), metadata.ino())))
+    }
+}
 
 impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < bytes.len() {
-            match self.0.read_at(&mut bytes[done..], offset + done as u64) {
+            match self.file.read_at(&mut bytes[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -200,10 +259,23 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
-        durability::sync(|| self.0.sync_data())
+        durability::sync(|| self.file.sync_data())
+    }
+
+    fn find_change(&self, name: &str, offset: u64, expected: &[u8]) -> io::Result<Option<FileChange>> {
+        let Some(found) = identity_at(&self.dir.join(name))? else {
+            return Ok(Some(FileChange::Deleted));
+        };
+        if found != self.identity()? {
+            return Ok(Some(FileChange::Replaced));
+        }
+
+        let mut bytes = vec![0; expected.len()];
+        let count = self.read_at(offset, &mut bytes)?;
+        Ok((bytes[..count] != *expected).then_some(FileChange::Overwritten))
     }
 }

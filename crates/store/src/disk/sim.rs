@@ -5,6 +5,7 @@
 //! only if the disk has a [`DiskScheduler`].
 
 mod backlog;
+mod damage;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_types::planted::{self, Bug};
 
+use crate::StoreError;
 use crate::disk::scheduler::{AfterSync, DiskScheduler};
-use crate::disk::{Database, Disk, DiskFile, IfMissing, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, FileChange, IfMissing, StoreDir};
 use crate::journal::record::PAGE_BYTES;
-use crate::{StoreError, journal};
 use backlog::Backlog;
 
 /// The unit that a disk writes atomically, unless a power loss corrupts it.
@@ -232,24 +233,6 @@ impl SimDisk {
         dir_state.format_2_rows = Some(Arc::new(rows.into_iter().collect()));
     }
 
-    /// Flips one stored bit in `dir`. The seed chooses a file and then a written byte, but never one in the log's last
-    /// record, where corruption looks like an interrupted write. Returns a description of the location, or `None` if
-    /// nothing is stored.
-    pub fn flip_bit(&self, dir: &Path, seed: u64) -> Option<String> {
-        let mut state = self.lock();
-        let dir_state = state.dirs.get_mut(dir)?;
-        let mut rng = SeededRng::new(seed);
-        let chosen = rng.index(dir_state.names.len());
-        let (name, inode) = dir_state.names.iter().nth(chosen)?;
-        let file = dir_state.files.get_mut(inode)?;
-        let written = journal::corruptible_offsets(name, &file.bytes);
-        let at = *written.get(rng.index(written.len()))?;
-        file.bytes[at] ^= 1 << rng.below(8);
-        file.synced = file.bytes.clone();
-        file.unsynced.clear();
-        Some(format!("{name} byte {at}"))
-    }
-
     fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().expect("no code panics while it holds the simulated disk")
     }
@@ -448,12 +431,22 @@ struct DirHandle {
 impl DirHandle {
     /// Runs `work` on the locked disk. Fails if the disk has crashed since this handle was opened.
     fn with_disk<T>(&self, work: impl FnOnce(&mut DiskState, &Path) -> io::Result<T>) -> io::Result<T> {
-        let mut state = self.disk.lock();
+        let mut state = self.lock_if_valid()?;
+        self.disk.wait_if_hung();
+        work(&mut state, &self.path)
+    }
+
+    /// Reads what the kernel has cached, which works even while the disk hangs.
+    fn read_cached<T>(&self, read: impl FnOnce(&DirState) -> T) -> io::Result<T> {
+        Ok(read(self.lock_if_valid()?.dir_state(&self.path)))
+    }
+
+    fn lock_if_valid(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let state = self.disk.lock();
         if state.generation != self.generation {
             return Err(io::Error::other("the simulated machine lost power"));
         }
-        self.disk.wait_if_hung();
-        work(&mut state, &self.path)
+        Ok(state)
     }
 
     fn with_dir<T>(&self, work: impl FnOnce(&mut DirState) -> io::Result<T>) -> io::Result<T> {
@@ -570,6 +563,10 @@ impl StoreDir for SimDir {
         Ok(Box::new(SimFile { handle: self.0.clone(), inode }))
     }
 
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        self.0.read_cached(|dir_state| dir_state.names.contains_key(name))
+    }
+
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>> {
         let prefix = format!("{subdir}/");
         self.0.with_dir(|dir_state| {
@@ -667,6 +664,18 @@ fn find_inode(dir_state: &mut DirState, inode: u64) -> io::Result<&mut Inode> {
 impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
         self.with_inode(|file| file.bytes.len() as u64)
+    }
+
+    fn find_change(&self, name: &str, offset: u64, expected: &[u8]) -> io::Result<Option<FileChange>> {
+        let from = usize::try_from(offset).expect("simulated files are small");
+        self.handle.read_cached(|dir_state| match dir_state.names.get(name) {
+            None => Some(FileChange::Deleted),
+            Some(inode) if *inode != self.inode => Some(FileChange::Replaced),
+            Some(inode) => {
+                let found = dir_state.files[inode].bytes.get(from..from + expected.len());
+                (found != Some(expected)).then_some(FileChange::Overwritten)
+            }
+        })
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::StoreError;
-use crate::disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
 use crate::journal::LOG;
 
 /// A callback that receives the duration of each sync of the log. It runs on the syncing thread, so it must be quick.
@@ -66,6 +66,10 @@ impl StoreDir for TimedDir {
         })
     }
 
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        self.inner.exists(name)
+    }
+
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>> {
         self.inner.list_files(subdir)
     }
@@ -99,6 +103,10 @@ struct TimedFile {
 impl DiskFile for TimedFile {
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
+    }
+
+    fn find_change(&self, name: &str, offset: u64, expected: &[u8]) -> io::Result<Option<FileChange>> {
+        self.inner.find_change(name, offset, expected)
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {

@@ -126,6 +126,14 @@ impl RowLocator {
         list.extents.front().map(|front| front.segment)
     }
 
+    /// Returns the segments that have extents, in ascending order.
+    pub(crate) fn segments(&self) -> Vec<u64> {
+        let extents = &lock(&self.list).extents;
+        let after = |segment: &u64| extents.get(extents.partition_point(|extent| extent.segment <= *segment));
+        let first = extents.front().map(|extent| extent.segment);
+        std::iter::successors(first, |segment| after(segment).map(|extent| extent.segment)).collect()
+    }
+
     /// Drops all extents.
     pub(crate) fn clear(&self) {
         *lock(&self.list) = ExtentList::default();

@@ -41,7 +41,7 @@ pub(crate) const PAGE_BYTES: usize = 4096;
 /// The format version of records.
 const FORMAT: u8 = 1;
 /// The size of a record's header: CRC32C, body length, record number and format version.
-const HEADER_BYTES: usize = 17;
+pub(super) const HEADER_BYTES: usize = 17;
 
 /// A row's log index, and the opaque Raft log ID that the caller gave it.
 pub(crate) type IndexAndId = (LogIndex, Vec<u8>);

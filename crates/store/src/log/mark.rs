@@ -23,11 +23,13 @@
 //! reject an unknown version before they change any data.
 
 use std::io;
+use std::sync::Arc;
 
 use crate::StoreError;
 use crate::disk::{DiskFile, StoreDir, read_all};
 use crate::error::IoContext;
 use crate::journal::record::{Cursor, PAGE_BYTES};
+use crate::presence::OpenFile;
 
 /// The file's name in the store's directory.
 pub(crate) const FILE: &str = "mark";
@@ -39,7 +41,7 @@ const SLOT_BYTES: usize = PAGE_BYTES;
 
 /// The open mark file.
 pub(crate) struct MarkFile {
-    file: Box<dyn DiskFile>,
+    file: Arc<dyn DiskFile>,
     path: String,
     /// The sequence number of the newest slot, which increases with every write.
     sequence: u64,
@@ -105,7 +107,12 @@ impl MarkFile {
             Ok(file)
         };
         let path = path(dir);
-        Ok(Self { file: create().io_context(&path, "creating")?, path, sequence: 2 })
+        Ok(Self { file: create().io_context(&path, "creating")?.into(), path, sequence: 2 })
+    }
+
+    /// Returns the file. Its contents are not checked, because a mark may lag, and the next write renews it.
+    pub(crate) fn open_file(&self) -> OpenFile {
+        OpenFile { file: self.file.clone(), name: FILE.to_owned(), expected: Vec::new(), offset: 0 }
     }
 
     /// Records that all log records before `next_record` must exist. Durable on return.

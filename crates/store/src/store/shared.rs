@@ -19,6 +19,7 @@ use crate::index::Index;
 use crate::journal::locator::RowLocator;
 use crate::journal::record::{IndexAndId, Metadata};
 use crate::mutex::lock;
+use crate::presence::OpenFiles;
 use crate::ranges::Ranges;
 use crate::row::LogRow;
 
@@ -31,6 +32,7 @@ pub(crate) struct Shared {
     pub(crate) view: Mutex<View>,
     /// Locates the log's rows.
     pub(crate) log: Arc<RowLocator>,
+    pub(crate) open_files: Mutex<OpenFiles>,
     /// Async threads take this lock, so it must not be held during I/O.
     pub(crate) history: Mutex<History>,
     /// The log indexes that the history covers.
@@ -75,6 +77,11 @@ impl Shared {
     /// Records a failure, and returns the store's first failure. On a full disk, also frees as much space as the
     /// retention allows, so that the node can restart.
     pub(crate) fn poison(&self, error: StoreError) -> StoreError {
+        if let Err(first_failure) = self.check() {
+            return first_failure;
+        }
+        let error = self.root_cause(error);
+
         let mut view = lock(&self.view);
         let is_newly_full = view.failed.is_none() && matches!(error, StoreError::DiskFull { .. });
         let first_failure = view.failed.get_or_insert(error).clone();

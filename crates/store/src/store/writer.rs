@@ -4,9 +4,10 @@
 //! A *row* is one log entry. The *metadata* holds the vote, the log's bounds and other small values. The *mark* is a
 //! file that stores how many log records have been acknowledged, so that recovery can detect their loss.
 //!
-//! A request is acknowledged only after its record has been synced. A change to the metadata also updates the mark
-//! first. An obsolete file is deleted only after the metadata that made it obsolete is durable. Deletions are not
-//! synced, so a file may reappear after a power loss, but the metadata then shows that it is obsolete.
+//! A request is acknowledged only after its record has been synced to a file that is still in place. A change to the
+//! metadata also updates the mark first. An obsolete file is deleted only after the metadata that made it obsolete is
+//! durable. Deletions are not synced, so a file may reappear after a power loss, but the metadata then shows that it is
+//! obsolete.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, mpsc};
@@ -329,6 +330,7 @@ impl Writer {
         self.write(with_metadata)?;
         // Update the mark before acknowledging. If corruption silently dropped a vote, the node could vote twice.
         self.log.update_mark()?;
+        self.shared.check_log_files()?;
         (self.is_metadata_dirty, self.is_mark_behind) = (false, false);
         let oldest_needed = self.log.forget_purged();
         self.queue_obsolete_files(LOG, oldest_needed)?;
@@ -358,6 +360,7 @@ impl Writer {
 
         let id = last.is_some().then_some(&self.pending_last_id[..]);
         self.log.write(&*self.dir, with_metadata, self.committed.as_deref(), id, &self.pending_rows)?;
+        self.shared.confirm_record(self.log.journal.open_file())?;
         self.pending_rows.clear();
         self.pending_bytes = 0;
         self.is_mark_behind = true;

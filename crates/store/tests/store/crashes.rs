@@ -409,7 +409,7 @@ fn a_flipped_bit_at_rest_is_detected() {
             perform(&store, op, &mut model, stamp as u64).unwrap();
         }
         drop(store);
-        let hit = disk.flip_bit(Path::new(STORE_DIR), seed).unwrap();
+        let hit = disk.flip_bit(Path::new(STORE_DIR), "", seed).unwrap();
         match open(&disk) {
             Err(error @ StoreError::Corrupt { .. }) => {
                 let file = hit.split(' ').next().unwrap();

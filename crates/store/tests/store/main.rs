@@ -3,6 +3,7 @@
 mod crashes;
 mod expected;
 mod history;
+mod presence;
 mod real;
 mod released;
 mod slow_syncs;

@@ -20,7 +20,7 @@ fn open(dir: &Path) -> Result<Store, StoreError> {
     Store::open(RealDisk::shared(), dir, StoreConfig::default())
 }
 
-fn append(store: &Store, rows: Vec<LogRow>) -> Result<(), StoreError> {
+pub(crate) fn append(store: &Store, rows: Vec<LogRow>) -> Result<(), StoreError> {
     let id = rows.last().map(|row| row.index.to_le_bytes().to_vec()).unwrap_or_default();
     let (done, outcome) = mpsc::channel();
     store.append(rows, id, Box::new(move |result| done.send(result).unwrap()));

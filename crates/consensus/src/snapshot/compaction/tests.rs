@@ -1,4 +1,4 @@
-//! Tests of snapshots that overlap with a running build.
+//! Tests of snapshots that overlap with a running build, or replace a damaged one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,6 +27,10 @@ fn region() -> Region {
 
 /// Starts the only node of a group, with a snapshot of all its entries.
 async fn start() -> Group {
+    start_on(&SimDisk::new()).await
+}
+
+async fn start_on(disk: &SimDisk) -> Group {
     let listen = "127.0.0.1:0".to_owned();
     let config = GroupConfig {
         cluster_id: "compaction".to_owned(),
@@ -40,7 +44,7 @@ async fn start() -> Group {
         timing: Default::default(),
     };
 
-    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default()).unwrap();
+    let store = Store::open(disk.shared(), Path::new("node"), StoreConfig::default()).unwrap();
     let links = Links::simulated("compaction", &region(), 1);
     let group = Group::start(config, World::real(), store, links).await.unwrap();
     group.ready().await.unwrap();
@@ -118,4 +122,26 @@ async fn an_installed_snapshot_supersedes_a_build() {
     assert_eq!(*shared.snapshot_index.borrow(), installed_index);
     let files = std::fs::read_dir(directory.path().join("snapshots")).unwrap();
     assert_eq!(files.count(), 1);
+}
+
+/// Catches a node that is ready without a snapshot, does not name the file, or replaces it only after another entry.
+#[tokio::test]
+async fn a_lost_snapshot_is_named_until_it_is_replaced() {
+    let disk = SimDisk::new();
+    let group = start_on(&disk).await;
+    group.wait_for_quorum_contact().await;
+
+    // The replacement cannot be written while the test holds the writer's lock.
+    let writer = group.inner.shared.snapshot_writer.lock().await;
+    assert!(disk.delete_files(Path::new("node"), "snapshots"));
+    group.check_files();
+    let why = group.not_ready().unwrap();
+    assert!(why.cause == crate::Cause::Disk && why.reason.contains(".snap: deleted"), "{why:?}");
+
+    drop(writer);
+    let mut damage = group.inner.shared.snapshot_damage.watch();
+    timeout(TIMEOUT, damage.wait_for(Option::is_none)).await.unwrap().unwrap();
+    assert_eq!(group.not_ready(), None);
+    assert!(group.inner.store.latest_snapshot().unwrap().is_some());
+    group.shutdown().await;
 }

@@ -15,6 +15,8 @@ const NOTHING_UNSYNCED: &str = "the node had no unsynced write to lose; add writ
 const NO_WRITE: &str = "the node did not write to its disk meanwhile; add writes, or make the fault last longer";
 const DAMAGE_UNREAD: &str = "the node never read the damaged bytes, or it was down, or another disk of its Region was already damaged; try another seed";
 const NOT_DAMAGED: &str = "the lab damages only one disk of a Region at a time, and only that of a running node";
+const NO_SUCH_FILE: &str =
+    "the node had no such file yet, or it was down, or another disk of its Region was already damaged";
 const NO_MEMBERSHIP_CHANGE: &str = "the membership change did not complete; a Region's last node cannot be removed";
 const NOT_RUNNING: &str = "the node was not running";
 const NO_LEADER: &str = "the Region had no leader that could commit the change";
@@ -43,6 +45,7 @@ const NO_SNAPSHOT_CONTROL: &str = "the lab cannot make a real process take a sna
     `snapshot_every` for more frequent snapshots, or use `keyrum lab sim`";
 const REAL_DIRECTORY: &str = "the lab cannot replace the data directory of a real process; use `keyrum lab \
     sim`";
+const OPEN_FILES: &str = "the lab does not change the files of a running process; use `keyrum lab sim`";
 const MANUAL_ROTATION: &str = "only a simulation rotates domain keys as a fault; use `keyrum lab sim`, or run \
     `keyrum domain-key rotate` manually";
 const TCP_RETRANSMITS: &str = "between real processes, TCP retransmits the data that a partition drops; use \
@@ -429,5 +432,17 @@ descriptors! {
         example: Command("hung-disk us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_WRITE, ends_sessions: false,
+    }
+    FilesDeleted {
+        name: "files-deleted", settings: &[Node, File],
+        example: Lab("files-deleted us-east-1/follower", OPEN_FILES),
+        component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
+        modes: OnlySimulation(OPEN_FILES), why_no_effect: NO_SUCH_FILE, ends_sessions: true,
+    }
+    BitRot {
+        name: "bit-rot", settings: &[Node, File],
+        example: Lab("bit-rot us-east-1/follower", OPEN_FILES),
+        component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
+        modes: OnlySimulation(OPEN_FILES), why_no_effect: NO_SUCH_FILE, ends_sessions: true,
     }
 }

@@ -15,7 +15,7 @@ use keyrum_peers::faults::PartitionShape;
 
 use super::{FaultTable, Syntax, Unsynced};
 use crate::formatting::millis;
-use crate::scenario::effect::{ClockChange, DiskChange, LinkChange, StopMode};
+use crate::scenario::effect::{ClockChange, DiskChange, FileDamage, LinkChange, StopMode};
 use crate::scenario::fault_plan::{Action, Answer, NodeOrder, Traffic, Word};
 use crate::scenario::fault_targets::{End, FarEnd, Targets};
 use crate::scenario::{FaultKind, FaultPlan, Rate, Setting};
@@ -109,6 +109,8 @@ impl FaultTable {
             Kind::HungDisk => Action::Disk(DiskChange::Hung),
             Kind::BitFlip => Action::Corrupt(Corruption::Flip, None),
             Kind::Tear => Action::Corrupt(Corruption::Tear, None),
+            Kind::FilesDeleted => Action::DamageFiles(FileDamage::Delete, self.file),
+            Kind::BitRot => Action::DamageFiles(FileDamage::FlipBit, self.file),
             Kind::OldDisk => Action::RestoreDisk,
             Kind::LostDisk => Action::EraseDisk,
             Kind::ClockOff => Action::Clock(ClockChange::Offset(offset_ms)),

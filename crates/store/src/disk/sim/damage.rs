@@ -1,0 +1,73 @@
+//! Damages the files of a simulated disk, as an operator's mistake or a faulty device does. The store may be open.
+//!
+//! Each function selects files by the `prefix` of their paths in the store's directory, such as `"log/"`. Like any other
+//! change, the damage reaches the disk only after the syncs that are in progress.
+
+use std::path::Path;
+
+use super::{DirState, Inode, SECTOR_BYTES, SeededRng, SimDisk};
+use crate::journal;
+
+impl SimDisk {
+    /// Flips one stored bit in `dir`. The seed chooses a file and then a written byte, but never one in the log's last
+    /// record, where corruption looks like an interrupted write. Returns a description of the location, or `None` if
+    /// nothing is stored.
+    pub fn flip_bit(&self, dir: &Path, prefix: &str, seed: u64) -> Option<String> {
+        let mut state = self.lock();
+        let dir_state = state.dirs.get(dir)?;
+        let mut rng = SeededRng::new(seed);
+
+        let names = dir_state.names_with(prefix);
+        let name = names.get(rng.index(names.len()))?;
+        let inode = dir_state.names[name];
+        let written = journal::corruptible_offsets(name, &dir_state.files[&inode].bytes);
+        let at = *written.get(rng.index(written.len()))?;
+        let mask = 1 << rng.below(8);
+
+        let flip = move |dir_state: &mut DirState| {
+            dir_state.files.entry(inode).and_modify(|file| file.flip(at, mask));
+            Ok(())
+        };
+        state.change(dir, flip).ok()?;
+        Some(format!("{name} byte {at}"))
+    }
+
+    /// Deletes files in `dir` durably, and returns whether there were any. As on Linux, a deleted file can still be
+    /// read, written and synced through the handles that are open.
+    pub fn delete_files(&self, dir: &Path, prefix: &str) -> bool {
+        let mut state = self.lock();
+        if state.dirs.get(dir).is_none_or(|dir_state| dir_state.names_with(prefix).is_empty()) {
+            return false;
+        }
+
+        let prefix = prefix.to_owned();
+        let delete = move |dir_state: &mut DirState| {
+            let is_kept = |name: &str| !name.starts_with(&prefix);
+            dir_state.names.retain(|name, _| is_kept(name));
+            dir_state.names_synced.retain(|name, _| is_kept(name));
+            dir_state.names_unsynced.retain(|changes| changes.iter().all(|(name, _)| is_kept(name)));
+            Ok(())
+        };
+        state.change(dir, delete).is_ok()
+    }
+}
+
+impl DirState {
+    fn names_with(&self, prefix: &str) -> Vec<String> {
+        self.names.keys().filter(|name| name.starts_with(prefix)).cloned().collect()
+    }
+}
+
+impl Inode {
+    /// Flips the bits of `mask` in the byte at `at`. In an unsynced sector, a power loss may undo this with the write.
+    fn flip(&mut self, at: usize, mask: u8) {
+        self.bytes[at] ^= mask;
+        let stored = match self.unsynced.get_mut(&(at / SECTOR_BYTES)) {
+            Some(sector) => sector.versions.last_mut().and_then(|newest| newest.get_mut(at % SECTOR_BYTES)),
+            None => self.synced.get_mut(at),
+        };
+        if let Some(byte) = stored {
+            *byte ^= mask;
+        }
+    }
+}
