@@ -77,6 +77,7 @@ impl EndpointUrl {
         limit: Duration,
     ) -> Result<Response<Bytes>, ControlError> {
         let network = World::real().network;
+        network.prepare_to_connect(&self.address).await;
         let stream = timeout(CONNECT_TIMEOUT.min(limit), network.connect(&self.address)).await;
         let stream = stream.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let stream = stream.map_err(|error| {

@@ -14,6 +14,7 @@ mod network;
 mod polling;
 mod priority;
 pub mod random;
+mod resolver;
 mod slow_work;
 mod spans;
 pub mod stdio;

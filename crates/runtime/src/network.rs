@@ -11,6 +11,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use crate::resolver;
 use crate::tasks::BoxFuture;
 
 /// A bidirectional byte stream.
@@ -46,6 +47,12 @@ pub trait Network: Send + Sync + 'static {
 
     /// Connects to `HOST:PORT`.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>>;
+
+    /// Waits for the first lookup of the host name in `HOST:PORT`, which can take much longer than a connection. A
+    /// caller that makes only one attempt to connect calls this before its timeout starts.
+    fn prepare_to_connect<'a>(&'a self, _addr: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// Returns a TCP network whose outgoing IPv4 connections use this source address.
@@ -83,14 +90,24 @@ impl Network for Tcp {
                     socket.connect(to).await?
                 }
                 #[expect(clippy::disallowed_methods, reason = "all other code connects through `Network`")]
-                _ => TcpStream::connect(addr).await?,
+                _ => TcpStream::connect(&resolver::SYSTEM.resolve(addr).await?[..]).await?,
             };
             stream.set_nodelay(true)?;
             SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
             Ok(Box::new(stream) as BoxStream)
         })
     }
+
+    fn prepare_to_connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            // After a timeout, the connection waits for the same lookup, and times out too.
+            let _ = tokio::time::timeout(FIRST_LOOKUP_TIMEOUT, resolver::SYSTEM.prepare(addr)).await;
+        })
+    }
 }
+
+/// How long the first lookup of a name is waited for. A silent name server costs 5 s for each search domain.
+const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many connections may wait to be accepted. Linux caps this at its own limit, 4096 by default. When the backlog is
 /// full, a client waits a second or longer before it retries. `TcpListener::bind` requests only 128, which clients that

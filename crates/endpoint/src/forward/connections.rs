@@ -156,6 +156,7 @@ impl Connections {
         if descriptors::are_scarce() {
             return Err("Keyrum is close to its limit on open files (`ulimit -n`)".to_owned());
         }
+        self.network.prepare_to_connect(&self.address).await;
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(&self.address)).await;
         let stream = stream.map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
         let stream = stream.map_err(|error| error.to_string())?;
