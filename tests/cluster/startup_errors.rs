@@ -280,3 +280,30 @@ async fn dev_keeps_its_data() {
     let described = kms.describe_key().key_id(key.key_id()).send().await.unwrap().key_metadata;
     assert_eq!(described, Some(key));
 }
+
+/// Catches a failed start that calls the keys lost although one node has them, and a command in it that does not work.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_after_the_loss_of_a_majority_recovers_the_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("my data");
+    let arguments = ["--data", data.to_str().unwrap(), "--regions", FIRST_REGION];
+    let dev = Dev::start(&arguments).await;
+    let key = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test").create_key().send().await.unwrap();
+    let settled = Command::new(keyrum()).args(["test", "settle", "--data"]).arg(&data).output().unwrap();
+    assert!(settled.status.success(), "{settled:?}");
+    drop(dev);
+    for node in ["node-1", "node-2"] {
+        std::fs::remove_dir_all(data.join(FIRST_REGION).join(node)).unwrap();
+    }
+
+    let failed = Command::new(keyrum()).args(["dev", "--port", "0"]).args(arguments).output().unwrap();
+    let error = String::from_utf8(failed.stderr).unwrap();
+    assert!(!error.contains("are lost"), "{error}");
+    let advice = error.split('`').find_map(|quoted| quoted.strip_prefix("keyrum ")).unwrap();
+    let followed = Command::new("sh").arg("-c").arg(format!("\"$0\" {advice}")).arg(keyrum()).output().unwrap();
+    assert!(followed.status.success(), "{advice}: {followed:?}");
+
+    let dev = Dev::start(&arguments).await;
+    let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
+    kms.describe_key().key_id(key.key_metadata.unwrap().key_id).send().await.unwrap();
+}

@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+pub use keyrum_types::text::shell_quote;
+
 /// Returns a number followed by the singular or plural of what it counts, such as "1 fault".
 pub fn count(value: usize, singular: &str, plural: &str) -> String {
     format!("{value} {}", noun(value, singular, plural))
@@ -20,16 +22,6 @@ pub fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
         return "none".to_owned();
     }
     items.join(", ")
-}
-
-/// Quotes a word for a POSIX shell, unless it contains only safe characters.
-pub fn shell_quote(word: &str) -> String {
-    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_safe) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 /// Returns a duration in whole milliseconds.

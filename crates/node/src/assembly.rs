@@ -94,11 +94,16 @@ pub fn check_data(data_dir: &DataDir, require_all: bool) -> Result<(), NodeError
         }
 
         if !data_dir.is_quorum(&region.name, |node| !missing.contains(node)) {
-            return Err(NodeError::QuorumDataMissing {
-                region: region.name.clone(),
-                missing: missing.len(),
-                nodes: node_count,
-                dir: data_dir.root().join(region.name.as_str()),
+            let root = data_dir.root().to_owned();
+            // If another survivor has a more recent log, `force-quorum` names it.
+            let is_survivor = |node: &NodeName| node.region == region.name && data_dir.has_store(node);
+            return Err(match data_dir.nodes().into_iter().find(is_survivor) {
+                Some(survivor) => NodeError::QuorumDataMissing { survivor, lost: missing, nodes: node_count, root },
+                None => NodeError::RegionDataMissing {
+                    region: region.name.clone(),
+                    nodes: node_count,
+                    dir: root.join(region.name.as_str()),
+                },
             });
         }
         if require_all {

@@ -1,5 +1,6 @@
 //! Decodes text files that users write, in the encodings that their editors produce: UTF-8 with or without a byte order
 //! mark, or UTF-16 with one, and with LF or CRLF line endings. All code that reads such a file uses this module.
+//! It also quotes words for the shell commands that messages suggest.
 
 /// The character that some editors put at the start of a file to mark its encoding.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -210,6 +211,16 @@ fn split_first_token(line: &str) -> (&str, &str) {
 fn is_pem_body_line(line: &str) -> bool {
     let base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
     line.bytes().all(base64) || line.contains(": ")
+}
+
+/// Quotes a word for a POSIX shell, unless it contains only safe characters.
+pub fn shell_quote(word: &str) -> String {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
+    if !word.is_empty() && word.chars().all(is_safe) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
 }
 
 #[cfg(test)]

@@ -120,7 +120,8 @@ pub enum SupervisorError {
     NoQuorum { region: Region, voters: Voters, down: Vec<NodeId> },
     #[error(
         "nothing was changed: {region} has no quorum, because the data of {missing} of its {voters} voters is missing. \
-         Move the data back if it was moved, or stop the cluster and restore all Regions from a backup"
+         Move the data back if it was moved. Otherwise, stop the cluster, and run `keyrum cluster force-quorum` for a \
+         node that still has its data, or restore all Regions from a backup"
     )]
     QuorumDataMissing { region: Region, missing: usize, voters: usize },
     #[error("nothing was changed: {region} has no leader; check the nodes with `keyrum cluster status`")]

@@ -10,6 +10,7 @@ use keyrum_peers::{NodeName, TlsCredentialsError};
 use keyrum_server::http::TlsError;
 use keyrum_store::StoreError;
 use keyrum_types::Region;
+use keyrum_types::text::shell_quote;
 
 use crate::data::DataError;
 
@@ -19,7 +20,9 @@ use crate::data::DataError;
 pub enum NodeError {
     /// The node's data is missing, and the node may have voted.
     #[error("the data of node {node} in {} is missing. The node may have voted, so it must not rejoin with an empty \
-         log. Run `keyrum cluster remove {node}`, then add a node with another id using `keyrum cluster add`", store.display())]
+         log. Run `keyrum cluster remove {node}`, then add a node with another id using `keyrum cluster add`. If a \
+         majority of the Region's nodes have lost their data, run `keyrum cluster force-quorum` for a node that still \
+         has it instead", store.display())]
     DataMissing {
         node: NodeName,
         /// The directory in which the node's store should be.
@@ -53,14 +56,28 @@ pub enum NodeError {
         dir: PathBuf,
     },
     /// So many nodes of a Region have lost their data that the others cannot form a quorum.
-    #[error("the data of {} nodes of {region} in {} is missing, so the Region cannot reach a quorum. Restore the \
-         missing data, or start all Regions from a copy (run `keyrum cluster backup --data COPY --output NEW` and \
-         start the cluster in the new directory). Otherwise the keys of {region} are lost; to start with an empty \
-         cluster, pass another directory with --data", if missing == nodes { format!("all {nodes}") } else { format!("{missing} of the {nodes}") }, dir.display())]
+    #[error("the data of {} of the {nodes} nodes of {} in {} is missing, so the Region cannot reach a quorum. \
+         Restore the missing data if you can. Otherwise, run `keyrum cluster force-quorum {survivor} --lost {} --data \
+         {}` and start the cluster again. That keeps all keys and writes that {survivor} has received",
+         lost.len(), survivor.region, root.join(survivor.region.as_str()).display(),
+         Vec::from_iter(lost.iter().map(NodeName::to_string)).join(","), shell_quote(&root.to_string_lossy()))]
     QuorumDataMissing {
+        /// A node that still has its data.
+        survivor: NodeName,
+        /// The nodes whose data is missing.
+        lost: Vec<NodeName>,
+        /// The number of nodes in the Region.
+        nodes: usize,
+        /// The cluster's data directory.
+        root: PathBuf,
+    },
+    /// No node of a Region has data.
+    #[error("the data of all {nodes} nodes of {region} in {} is missing, so the Region cannot reach a quorum. Restore \
+         the missing data, or start all Regions from a copy (run `keyrum cluster backup --data COPY --output NEW` and \
+         start the cluster in the new directory). Otherwise the keys of {region} are lost; to start with an empty \
+         cluster, pass another directory with --data", dir.display())]
+    RegionDataMissing {
         region: Region,
-        /// The number of nodes whose data is missing.
-        missing: usize,
         /// The number of nodes in the Region.
         nodes: usize,
         /// The Region's directory.

@@ -66,7 +66,8 @@ pub enum DataError {
     /// So many nodes of a Region have lost their data that a copy could not form a quorum.
     #[error(
         "nothing was copied: the data of {missing} of the {nodes} nodes of {region} is missing, so the copy could not \
-         start either. Start all Regions from an earlier copy"
+         start either. Run `keyrum cluster force-quorum` for a node that still has its data, or start all Regions from \
+         an earlier copy"
     )]
     QuorumDataMissing {
         region: Region,

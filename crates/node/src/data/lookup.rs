@@ -131,7 +131,7 @@ impl DataDir {
 
     /// Returns whether a node has a store. This checks for the `mark` file, which a store creates before it writes any
     /// data.
-    pub(super) fn has_store(&self, node: &NodeName) -> bool {
+    pub(crate) fn has_store(&self, node: &NodeName) -> bool {
         let mark = self.store(node).join("mark");
         mark.try_exists().unwrap_or(true)
     }
