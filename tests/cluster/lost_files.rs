@@ -169,3 +169,35 @@ async fn a_founding_node_may_miss_the_first_start() {
     })
     .await;
 }
+
+/// Catches a write that is acknowledged after the data directory was removed, and is gone after a restart.
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_acknowledges_nothing_after_its_directory_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let dev = Dev::start(&["--data", data.to_str().unwrap(), "--regions", FIRST_REGION]).await;
+    let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
+    kms.create_key().send().await.unwrap();
+
+    fs::rename(&data, dir.path().join("trash")).unwrap();
+    kms.create_key().send().await.unwrap_err();
+    let names_file = async || dev.output().contains("store/log/00000000000000000000: deleted or moved");
+    wait::until_true("the file's name in the output", wait::SHORT, names_file).await;
+}
+
+/// Catches an idle node that stays ready without its log, and a status that does not name the file.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_node_reports_its_deleted_log() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
+    cluster.wait_for_agreement().await;
+    let log = cluster.data().join("us-east-1/node-2/store/log");
+    fs::remove_dir_all(&log).unwrap();
+
+    wait::until_ok(wait::SHORT, async || {
+        let status = cluster.try_command(&["status", "--check"]).await;
+        let printed = combined_output(&status);
+        let is_named = !status.status.success() && printed.contains("node-2/store/log/0");
+        is_named.then_some(()).ok_or(printed)
+    })
+    .await;
+}
