@@ -80,6 +80,8 @@ pub enum AdminError {
         addr: String,
         /// The connection error or timeout.
         cause: String,
+        /// Whether the node is running, but its TLS certificate has expired.
+        is_certificate_expired: bool,
     },
     /// The node rejects this host's operator certificate.
     #[error(
@@ -215,6 +217,7 @@ impl AdminClient {
 
     /// Returns whether any process accepts TCP connections at the admin address.
     pub async fn is_listening(&self) -> bool {
+        self.world.network.prepare_to_connect(&self.addr).await;
         let connecting = self.world.network.connect(&self.addr);
         matches!(tokio::time::timeout(LOCAL_TIMEOUT, connecting).await, Ok(Ok(_)))
     }
@@ -393,6 +396,7 @@ impl AdminClient {
         body: Option<Value>,
         timeout: Duration,
     ) -> Result<T, AdminError> {
+        self.world.network.prepare_to_connect(&self.addr).await;
         let response = tokio::time::timeout(timeout, self.send(method, path, body)).await;
         let timed_out = || self.no_response(format!("timed out after {} s", timeout.as_secs()));
         let (status, body) = response.map_err(|_| timed_out())??;
@@ -433,7 +437,7 @@ impl AdminClient {
             AdminAuth::TokenFile(_) | AdminAuth::Token(_) => network.connect(&self.addr).await,
             AdminAuth::Certificate(MutualTls { operator, node }) => operator.connect(network, &self.addr, node).await,
         };
-        let stream = stream.map_err(|error| self.no_response(error.to_string()))?;
+        let stream = stream.map_err(|error| self.connection_error(&error))?;
 
         let response_bytes_max = usize::MAX;
         let response = client::exchange(stream, request, response_bytes_max).await.map_err(|error| {
@@ -447,6 +451,15 @@ impl AdminClient {
     }
 
     fn no_response(&self, cause: String) -> AdminError {
-        AdminError::NoResponse { addr: self.addr.clone(), cause }
+        AdminError::NoResponse { addr: self.addr.clone(), cause, is_certificate_expired: false }
+    }
+
+    fn connection_error(&self, error: &std::io::Error) -> AdminError {
+        if !OperatorConnector::is_expired_in(error) {
+            return self.no_response(error.to_string());
+        }
+        let cause = "its certificate has expired; run `keyrum cluster certs rotate` on the host that has the private \
+                     key of the certificate authority (CA)";
+        AdminError::NoResponse { addr: self.addr.clone(), cause: cause.to_owned(), is_certificate_expired: true }
     }
 }

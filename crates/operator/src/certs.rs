@@ -21,6 +21,7 @@
 //!
 //! Trade-offs:
 //!
+//! - An expired certificate proves nothing, so a node on another host cannot be sent a new one. It needs a bundle.
 //! - Only the removal of nodes from a multi-host cluster revokes certificates, so any other stolen private key stays
 //!   valid until the CA is replaced.
 //! - A paused node slows a rotation: on each other node, the old connection to the paused node takes 10 seconds to
@@ -45,6 +46,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::Failure;
 
+mod expired;
 mod remote;
 mod status;
 
@@ -95,6 +97,13 @@ enum CertsError {
          reachable, run `keyrum cluster certs rotate {}`", unresponsive.join(", "), remaining.join(" ")
     )]
     Skipped { unresponsive: Vec<String>, remaining: Vec<String> },
+    #[error(
+        "the certificates of {} have expired, so these nodes cannot be sent new ones. If this host's clock is right, \
+         give each of their hosts a bundle instead:\n\n{steps}\nThen run this command again, which replaces the \
+         bundled private keys and applies your options",
+        join_names(nodes)
+    )]
+    Expired { nodes: Vec<NodeName>, steps: String },
     #[error(
         "{node} runs an older version of Keyrum that does not support this request. Upgrade that node first. The \
          cluster keeps using its current certificates"
@@ -196,6 +205,8 @@ enum TlsProbe {
     Stopped(String),
     /// The node did not report its credentials, but may still be running with those that it loaded earlier.
     Unresponsive(String),
+    /// The node is running, but cannot be queried because its certificate has expired.
+    Expired,
 }
 
 impl ClusterCerts {
@@ -231,6 +242,7 @@ impl ClusterCerts {
         match admin.reload_certificates().await {
             Ok(Some(credentials)) => TlsProbe::Running(credentials),
             Ok(None) => TlsProbe::Unresponsive("running without TLS between nodes".to_owned()),
+            Err(AdminError::NoResponse { is_certificate_expired: true, .. }) => TlsProbe::Expired,
             // A node on another host may be running even though it is unreachable from here.
             Err(AdminError::NoResponse { cause, .. }) if !self.data_dir.is_own(node) => {
                 TlsProbe::Unresponsive(format!("unreachable: {cause}"))
@@ -267,6 +279,7 @@ impl ClusterCerts {
                     format!("{} connections still use the previous certificate", credentials.outdated_connections)
                 }),
                 TlsProbe::Unresponsive(condition) => format!("the node is {condition}"),
+                TlsProbe::Expired => "the node still uses an expired certificate".to_owned(),
             };
             if Instant::now() > deadline {
                 return Err(reason);
@@ -289,8 +302,8 @@ impl ClusterCerts {
         self.renew_each(nodes, read_certificate).await
     }
 
-    /// Gives nodes new certificates one at a time, so that a failure affects only one node. Unreachable nodes on other
-    /// hosts are skipped, and reported in the error at the end.
+    /// Gives nodes new certificates one at a time, so that a failure affects only one node. Nodes on other hosts that are
+    /// unreachable, or whose certificates have expired, are skipped and reported in the error at the end.
     async fn renew_each(
         &self,
         nodes: &[NodeName],
@@ -298,11 +311,16 @@ impl ClusterCerts {
     ) -> Result<(), Failure> {
         let mut unresponsive = Vec::new();
         let mut remaining = Vec::new();
+        let mut expired = Vec::new();
         for (position, node) in nodes.iter().enumerate() {
             let is_paused = match self.probe(node).await {
                 TlsProbe::Unresponsive(condition) if !self.data_dir.is_own(node) => {
                     unresponsive.push(format!("{node} is {condition}"));
                     remaining.push(node.to_string());
+                    continue;
+                }
+                TlsProbe::Expired if !self.data_dir.is_own(node) => {
+                    expired.push(node.clone());
                     continue;
                 }
                 TlsProbe::Unresponsive(_) => self.process_state(node).await == Some(ProcessState::Paused),
@@ -341,6 +359,12 @@ impl ClusterCerts {
             output::print(&format!("{node}: {line}\n"))?;
         }
 
+        if !expired.is_empty() {
+            for condition in &unresponsive {
+                output::print(&format!("{condition}, so it keeps its current certificate\n"))?;
+            }
+            return Err(self.expired_error(expired).into());
+        }
         if unresponsive.is_empty() { Ok(()) } else { Err(CertsError::Skipped { unresponsive, remaining }.into()) }
     }
 
@@ -349,10 +373,22 @@ impl ClusterCerts {
     async fn replace_authority(&mut self, rotation: &CertRotation, days: Option<u64>) -> Result<(), Failure> {
         let nodes = self.data_dir.nodes();
         let mut unresponsive = Vec::new();
+        let mut expired = Vec::new();
         for node in &nodes {
-            if let TlsProbe::Unresponsive(condition) = self.probe(node).await {
-                unresponsive.push(format!("{node} is {condition}"));
+            match self.probe(node).await {
+                TlsProbe::Unresponsive(condition) => unresponsive.push(format!("{node} is {condition}")),
+                TlsProbe::Expired => expired.push(node.clone()),
+                TlsProbe::Running(_) | TlsProbe::Stopped(_) => {}
             }
+        }
+
+        // A node can confirm nothing until it has a valid certificate, which the current CA must sign.
+        let renew = async |node: &NodeName| Ok(rotation.renew(&node.region, node.id, self.validity(days))?);
+        let (own_expired, remote_expired): (Vec<_>, _) =
+            expired.into_iter().partition(|node| self.data_dir.is_own(node));
+        self.renew_each(&own_expired, renew).await?;
+        if !remote_expired.is_empty() {
+            return Err(self.expired_error(remote_expired).into());
         }
         if !unresponsive.is_empty() {
             return Err(if self.data_dir.record().is_multi_host() {
@@ -361,6 +397,7 @@ impl ClusterCerts {
                 CertsError::UnresponsiveNodes { unresponsive }.into()
             });
         }
+
         // Step 1: every node trusts both CAs.
         let next_ca = rotation.next_authority()?.fingerprint;
         let short_fingerprint = status::abbreviate(&next_ca);

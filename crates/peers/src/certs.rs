@@ -28,7 +28,7 @@ pub use endpoint::ensure_endpoint;
 pub use error::CertsError;
 pub use generate::{
     Validity, authority_files, can_sign, ensure, ensure_operator, files_for, has_node, has_operator,
-    is_authority_missing, is_trusted_signer, issue_operator, remove_if_of_other_cluster, remove_node,
+    is_authority_missing, is_trusted_signer, issue_operator, needs_renewal, remove_if_of_other_cluster, remove_node,
 };
 pub use remote::{CertOwner, CertRequest, CertRequestHandler, CertResponse};
 pub use rotation::{CertRotation, authorities, is_replacing_authority, node_certificate};

@@ -22,7 +22,7 @@ use crate::certs::certificate::read_pem;
 use crate::certs::paths::{authority_path, operator_name, operator_paths, server_name};
 use crate::node_name::NodeName;
 use crate::revocation::{RemovedNodes, hosted_nodes};
-use crate::tls_credentials::{CredentialFiles, TlsCredentialsError};
+use crate::tls_credentials::{CredentialFiles, TlsCredentialsError, without_resumption};
 
 /// The operator's TLS client, which connects to the admin API of a node on any host of the cluster.
 #[derive(Clone)]
@@ -53,6 +53,13 @@ impl OperatorConnector {
             let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
             inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) == Some(&revoked)
         })
+    }
+
+    /// Returns whether an error of [`Self::connect`] means that the node's certificate has expired.
+    pub fn is_expired_in(error: &io::Error) -> bool {
+        use CertificateError::{Expired, ExpiredContext};
+        let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+        matches!(cause, Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })))
     }
 
     /// Connects to a node's admin API at `HOST:PORT`, and verifies the node's certificate before any request is sent.
@@ -92,7 +99,7 @@ pub(crate) fn server_config(
         .map_err(io::Error::other)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(peer_acceptor.config().cert_resolver.clone());
-    Ok(Arc::new(config))
+    Ok(without_resumption(config))
 }
 
 /// Accepts a client certificate only if it is an unrevoked operator certificate from the cluster's CA.

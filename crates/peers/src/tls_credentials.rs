@@ -7,6 +7,8 @@
 //!
 //! After a change, the RPC client and server replace the connections that use the old credentials. The status counts
 //! how many of them remain.
+//!
+//! No TLS session is resumed, because that skips the check of both certificates. An expired one could reconnect forever.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -19,10 +21,10 @@ use arc_swap::ArcSwap;
 use keyrum_runtime::{Blocking, FileStamps, World, lock};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Clock, NodeId, Region, UnixMillis};
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -348,15 +350,17 @@ impl CredentialFiles {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(|error| mismatch(&error))?;
-        let client = ClientConfig::builder_with_details(provider, time)
+        let mut client = ClientConfig::builder_with_details(provider, time)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| mismatch(&error))?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain.clone(), key)
             .map_err(|error| mismatch(&error))?;
+        client.resumption = Resumption::disabled();
+
         Ok(LoadedCredentials {
             connector: TlsConnector::from(Arc::new(client)),
-            acceptor: TlsAcceptor::from(Arc::new(server)),
+            acceptor: TlsAcceptor::from(without_resumption(server)),
             content: FileContents { chain, authorities },
             certificate,
             trusted,
@@ -396,6 +400,13 @@ impl LoadedCredentials {
             format!("the file does not hold a valid certificate for {name} from a CA that this node trusts ({reason})")
         })
     }
+}
+
+/// Makes a server check the client's certificate on every connection.
+pub(crate) fn without_resumption(mut config: ServerConfig) -> Arc<ServerConfig> {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
 }
 
 fn roots(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, String> {
@@ -496,14 +507,57 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     use keyrum_runtime::World;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
     use crate::certs;
 
     fn region() -> Region {
         "us-east-1".parse().unwrap()
+    }
+
+    /// A clock that a test sets, in seconds.
+    struct SetClock(AtomicU64);
+
+    impl Clock for SetClock {
+        fn now(&self) -> UnixMillis {
+            UnixMillis(self.0.load(Ordering::Relaxed) * 1000)
+        }
+    }
+
+    /// Returns whether a client receives a byte from node 2, and with it any session ticket.
+    async fn connects(client: &TlsCredentials, server: &TlsCredentials) -> bool {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let name = ServerName::try_from(server_name("c", &region(), 2)).unwrap();
+        let receive = async { client.current().connector.connect(name, near).await?.read_u8().await };
+        let send = async {
+            let mut stream = server.current().acceptor.accept(far).await?;
+            stream.write_u8(1).await?;
+            stream.shutdown().await
+        };
+        tokio::join!(receive, send).0.is_ok()
+    }
+
+    /// Catches an expired certificate, of either side, that reconnects by resuming a TLS session.
+    #[tokio::test]
+    async fn an_expired_certificate_cannot_reconnect() {
+        let until = 1_700_000_000;
+        for expiring in [1, 2] {
+            let dir = tempfile::tempdir().unwrap();
+            certs::ensure(dir.path(), "c", &[(region(), 1), (region(), 2)]).unwrap();
+            let rotation = certs::CertRotation::begin(dir.path(), "c").unwrap();
+            rotation.renew(&region(), expiring, Some(certs::Validity { from: 1, until })).unwrap();
+            let clock = Arc::new(SetClock(AtomicU64::new(until - 10)));
+            let [client, server] =
+                [1, 2].map(|node| TlsCredentials::read(dir.path(), "c", &region(), node, clock.clone()).unwrap());
+
+            assert!(connects(&client, &server).await);
+            clock.0.store(until + 10, Ordering::Relaxed);
+            assert!(!connects(&client, &server).await, "node {expiring} reconnected");
+        }
     }
 
     /// Catches new credentials that are not loaded, and a corrupt, foreign or expired certificate that replaces a good

@@ -2,6 +2,7 @@
 //!
 //! The parent module sets up the three hosts. Only the first one has the private key of the certificate authority (CA).
 
+use keyrum_peers::certs::{CertRotation, Validity};
 use serde_json::Value;
 
 use super::*;
@@ -131,4 +132,68 @@ async fn rotate_certificates_and_add_region() {
     let histories = writers.stop().await;
     let violations = writers::check(&clients[0][0], &histories).await;
     writers::assert_no_violations("while certificates and Regions changed", &violations);
+}
+
+/// Catches advice for expired certificates that leads nowhere: it names no bundle, or the host rejects the bundle.
+#[test]
+fn the_advice_for_expired_certificates_works() {
+    if enter_private_network() {
+        tokio::runtime::Runtime::new().unwrap().block_on(follow_the_advice_for_expired_certificates());
+    }
+}
+
+/// Gives all nodes certificates that expired long ago.
+fn expire_certificates(site: &Site) {
+    let first = &site.hosts[0].data;
+    let record: Value = serde_json::from_slice(&std::fs::read(first.join("cluster.json")).unwrap()).unwrap();
+    let rotation = CertRotation::begin(&first.join("certs"), record["cluster_id"].as_str().unwrap()).unwrap();
+    for (id, host) in (1..).zip(&site.hosts) {
+        for region in REGIONS {
+            rotation.renew(&region.parse().unwrap(), id, Some(Validity { from: 1, until: 1_000_000 })).unwrap();
+            for file in ["pem", "key"].map(|extension| format!("certs/{region}-node-{id}.{extension}")) {
+                let contents = std::fs::read(first.join(&file)).unwrap();
+                if id != 1 {
+                    std::fs::remove_file(first.join(&file)).unwrap();
+                    std::fs::write(host.data.join(&file), contents).unwrap();
+                }
+            }
+        }
+    }
+}
+
+async fn follow_the_advice_for_expired_certificates() {
+    let mut site = Site::new();
+    (1..=3).for_each(|host| site.start(host));
+    for client in [0, 1].map(Site::clients).iter().flatten() {
+        wait_until_serving(client).await;
+    }
+    site.hosts.iter_mut().for_each(Host::cut_power);
+    expire_certificates(&site);
+    (1..=3).for_each(|host| site.start(host));
+
+    let first = path_string(&site.hosts[0].data);
+    wait::until_true("report of the expired certificates", wait::LONG, async || {
+        let report = certificates(&first);
+        report["nodes"].as_array().unwrap().iter().all(|node| node["days_left"].as_i64() < Some(0))
+            && report["warnings"].to_string().matches("has expired").count() == 6
+    })
+    .await;
+    let rotate = ["cluster", "certs", "rotate", "--authority", "--data", &first];
+    let advice = String::from_utf8(run_keyrum(&rotate, "").stderr).unwrap();
+
+    // Each host has a `bundle` command, followed by an `unpack` command. No node is restarted.
+    let bundles = format!("{}/renew-", site.dir.path().display());
+    let advice = advice.replace("renew-", &bundles);
+    let commands = advice.split('`').filter_map(|quoted| quoted.strip_prefix("keyrum "));
+    let commands = Vec::from_iter(commands.map(|command| Vec::from_iter(command.split(' '))));
+    assert_eq!(commands.len(), 4, "{advice}");
+    for pair in commands.chunks(2) {
+        let code = run_ok(&pair[0], "");
+        let host = site.hosts.iter().find(|host| pair[0][2].ends_with(&format!("/{}", host.number))).unwrap();
+        run_ok(&[&pair[1][..], &["--data", &path_string(&host.data)]].concat(), code.trim());
+    }
+
+    let is_healthy = async || run_keyrum(&["cluster", "status", "--check", "--data", &first], "").status.success();
+    wait::until_true("a healthy cluster", wait::LONG, is_healthy).await;
+    run_ok(&rotate, "");
 }

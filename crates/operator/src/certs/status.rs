@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use keyrum_consensus::NodeStatus;
+use keyrum_control::admin_client::AdminError;
 use keyrum_control::host::ProcessState;
 use keyrum_peers::certs::{self, Certificate};
 use keyrum_peers::{NodeName, TlsStatus};
@@ -111,17 +111,22 @@ impl ClusterCerts {
         all_warnings: &mut Vec<String>,
     ) -> NodeCertStatus {
         let on_disk = certs::node_certificate(&self.data_dir.certs(), &node.region, node.id);
-        let status: Option<NodeStatus> = match &condition {
+        let response = match &condition {
             Some(other) if *other != ProcessState::Running => None,
-            _ => self.admin(node).status().await.ok(),
+            _ => Some(self.admin(node).status().await),
         };
-        let credentials = status.and_then(|status| status.tls);
+        let is_expired = matches!(response, Some(Err(AdminError::NoResponse { is_certificate_expired: true, .. })));
+        let credentials = response.and_then(|response| response.ok()?.tls);
         if let Some(credentials) = &credentials {
             all_warnings.extend(warnings(credentials, now).map(|text| format!("{node}: {text}")));
         }
 
         let file = match on_disk {
             Ok(file) => Some(file),
+            Err(_) if is_expired => {
+                all_warnings.extend(expiry_warning(&format!("{node}: its certificate"), -1, ""));
+                None
+            }
             // A running node reports an unusable file itself, in the warnings above.
             Err(error) if credentials.is_none() => {
                 all_warnings.push(format!("{node}: {error}"));
@@ -140,6 +145,7 @@ impl ClusterCerts {
             }
             Some(credentials) if matches_file(credentials) => "in use".to_owned(),
             Some(credentials) => format!("the node still uses {}", abbreviate(&credentials.presented.fingerprint)),
+            None if is_expired => "uses an expired certificate".to_owned(),
             None => condition.map_or_else(|| "does not respond".to_owned(), String::from),
         };
 

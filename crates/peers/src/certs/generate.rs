@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyrum_types::{NodeId, Region, durability};
+use keyrum_types::{NodeId, Region, UnixMillis, durability};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData,
@@ -21,6 +21,7 @@ use super::paths::{
     authority_key_path, authority_path, host_name, next_path, node_paths, operator_name, operator_paths, server_name,
 };
 use crate::node_name::NodeName;
+use crate::tls_credentials::CredentialFiles;
 
 /// The start of a CA's common name, which the cluster ID follows.
 const AUTHORITY_NAME_PREFIX: &str = "keyrum cluster ";
@@ -34,6 +35,13 @@ pub fn is_authority_missing(dir: &Path) -> bool {
 pub fn has_node(dir: &Path, region: &Region, node: NodeId) -> bool {
     let (cert, key) = node_paths(dir, region, node);
     cert.exists() && key.exists()
+}
+
+/// Returns whether a node needs a new certificate, because it has none that matches its key and has not expired.
+pub fn needs_renewal(dir: &Path, region: &Region, node: NodeId, now: UnixMillis) -> bool {
+    let (cert, key) = node_paths(dir, region, node);
+    let files = CredentialFiles { cert, key, authority: authority_path(dir), name: String::new() };
+    files.read().is_err() || super::node_certificate(dir, region, node).is_ok_and(|cert| cert.not_after < now.0 / 1000)
 }
 
 /// Returns the names of the files that another host needs to run these nodes.

@@ -116,9 +116,14 @@ pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
             &format!("  keyrum node --region {region} --node {id} --config {data}/{TOPOLOGY} --data {data}\n");
     }
 
-    output::print(&format!(
-        "unpacked the bundle. Start each of this machine's nodes with its command:\n\n{start_commands}"
-    ))?;
+    let next_step = match bundle.renewed_nodes() {
+        [] => "Start each of this machine's nodes".to_owned(),
+        renewed => format!(
+            "It has new certificates for {}, which a running node loads within a second. Start each stopped node",
+            list(renewed)
+        ),
+    };
+    output::print(&format!("unpacked the bundle. {next_step} with its command:\n\n{start_commands}"))?;
     let nodes = Vec::from_iter(data_dir.own_nodes().iter().map(NodeName::to_string));
     Ok(output::report_messages(json!({ "data": root.to_string_lossy(), "nodes": nodes }))?)
 }

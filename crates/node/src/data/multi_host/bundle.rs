@@ -107,6 +107,8 @@ pub struct Bundle {
     parcel: Parcel,
     header: BundleHeader,
     root: PathBuf,
+    /// The bundled nodes that have run on this host, and whose certificates are lost, unusable or expired.
+    renewed: Vec<NodeName>,
 }
 
 impl DataDir {
@@ -220,30 +222,36 @@ impl Bundle {
             .map_err(|_| corrupt("the file is not a bundle for this version of Keyrum"))?;
 
         let root = absolute(root)?;
+        let now = clock.now();
+        let mut renewed = Vec::new();
         if let Some(record) = crate::data::read_record_checked(&root)? {
             if record.cluster_id != header.cluster_id {
                 return Err(BundleError::OtherCluster { file, dir: root });
             }
+
+            // Nodes that have run here may be unpacked again only to replace the certificates of one of them.
             let data_dir = DataDir::read(&root)?;
-            // A node that has run here may be unpacked again only to replace its lost certificates.
-            let is_unpacked = |node: &&String| {
-                node.parse::<NodeName>().is_ok_and(|node| {
-                    let has_started = has_data(&data_dir.node_dir(&node)) || data_dir.last_start_file(&node).exists();
-                    has_started && !data_dir.lacks_certificates(&node)
-                })
-            };
-            if let Some(node) = header.nodes.iter().find(is_unpacked) {
-                return Err(BundleError::AlreadyUnpacked { node: node.clone(), file, dir: root });
+            let mut started: Vec<NodeName> = header.nodes.iter().filter_map(|node| node.parse().ok()).collect();
+            started.retain(|node| has_data(&data_dir.node_dir(node)) || data_dir.last_start_file(node).exists());
+            let needs_renewal = |node: &&NodeName| certs::needs_renewal(&data_dir.certs(), &node.region, node.id, now);
+            renewed.extend(started.iter().filter(needs_renewal).cloned());
+            let is_complete = renewed.is_empty() && !started.iter().any(|node| data_dir.lacks_certificates(node));
+            if let Some(node) = started.first().filter(|_| is_complete) {
+                return Err(BundleError::AlreadyUnpacked { node: node.to_string(), file, dir: root });
             }
         }
 
-        let now = clock.now();
         if now > header.until {
             let expired_for_s = (now.0 - header.until.0) / 1000;
             let since = humantime::format_duration(std::time::Duration::from_secs(expired_for_s));
             return Err(BundleError::Expired { file, since: since.to_string(), nodes: header.nodes });
         }
-        Ok(Self { file, parcel, header, root })
+        Ok(Self { file, parcel, header, root, renewed })
+    }
+
+    /// Returns the nodes whose certificates unpacking replaces.
+    pub fn renewed_nodes(&self) -> &[NodeName] {
+        &self.renewed
     }
 
     /// Returns the bundle's unencrypted header.
@@ -252,7 +260,7 @@ impl Bundle {
     }
 
     /// Decrypts the bundle, and writes its files to the data directory. Existing files of the cluster are kept, because
-    /// they are newer.
+    /// they are newer, except for the certificates of [`Self::renewed_nodes`].
     pub fn unpack(&self, code: &str, entropy: &dyn Entropy) -> Result<DataDir, BundleError> {
         let opened = ParcelCode::parse(code).and_then(|code| self.parcel.open(&code));
         let content = opened.ok_or_else(|| BundleError::WrongCode { file: self.file.clone() })?;
@@ -276,10 +284,14 @@ impl Bundle {
         let own_authority = std::fs::read(self.root.join(authority)).ok();
         let has_same_authority = own_authority.as_deref().is_none_or(|own| files.get(authority) == Some(own));
         let renews_operator = has_same_authority && !certs::can_sign(&self.root.join("certs"));
+        let renewed_ids = Vec::from_iter(self.renewed.iter().map(|node| (node.region.clone(), node.id)));
+        let renewed_files =
+            Vec::from_iter(certs::files_for(&renewed_ids).iter().map(|name| Path::new("certs").join(name)));
         files.write(&self.root, |path| {
+            let is_renewed = path != authority && renewed_files.iter().any(|renewed| renewed == path);
             let is_operator = path.file_stem().is_some_and(|stem| stem == "operator");
             let is_missing = existing_record.is_none() || !self.root.join(path).exists();
-            path != Path::new(RECORD_FILE) && (is_missing || is_operator && renews_operator)
+            path != Path::new(RECORD_FILE) && (is_missing || is_renewed || is_operator && renews_operator)
         })?;
 
         // Add the bundled nodes to this host's record, create their directories, and write the record last.
