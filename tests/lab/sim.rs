@@ -146,3 +146,27 @@ fn a_search_stops_at_a_failure_that_replays() {
     assert_eq!(replayed.status.code(), Some(1), "{replayed:?}");
     assert!(lossy_text(&replayed.stdout).contains("  randomized: "), "{replayed:?}");
 }
+
+/// Catches a single seed that is inconclusive because its drawn scenario never exercises the mechanism, a series that
+/// falls back to mixed runs too, and a replay command that selects the other run.
+#[test]
+fn extended_a_seed_that_misses_its_mechanism_falls_back_to_the_mixed_run() {
+    let series = sim("--seeds 4 --without pre-vote --json").output().unwrap();
+    let drawn = lossy_text(&series.stdout)
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap())
+        .filter(|verdict| verdict["status"] == "inconclusive" && verdict["without"]["pre-vote"] == 0)
+        .min_by_key(|verdict| verdict["seed"].as_u64())
+        .expect("one of the seeds draws a scenario without an election");
+    let flags = format!("--seed {} --without pre-vote", drawn["seed"]);
+
+    let single = sim(&format!("{flags} --json")).output().unwrap();
+    let mixed: Value = serde_json::from_slice(&single.stdout).unwrap();
+    assert!(matches!(single.status.code(), Some(0 | 1)), "{single:?}");
+    assert_eq!((&mixed["regions"], &mixed["nodes"], &mixed["minutes"]), (&3.into(), &3.into(), &1.0.into()));
+    assert!(lossy_text(&single.stderr).contains("never exercises pre-vote, so its mixed run"), "{single:?}");
+
+    let kept = sim(&format!("{flags} --swarm")).output().unwrap();
+    assert_eq!(kept.status.code(), Some(3), "{kept:?}");
+    assert!(lossy_text(&kept.stdout).contains(&format!("replay: keyrum lab sim {flags} --swarm\n")), "{kept:?}");
+}

@@ -95,6 +95,15 @@ impl Verdict {
         self.status.exit_code()
     }
 
+    /// Returns the mechanisms that were switched off but never had an occasion to act. Returns none for a failed run,
+    /// which may have ended before that occasion.
+    pub fn unexercised_mechanisms(&self) -> Vec<Mechanism> {
+        if self.status == Status::Failed {
+            return Vec::new();
+        }
+        self.without.iter().filter(|(_, skips)| **skips == 0).map(|(mechanism, _)| *mechanism).collect()
+    }
+
     /// Returns the command line that replays this run.
     pub fn replay_command(&self) -> String {
         let Self { seed, minutes, regions, .. } = self;
@@ -120,6 +129,10 @@ impl Verdict {
         }
         for mechanism in self.without.keys() {
             command += &format!(" --without {mechanism}");
+        }
+        // Without this flag, the command would fall back to the mixed run.
+        if self.swarm && !self.unexercised_mechanisms().is_empty() {
+            command += " --swarm";
         }
         if let Some(faults) = &self.faults {
             command += &format!(" --faults {}", format_fault_numbers(faults));

@@ -66,10 +66,12 @@ pub(super) async fn run_all<L>(
 /// file. An error explains why there is no verdict.
 pub(super) async fn run_one(args: &LabSim, scenario_copy: Option<&Path>) -> Result<Verdict, String> {
     let scenario = scenario_copy.map(Path::to_owned).or(args.scenario.clone());
+    // The child must run exactly this simulation, and not fall back to the mixed run.
+    let swarm = args.is_swarm();
     let run = async {
         Command::new(std::env::current_exe()?)
             .args(["lab", "sim", "--json"])
-            .args(sim_flags(&LabSim { scenario, ..args.clone() }))
+            .args(sim_flags(&LabSim { scenario, swarm, ..args.clone() }))
             .stdin(Stdio::null())
             // Use a separate process group, so that Ctrl-C reaches only the parent.
             .process_group(0)
@@ -106,7 +108,7 @@ pub(super) fn replay_command(args: &LabSim) -> String {
 }
 
 /// Returns the flags of `keyrum lab sim` that reproduce `args`.
-fn sim_flags(args: &LabSim) -> Vec<String> {
+pub(super) fn sim_flags(args: &LabSim) -> Vec<String> {
     let mut flags = vec!["--seed".to_owned(), first_seed(args).to_string()];
     let mut add = |name: &str, value: Option<String>| {
         if let Some(value) = value {
@@ -132,6 +134,7 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
     add("--history", history.map(|file| file.display().to_string()));
     add("--space-time", args.space_time.map(|mechanism| mechanism.to_string()));
     flags.extend(args.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()));
+    flags.extend(args.swarm.then(|| "--swarm".to_owned()));
     flags.extend(args.outputs.measure.then(|| "--measure".to_owned()));
     flags
 }

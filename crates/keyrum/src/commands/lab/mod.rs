@@ -4,6 +4,7 @@
 mod batch;
 pub(crate) mod compare;
 pub(crate) mod deployment;
+mod fallback;
 pub(crate) mod report;
 mod series;
 mod shrink;
@@ -29,7 +30,7 @@ pub(crate) async fn run_simulations(args: &LabSim) -> Result<ExitCode, Failure> 
             "--trace, --history, --output, --faults and --shorten apply to one run; choose it with --seed".into()
         );
     }
-    if args.shorten { shrink::shrink(args).await } else { series::run(args).await }
+    if args.shorten { shrink::shrink(&fallback::choose_run(args)?).await } else { series::run(args).await }
 }
 
 /// Runs `keyrum lab explore` until the exploration finishes or is interrupted.

@@ -22,6 +22,8 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     options.nodes = args.nodes.unwrap_or(DEFAULT_NODES);
     if args.is_swarm() {
         options = SimOptions::swarm(options.seed);
+    } else if args.swarm {
+        return Err("a seed draws a scenario only if no flag describes the run; remove --swarm or that flag".into());
     }
 
     if let Some(file) = &args.scenario {
@@ -56,6 +58,7 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
     }
 
     Outputs::from(&args.outputs).check()?;
+    let args = &super::fallback::choose_run(args)?;
     let mut options = prepare(args)?;
     options.trace = match args.trace.as_deref() {
         None => None,
@@ -70,18 +73,19 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
         keyrum_sim::run(options)
     };
 
-    match args.trace.as_deref() {
-        // Standard output carries the trace, so the verdict goes to standard error.
-        Some(file) if file == Path::new("-") => {
-            if output::is_json() {
-                output::print_stderr(&to_json(&verdict))
-            } else {
-                output::print_stderr(verdict.to_string().trim_end())
-            }
-        }
-        _ => output::report_line(&verdict.to_string(), &to_json(&verdict))?,
+    if !is_trace_on_stdout(args) {
+        output::report_line(&verdict.to_string(), &to_json(&verdict))?;
+    } else if output::is_json() {
+        output::print_stderr(&to_json(&verdict));
+    } else {
+        output::print_stderr(verdict.to_string().trim_end());
     }
     Ok(ExitCode::from(verdict.exit_code()))
+}
+
+/// Returns whether standard output carries the trace, so that the verdict goes to standard error.
+pub(super) fn is_trace_on_stdout(args: &LabSim) -> bool {
+    args.trace.as_deref() == Some(Path::new("-"))
 }
 
 /// Prints the scenario that a seed draws.
