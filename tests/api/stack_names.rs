@@ -32,6 +32,23 @@ impl Services {
     fn start(&self, data: &str, flags: &str) -> Result<String, String> {
         self.shell(&format!("\"$K\" dev --port=0 --nodes=1 --regions=us-east-1 --data={data} {flags} -- true"))
     }
+
+    /// Writes a SAM template with a function, a key with the logical ID `key`, and these aliases for that key.
+    fn write(&self, file: &str, key: &str, aliases: &[&str]) {
+        let mut text = format!(
+            "Transform: AWS::Serverless-2016-10-31\nResources:\n  {key}: {{Type: AWS::KMS::Key}}\n  \
+             Function: {{Type: AWS::Serverless::Function}}\n"
+        );
+        for name in aliases {
+            text += &format!(
+                "  {name}: {{Type: AWS::KMS::Alias, Properties: {{AliasName: alias/{name}, TargetKeyId: !Ref {key}}}}}\n"
+            );
+        }
+
+        let file = self.0.path().join(file);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, text).unwrap();
+    }
 }
 
 fn keys(summary: &str) -> Vec<&str> {
@@ -55,58 +72,82 @@ fn stacks_keep_their_keys() {
     assert_eq!(keys(&moved.unwrap()), keys(&first));
 }
 
-/// Catches a template that silently takes, updates or abandons a stack whose file is unknown, as in data of version 1.4.
+/// Catches a template that is rejected, or that silently takes or abandons a stack, if the stack's file is unknown, as in
+/// data of version 1.4.
 #[test]
-fn a_guessed_name_is_never_silent() {
+fn a_stack_without_a_recorded_file_only_warns() {
     let services = Services::new();
-    services.shell("rm data/stack-files.json; cp src/x/template.yaml src/y/template.x.yaml").unwrap();
-    for flags in [BOTH, "--seed-file src/y/template.yaml --update-stacks"] {
-        let error = services.start("data", flags).unwrap_err();
-        assert!(error.contains("--seed-file template@us-east-1="), "{error}");
-    }
+    services.write("src/x/template.yaml", "Key", &["orders"]);
+    let first = services.start("data", "--seed-file src/x/template.yaml").unwrap();
+
+    services.shell("rm data/stack-files.json").unwrap();
+    services.write("src/x/template.yaml", "Key", &["renamed"]);
     for warns in [true, false] {
-        let text = services.start("data", "--seed-file src/y/template.yaml").unwrap();
-        assert_eq!(text.contains("OTHER-NAME"), warns, "{text}");
+        let edited = services.start("data", "--seed-file src/x/template.yaml").unwrap();
+        assert_eq!(edited.contains("takes over"), warns, "{edited}");
+        assert_eq!(keys(&edited), keys(&first));
     }
-    let error = services.start("data", "--seed-file src/y/template.x.yaml").unwrap_err();
-    assert!(error.contains("would share"), "{error}");
+
+    services.shell("rm data/stack-files.json").unwrap();
+    let both = services.start("data", BOTH).unwrap();
+    assert!(both.contains("keep that stack's keys, use --seed-file template@us-east-1=src/x/"), "{both}");
 }
 
-/// Catches an upgrade that fails because of the role that version 1.4 did not generate.
+/// Catches a second service that gets the key of the first, and a copied or edited template that does not get its own.
+#[test]
+fn only_the_contents_reject_a_file() {
+    let services = Services::new();
+    let start = |dir: &str, aliases: &[&str]| {
+        services.write(&format!("{dir}/template.yaml"), "Key", aliases);
+        services.start("data", &format!("--seed-file {dir}/template.yaml"))
+    };
+    let first = start("src/x", &["orders", "old"]).unwrap();
+
+    let error = start("billing", &["billing"]).unwrap_err();
+    assert!(error.contains("alias/billing instead of"), "{error}");
+
+    for (dir, aliases) in [("builds/41", ["orders", "old"]), ("builds/42", ["orders", "new"])] {
+        let moved = start(dir, &aliases).unwrap();
+        assert_eq!(keys(&moved), keys(&first));
+        assert!(moved.contains("takes over") && !moved.contains("billing"), "{moved}");
+    }
+}
+
+/// Catches an edit that passes for another service because the project has moved together with its data.
+#[test]
+fn a_project_moves_with_its_data() {
+    let services = Services::new();
+    services.write("old/template.yaml", "Key", &["orders"]);
+    let first = services.start("old/data", "--seed-file old/template.yaml").unwrap();
+
+    services.shell("mv old new").unwrap();
+    services.write("new/template.yaml", "Key", &["renamed"]);
+    let moved = services.start("new/data", "--seed-file new/template.yaml").unwrap();
+    assert_eq!(keys(&moved), keys(&first));
+}
+
+/// Catches an update that disables another service's key on a guess, and one that is rejected for a mere copy.
+#[test]
+fn an_update_removes_nothing_on_a_guess() {
+    let services = Services::new();
+    services.write("billing/template.yaml", "BillingKey", &[]);
+    let error = services.start("data", "--seed-file billing/template.yaml --update-stacks").unwrap_err();
+    assert!(error.contains("would remove arn:aws:kms:"), "{error}");
+
+    services.write("copy/template.yaml", "Key", &["added"]);
+    let updated = services.start("data", "--seed-file copy/template.yaml --update-stacks").unwrap();
+    assert!(updated.contains("takes over"), "{updated}");
+}
+
+/// Catches a moved template that is rejected because of the role that version 1.4 did not generate.
 #[test]
 fn a_state_machines_role_suggests_no_other_service() {
     let services = Services::new();
-    for kind in ["Function", "StateMachine"] {
+    for (dir, kind) in [("src/x", "Function"), ("src/y", "StateMachine")] {
         let text = format!(
             "Transform: AWS::Serverless-2016-10-31\nResources: {{Key: {{Type: AWS::KMS::Key}}, {kind}: {{Type: AWS::Serverless::{kind}}}}}"
         );
-        fs::write(services.0.path().join("template.yaml"), text).unwrap();
-        services.shell("rm data/stack-files.json").unwrap();
-        services.start("data", "--seed-file template.yaml").unwrap();
+        fs::write(services.0.path().join(dir).join("template.yaml"), text).unwrap();
+        services.start("data", &format!("--seed-file {dir}/template.yaml")).unwrap();
     }
-}
-
-/// Catches a second service that gets the key of a stack whose file is unknown, and an edited template that does not.
-#[test]
-fn resources_tell_services_apart() {
-    let services = Services::new();
-    let start = |aliases: &str| {
-        let mut text = "Transform: AWS::Serverless-2016-10-31\nResources:\n  Key: {Type: AWS::KMS::Key}\n  \
-            Function: {Type: AWS::Serverless::Function}\n"
-            .to_owned();
-        for name in aliases.split(' ') {
-            text += &format!(
-                "  {name}: {{Type: AWS::KMS::Alias, Properties: {{AliasName: alias/{name}, TargetKeyId: !Ref Key}}}}\n"
-            );
-        }
-        fs::write(services.0.path().join("template.yaml"), text).unwrap();
-        services.shell("rm -f data/stack-files.json").unwrap();
-        services.start("data", "--seed-file template.yaml")
-    };
-    let first = start("orders old").unwrap();
-    let error = start("billing").unwrap_err();
-    assert!(error.contains("alias/billing instead of"), "{error}");
-    let edited = start("orders new").unwrap();
-    assert_eq!(keys(&edited), keys(&first));
-    assert!(!edited.contains("billing"), "{edited}");
 }

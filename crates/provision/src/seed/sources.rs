@@ -107,7 +107,7 @@ impl SeedFile {
 
     /// Translates all templates together, so that they can refer to each other.
     fn add_templates(&mut self, templates: &[TemplateSource<'_>], defaults: &SeedDefaults<'_>) -> Result<(), Problem> {
-        self.stack_files = StackFiles::read(defaults.policy.data.as_deref(), defaults.parameters)?;
+        self.stack_files = StackFiles::read(defaults.policy.data.as_deref())?;
         let home = (defaults.account, defaults.region);
         let (seeds, contents) = template::translate(templates, home, defaults.parameters, &mut self.stack_files)?;
 

@@ -77,47 +77,20 @@ fn files_of_one_name_have_separate_stacks() {
     project.check("a/template.yaml", "<template> []");
     project.check("a/.aws-sam/build/template.yaml", "<template> []");
     project.check("a/template.yaml", "<template> []");
-    project.check("b/template.yaml", "whose keys this file would share");
     project.check("b/template.yaml a/template.yaml", "<b-template template>");
     project.check("template=b/template.yaml", "<template> []");
 }
 
-/// Catches another service's file that passes for a moved one, and a moved or copied file that is rejected.
+/// Catches a stack that gets another name, and so other keys, when its file moves.
 #[test]
-fn only_the_same_file_takes_over_a_stack() {
-    for (file, is_edited, is_gone, is_accepted) in [
-        ("billing/template.yaml", true, false, false),
-        ("billing/template.yaml", true, true, false),
-        ("billing/template.yaml", false, false, false),
-        ("orders/template.billing.yaml", true, false, false),
-        ("other/orders/template.yaml", true, false, false),
-        ("renamed/template.yaml", false, true, true),
-        ("copy/orders/template.yaml", false, false, true),
-        ("moved/orders/template.yaml", true, true, true),
-        ("orders/template.json", true, true, true),
-    ] {
-        let text = KEY.to_owned() + if is_edited { "\nDescription: other" } else { "" };
-        let project = Project::new(&[("orders/template.yaml", KEY), (file, &text)]);
-        project.check("orders/template.yaml", "<template>");
-        if is_gone {
-            std::fs::remove_file(project.0.path().join("orders/template.yaml")).unwrap();
-        }
-        project.check(file, if is_accepted { "<template>" } else { "whose keys this file would share" });
-    }
-}
+fn a_moved_file_keeps_its_stack() {
+    let files = ["41/a", "41/b", "42/a", "42/b", "42/c"].map(|dir| format!("{dir}/template.yaml"));
+    let project = Project::new(&Vec::from_iter(files.iter().map(|file| (file.as_str(), KEY))));
+    project.check("41/a/template.yaml", "<template>");
+    project.check("41/a/template.yaml 41/b/template.yaml", "<template b-template>");
 
-/// Catches two services with the same template that pass for two checkouts of one.
-#[test]
-fn equal_templates_can_be_two_services() {
-    let text = "Parameters: {Service: {Type: String, Default: a}}
-Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !Ref Service}}}";
-    let (first, second) = ("a/infra/template.yaml", "b/infra/template.yaml");
-    let project = Project::new(&[(first, text), (second, text)]);
-    project.check(first, "<template>");
-    let error = project.read(second, &[("Service".into(), "b".into())]).err();
-    assert!(error.unwrap().contains("would share"));
-    std::fs::create_dir(project.0.path().join(".git")).unwrap();
-    project.check(second, "would share");
+    project.check("42/b/template.yaml", "<b-template>");
+    project.check("42/c/template.yaml 42/a/template.yaml", "<c-template template>");
 }
 
 /// Catches a value that passes between files in only one order, and a replica that lacks its primary key's spec.

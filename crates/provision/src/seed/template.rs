@@ -199,7 +199,7 @@ fn load_stacks(
     }
 
     // Settle the names of the template files, and then read each as a stack without a parent.
-    files.assign(&mut claims)?;
+    files.assign(&mut claims);
     for claim in claims {
         let template = loader.reader.parse(claim.file, claim.text)?;
         loader.add_stack(template, claim.target, None)?;

@@ -85,8 +85,8 @@ pub(in crate::seed) struct Installation<'a> {
     notice: Notice,
     /// The data directory's list of the file from which each stack was last loaded.
     files: &'a StackFiles,
-    /// The warnings about *takeovers*, in which a template file gets the existing stack of another file.
-    takeovers: String,
+    /// The warnings about guessed stack names, such as that a template file gets the existing stack of another file.
+    name_warnings: Vec<String>,
 }
 
 /// The outcome of installing a role, user or managed policy.
@@ -156,10 +156,9 @@ impl<'a> Installation<'a> {
         // The three checks below precede the first change, so that a start which they reject changes nothing.
         //
         // First, a stack name that was guessed from a file's path must not give that file the wrong keys.
-        let mut takeovers = String::new();
+        let mut name_warnings = Vec::new();
         for guess in files.guesses() {
-            let warning = guessed_names::check(guess, &regions, catalog, &earlier, update)?;
-            takeovers.extend(warning);
+            name_warnings.extend(guessed_names::check(guess, &regions, catalog, &earlier, update)?);
         }
 
         // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
@@ -172,9 +171,9 @@ impl<'a> Installation<'a> {
         }
 
         // Store which file each stack came from now, so that a new stack keeps its file even if this start fails. A
-        // stored guess is never checked again, so after a takeover leave this to `finish`, which returns the warning.
+        // stored guess is never checked again, so after a warning leave this to `finish`, which returns the warning.
         // Otherwise, a start that fails in between would lose the warning for good.
-        if takeovers.is_empty() {
+        if name_warnings.is_empty() {
             files.write()?;
         }
         regions.record(&recorded).await?;
@@ -196,7 +195,7 @@ impl<'a> Installation<'a> {
             identities_created: 0,
             notice,
             files,
-            takeovers,
+            name_warnings,
         })
     }
 
@@ -444,7 +443,7 @@ impl<'a> Installation<'a> {
             }
         }
 
-        // Store the final record, and the stacks' files if a takeover has postponed that. Then build the summary.
+        // Store the final record, and the stacks' files if a warning has postponed that. Then build the summary.
         self.regions.record(&self.recorded).await?;
         self.files.write()?;
 
@@ -453,7 +452,7 @@ impl<'a> Installation<'a> {
             "keyrum: roles, users and managed policies: {created} created, {} already existed\n{}{}{}",
             self.contents.identities.len() - created,
             self.contents.summary,
-            self.takeovers,
+            self.name_warnings.concat(),
             self.notice.render(self.update)
         ))
     }

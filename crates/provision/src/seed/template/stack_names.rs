@@ -1,34 +1,29 @@
 //! Chooses a stack name for each CloudFormation template for which the user gives none.
 //!
-//! A key's ID follows from its stack's name, which by default is the file's name. AWS SAM calls every project's file
-//! `template.yaml`, so two rules keep separate applications (*services*) from sharing a key:
+//! A key's ID follows from its stack's name, so a file must keep that name from one start to the next, and the rules
+//! here must never change. The template loader passes a [`Claim`] for each file to [`StackFiles::assign`], which takes
+//! the first of these names:
 //!
-//! - Files of one name that are loaded together also get a directory's name, as in `orders-template`.
-//! - The data directory remembers each stack's file. That file keeps its stack, and another service cannot take it.
+//! 1. The name that the user or an earlier start has given to this very file.
+//! 2. The name of a recorded file that seems to have moved here, because its directories end in the same names.
+//! 3. The file's own name. AWS SAM calls every project's file `template.yaml`, so files of one name that are loaded
+//!    together also get a directory's name.
 //!
 //! For example, `orders/template.yaml` alone gets the stack `template`. A later start that also loads
 //! `billing/template.yaml` keeps that name, and calls the new stack `billing-template`.
 //!
-//! The template loader passes a [`Claim`] for each template to [`StackFiles::assign`], which tries three names in turn:
-//!
-//! 1. The name that the user or an earlier start has given to this very file.
-//! 2. The name of a recorded file that seems to have moved here.
-//! 3. The shortest name that sets the file apart from the others that are being loaded.
-//!
-//! The last two are a [`Guess`]: a move cannot be proved, and a data directory from Keyrum 1.4 has stacks whose files
-//! were never recorded. `install::guessed_names` checks each guess against the resources that exist.
+//! The last two names are a [`Guess`], because a stack of that name may exist from another file. Paths cannot show
+//! whether that file was this one, so this module rejects nothing. `install::guessed_names` compares the contents.
 //!
 //! The *record* is the file `stack-files.json`, with one *entry* for each stack. It is not replicated state, because
 //! templates are evaluated before any node runs. Backups include it.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyrum_node::data::STACK_FILES;
 use serde::{Deserialize, Serialize};
-use twox_hash::XxHash3_128;
 
 use super::document::position;
 use super::node::Result;
@@ -59,26 +54,27 @@ struct StackFile {
     /// The path from the data directory's parent, if the file is below that directory. This path stays the same when a
     /// project moves together with its data directory.
     relative: Option<PathBuf>,
-    /// The checksum of the file's text.
-    #[serde(default)]
-    checksum: String,
-    /// The checksum of the seed parameters, which are the values of `--seed-parameter`.
-    #[serde(default)]
-    parameters: String,
 }
 
 /// A stack whose name neither the user nor the record has given to its file.
 pub(super) struct Guess {
     pub(super) file: PathBuf,
     pub(super) target: Target,
-    /// The file from which a stack of this name was last loaded, if that is known.
-    pub(super) earlier_file: Option<PathBuf>,
-    /// Whether the file is taken to be the stack's own, because it has moved together with the data directory, or has
-    /// no path to compare, as with a pipe. Resources that differ from the stack's then count as an edit, and not as a
-    /// sign of another service.
-    pub(super) is_in_place: bool,
-    /// The other stack names under which the file may have been loaded before.
-    pub(super) other_names: Vec<String>,
+    pub(super) earlier_file: EarlierFile,
+}
+
+/// What the record says about the file that last had a guessed stack name.
+pub(super) enum EarlierFile {
+    /// The name has no entry: the stack is new, or was loaded by Keyrum 1.4 or from a pipe.
+    Unrecorded {
+        /// The other stack names under which the new file may have been loaded before.
+        former_names: Vec<String>,
+    },
+    /// The paths do not tell the two files apart. Either they are equal when taken from the data directory's parent, or
+    /// the new file is a pipe, and has no path.
+    Same(PathBuf),
+    /// The file was at another path.
+    Other(PathBuf),
 }
 
 /// The record of a data directory: the file of each of its stacks.
@@ -86,8 +82,6 @@ pub(super) struct Guess {
 pub(in crate::seed) struct StackFiles {
     /// The data directory, unless it is temporary.
     data_dir: Option<PathBuf>,
-    /// The checksum of this start's seed parameters.
-    parameters: String,
     /// The entries of earlier starts and, after [`assign`](Self::assign), of this one.
     stacks: Vec<StackFile>,
     /// This start's guesses, from [`assign`](Self::assign).
@@ -122,48 +116,12 @@ fn is_recordable(file: &Path) -> bool {
     file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
 }
 
-/// Returns the root of the Git checkout that contains `dir`.
-fn checkout(dir: &Path) -> Option<&Path> {
-    dir.ancestors().find(|root| root.join(".git").exists())
-}
-
 /// Returns a stack's *place*: its account and Region, as the record stores them.
 fn place(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
 
-/// Returns a checksum that ignores line endings, which differ between checkouts.
-fn checksum(text: &str) -> String {
-    format!("{:032x}", XxHash3_128::oneshot(text.replace('\r', "").as_bytes()))
-}
-
 impl StackFile {
-    /// Returns whether a claim is probably this file at a new path. That takes two of three signs, because another
-    /// service's file can show any one:
-    ///
-    /// - The old file is gone.
-    /// - The two project directories have the same name.
-    /// - The text and the seed parameters are the same. `parameters` is the checksum of this start's.
-    fn resembles(&self, claim: &Claim<'_>, parameters: &str) -> bool {
-        let old = project(&self.file);
-        let new = project(claim.file);
-        let is_gone = !self.file.is_file();
-
-        // Two files that both exist in one checkout are two services, however alike they are.
-        if !is_gone && checkout(&old).is_some_and(|root| checkout(&new) == Some(root)) {
-            return false;
-        }
-
-        let has_same_directory_name = old.file_name() == new.file_name();
-        // The old file may have been edited since it was recorded, so compare with its current text too.
-        let has_same_text = self.checksum == checksum(claim.text)
-            || (!is_gone && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes()));
-        let has_same_input = has_same_text && self.parameters == parameters;
-
-        let signs = [is_gone, has_same_directory_name, has_same_input];
-        signs.into_iter().filter(|sign| *sign).count() >= 2
-    }
-
     /// Returns whether `file` is this file, or one of the two is SAM's build of the other.
     fn is_from(&self, file: &Path) -> bool {
         let file = absolute(file);
@@ -185,7 +143,7 @@ impl StackFile {
 
 impl StackFiles {
     /// Reads the record of a data directory, which may not exist yet.
-    pub(in crate::seed) fn read(data_dir: Option<&Path>, parameters: &[(String, String)]) -> Result<Self> {
+    pub(in crate::seed) fn read(data_dir: Option<&Path>) -> Result<Self> {
         let mut stacks = Vec::new();
         if let Some(file) = data_dir.map(|dir| dir.join(STACK_FILES)).filter(|file| file.exists()) {
             let read = std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
@@ -197,7 +155,6 @@ impl StackFiles {
 
         Ok(Self {
             data_dir: data_dir.map(|dir| dir.canonicalize().unwrap_or_else(|_| absolute(dir))),
-            parameters: checksum(&format!("{:?}", BTreeSet::from_iter(parameters))),
             stacks,
             ..Self::default()
         })
@@ -247,7 +204,7 @@ impl StackFiles {
     }
 
     /// Gives each claim its final name, and records its file.
-    pub(super) fn assign(&mut self, claims: &mut [Claim<'_>]) -> Result<()> {
+    pub(super) fn assign(&mut self, claims: &mut [Claim<'_>]) {
         // Choose all names before changing a claim, because the choice compares the claims' default names.
         let targets = Vec::from_iter(
             claims.iter().map(|claim| Target { name: self.choose_name(claim, claims), ..claim.target.clone() }),
@@ -256,8 +213,8 @@ impl StackFiles {
         // Note which names are guesses. This reads the entries of earlier starts, which the next step replaces.
         for (claim, target) in claims.iter().zip(&targets) {
             if self.known_name(claim).is_none() {
-                let guess = self.guess(claim, target, &targets)?;
-                self.guesses.push(guess);
+                let earlier_file = self.earlier_file(claim, target, &targets);
+                self.guesses.push(Guess { file: claim.file.to_owned(), target: target.clone(), earlier_file });
             }
         }
 
@@ -266,7 +223,6 @@ impl StackFiles {
             claim.target = target;
             self.record(claim);
         }
-        Ok(())
     }
 
     /// Returns the stack name for one of the `claims`.
@@ -285,14 +241,7 @@ impl StackFiles {
         let file = absolute(claim.file);
         if is_recordable(&file) {
             let relative = self.relative(&file);
-            self.stacks.push(StackFile {
-                stack,
-                place,
-                file,
-                relative,
-                checksum: checksum(claim.text),
-                parameters: self.parameters.clone(),
-            });
+            self.stacks.push(StackFile { stack, place, file, relative });
         }
     }
 
@@ -358,39 +307,20 @@ impl StackFiles {
         }
     }
 
-    /// Describes what is uncertain about a claim's new `target`. Fails if another project's file has that stack.
-    /// `loaded` has the new targets of all claims.
-    fn guess(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> Result<Guess> {
-        let Target { name, region, .. } = target;
-        // The holder is the entry that has this stack name now. The claim may replace it only if it is the same file.
-        let holder = self.entry(name, target);
-        let has_moved_with_data = holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
-
-        if let Some(holder) = holder
-            && !has_moved_with_data
-            && !holder.resembles(claim, &self.parameters)
-        {
-            let path = claim.file.display();
-            return Err(position(claim.file, 1).problem(format!(
-                "the data directory has the stack {name} from {}, whose keys this file would share; for a separate \
-                 stack, use --seed-file OTHER-NAME@{region}={path}, or for the same stack, --seed-file {name}@{region}={path}",
-                holder.file.display()
-            )));
+    /// Returns the file that last had the name of a claim's new `target`. `loaded` has the new targets of all claims.
+    fn earlier_file(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> EarlierFile {
+        match self.entry(&target.name, target) {
+            None => EarlierFile::Unrecorded { former_names: self.former_names(claim, loaded) },
+            Some(entry) if self.has_moved_with_data(entry, claim.file) || !is_recordable(claim.file) => {
+                EarlierFile::Same(entry.file.clone())
+            }
+            Some(entry) => EarlierFile::Other(entry.file.clone()),
         }
-
-        Ok(Guess {
-            file: claim.file.to_owned(),
-            target: target.clone(),
-            earlier_file: holder.map(|holder| holder.file.clone()),
-            is_in_place: has_moved_with_data || !is_recordable(claim.file),
-            // Only a name without an entry raises the question whether the file had another one.
-            other_names: if holder.is_none() { self.other_names(claim, loaded) } else { Vec::new() },
-        })
     }
 
     /// Returns the stack names under which a claim's file may have been loaded before: those of the namesakes whose
     /// files are gone, and the default name if it has no entry, as after Keyrum 1.4. Names in `loaded` are left out.
-    fn other_names(&self, claim: &Claim<'_>, loaded: &[Target]) -> Vec<String> {
+    fn former_names(&self, claim: &Claim<'_>, loaded: &[Target]) -> Vec<String> {
         let gone = self.namesakes(claim).into_iter().filter(|earlier| !earlier.file.is_file());
         let mut names = Vec::from_iter(gone.map(|earlier| earlier.stack.clone()));
 

@@ -1,26 +1,27 @@
-//! Keeps a CloudFormation template from getting the wrong keys when Keyrum has to guess the name of its stack.
+//! Keeps a CloudFormation template from silently getting the wrong keys when Keyrum has to guess the name of its stack.
 //!
 //! A key's ID is a hash of its stack's name and its logical ID, so the name decides which keys a template gets. If
-//! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path.
+//! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path. If
+//! that stack exists, the file *takes it over*. `install` calls [`check`] for each guess before it changes anything.
 //!
-//! Suppose that `orders/template.yaml` created the stack `template`, with the resource `Key` and `alias/orders`. That
-//! file is now gone, and `other/orders/template.yaml` is loaded. It gets the same stack name, so its `Key` would be the
-//! existing key. If the new file also has `alias/orders`, it *takes over* the stack, with a warning. If it has
-//! `alias/billing` instead, it seems to belong to another service, and Keyrum refuses to start.
+//! The rule: a takeover causes a warning. It is rejected only if the stack's earlier file is recorded, and the contents
+//! show that the new file belongs to another service, which would then share a key.
 //!
-//! A wrong guess either gives a template another service's keys, or replaces its own with new ones. `install` calls
-//! [`check`] for each guess before it changes anything, and Keyrum refuses to start if the existing resources suggest
-//! either. Any other takeover only causes a warning, because Keyrum must start after an upgrade or in a moved checkout.
-//! With `--update-stacks`, which changes existing resources, every takeover fails.
+//! Suppose that `builds/41/template.yaml` created the stack `template`, with the resource `Key` and `alias/orders`. A
+//! `builds/42/template.yaml` with the same alias takes over the key. A `billing/template.yaml` that has `Key` with
+//! `alias/billing` instead is rejected.
+//!
+//! A warning suffices because a takeover removes nothing. `--update-stacks` would, so it needs the stack's name from the
+//! user before it removes a resource.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{KeyId, key_arn};
 
 use super::regions::{Regions, resource_name};
 use crate::seed::template::catalog::{Catalog, LoadedResource, LoadedStack};
-use crate::seed::template::stack_names::Guess;
+use crate::seed::template::stack_names::{EarlierFile, Guess};
 use crate::seed::template::stacks::{KEY, REPLICA_KEY};
 
 /// Returns whether a key exists that `stacks` would define if their top-level stack had the name `root_name`.
@@ -79,16 +80,47 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
         match unmatched.remove(&resource_name(&resource.arn)) {
             Some(shared) if shared.has_generated_name => {}
             Some(_) => return None,
+            // The earlier file itself no longer had a leftover.
+            None if resource.is_leftover => {}
             None => only_earlier = only_earlier.or(Some(resource.arn.as_str())),
         }
     }
 
-    // Version 1.4 generated no roles for state machines, so a new one is no evidence.
+    // Version 1.4 generated no roles for state machines, so a stack that it created may lack one that its file has.
     let only_new = unmatched.into_values().find(|named| !named.resource.is_state_machine_role)?;
     Some(Mismatch { old: only_earlier?, new: &only_new.resource.arn })
 }
 
-/// Fails if the guess seems wrong, or returns a warning if it takes over an existing stack.
+/// Returns a resource that the earlier file had, and that an update from `stacks` would delete or disable.
+fn find_removed<'a>(earlier: &[&'a StackResource], stacks: &[&LoadedStack]) -> Option<&'a StackResource> {
+    let resources = stacks.iter().flat_map(|stack| stack.resources.values());
+    let kept = BTreeSet::from_iter(resources.map(|resource| resource_name(&resource.arn)));
+    earlier.iter().copied().find(|resource| {
+        !resource.is_leftover && !resource.is_retained && !kept.contains(&resource_name(&resource.arn))
+    })
+}
+
+/// Returns the flag that loads the guess's file as the stack `name`.
+fn flag(guess: &Guess, name: &str) -> String {
+    format!("--seed-file {name}@{}={}", guess.target.region, guess.file.display())
+}
+
+/// Returns a warning if a file gets new keys, although they exist under a stack name that it may have had before.
+fn warn_of_new_keys(guess: &Guess, stacks: &[&LoadedStack], regions: &Regions<'_>) -> Option<String> {
+    let EarlierFile::Unrecorded { former_names } = &guess.earlier_file else {
+        return None;
+    };
+    let former = former_names.iter().find(|name| has_keys_as(name, stacks, regions))?;
+    Some(format!(
+        "keyrum: warning: {} gets new keys as the stack {}, although the data directory's stack {former} may come from \
+         it; to keep that stack's keys, use {}\n",
+        guess.file.display(),
+        guess.target.name,
+        flag(guess, former)
+    ))
+}
+
+/// Returns the warnings about a guess, as lines for the summary, or fails if the guess seems wrong.
 ///
 /// `regions` has the cluster's state, `catalog` the stacks that are being loaded, and `earlier` the resources that
 /// stacks had when Keyrum last ran. `update` is whether `--update-stacks` is set.
@@ -98,51 +130,51 @@ pub(super) fn check(
     catalog: &Catalog,
     earlier: &Stacks,
     update: bool,
-) -> Result<Option<String>, String> {
+) -> Result<Vec<String>, String> {
     let name = &guess.target.name;
     let (account, region) = guess.target.place();
     let path = guess.file.display();
-    let flag = |name: &str| format!("--seed-file {name}@{region}={path}");
 
     // Consider only the guessed stack and its nested stacks, whose `root` identifies the top-level stack.
     let root = (name.clone(), region.clone(), account);
     let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root == root));
     let earlier = Vec::from_iter(earlier.iter().filter(|resource| resource.root.as_ref() == Some(&root)));
-    let has_keys = has_keys_as(name, &stacks, regions);
+    let shares_keys = has_keys_as(name, &stacks, regions);
 
-    // Fail if the file would get new keys, although they exist under a name that it may have had before.
-    if !has_keys && let Some(other) = guess.other_names.iter().find(|other| has_keys_as(other, &stacks, regions)) {
-        return Err(format!(
-            "the data directory has the stack {other}, which may come from {path} or another file of that name; load the \
-             file that owns its keys with --seed-file {other}@{region}=FILE, or for new keys, use {}",
-            flag(name)
-        ));
-    }
-
-    let is_new_stack = !has_keys && earlier.is_empty();
-    if is_new_stack {
-        return Ok(None);
+    let mut warnings = Vec::new();
+    if !shares_keys {
+        warnings.extend(warn_of_new_keys(guess, &stacks, regions));
+        let is_new_stack = earlier.is_empty();
+        if is_new_stack {
+            return Ok(warnings);
+        }
     }
 
     // The file would take over an existing stack.
-    let source =
-        guess.earlier_file.as_ref().map_or("a file that was not recorded".into(), |file| file.to_string_lossy());
+    let source = match &guess.earlier_file {
+        EarlierFile::Unrecorded { .. } => "a file that was not recorded".into(),
+        EarlierFile::Same(file) | EarlierFile::Other(file) => file.to_string_lossy(),
+    };
     let situation = format!("the data directory has the stack {name} from {source}");
-    let advice = format!("if it belongs to another service, use {}", flag("OTHER-NAME"));
+    let advice = format!("if it belongs to another service, use {}", flag(guess, "OTHER-NAME"));
+    let same_stack = flag(guess, name);
 
-    // `is_in_place` means that the file has moved with the data directory or is a pipe, so a mismatch is only an edit.
-    if has_keys
-        && !guess.is_in_place
+    if matches!(guess.earlier_file, EarlierFile::Other(_))
+        && shares_keys
         && let Some(Mismatch { old, new }) = find_mismatch(&earlier, &stacks)
     {
         return Err(format!(
             "{situation}, whose keys {path} would share, although it has {new} instead of {old}; {advice}, or for the \
-             same stack, {}",
-            flag(name)
+             same stack, {same_stack}"
         ));
     }
-    if update {
-        return Err(format!("{situation}; to update that stack from {path}, use {}, or {advice}", flag(name)));
+    if update && let Some(removed) = find_removed(&earlier, &stacks) {
+        return Err(format!(
+            "{situation}, and an update from {path} would remove {}; to update that stack, use {same_stack}, or {advice}",
+            removed.arn
+        ));
     }
-    Ok(Some(format!("keyrum: warning: {situation}, and {path} now takes over its keys; {advice}\n")))
+
+    warnings.push(format!("keyrum: warning: {situation}, and {path} now takes over its keys; {advice}\n"));
+    Ok(warnings)
 }
