@@ -16,10 +16,10 @@
 //! | Check | `policy_checks`, `dependencies` | Warnings about templates that load, but would not deploy |
 //! | Install | `install` | The identities and key policies in the running cluster |
 //!
-//! Evaluation relies on `functions` for intrinsic functions, `references` for the names that they refer to, `derived`
-//! for the ARNs of skipped resources, and `overrides` for `--seed-parameter`. `missing` lists the values that stay
-//! unknown. `report` collects a summary for the user, and the `catalog`, which describes the loaded stacks to other
-//! code.
+//! Evaluation relies on `functions` and `interpolation` for intrinsic functions, and on `references`, `parameters` and
+//! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values of
+//! `--seed-parameter`. `missing` lists the values that stay unknown. `report` collects a summary for the user, and the
+//! `catalog`, which describes the loaded stacks to other code.
 //!
 //! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
 //! the resources of the first.
@@ -44,16 +44,20 @@ use stack_names::{Claim, default_name};
 use stacks::{Loader, Resource, SamOwner, Stack, Target};
 
 mod catalog;
+mod cycles;
 mod dependencies;
 mod derived;
 mod document;
 mod functions;
 mod identities;
+mod imports;
 mod install;
+mod interpolation;
 mod keys;
 mod missing;
 mod node;
 mod overrides;
+mod parameters;
 mod policy;
 mod policy_checks;
 mod references;
@@ -167,7 +171,7 @@ fn load_stacks(
     let mut loader = Loader::new(overrides);
 
     // Read each `cdk.out` directory at once, because it names its own stacks. A template file's stack name depends on
-    // the other files, so only note a *claim* to a name. `loader.source` numbers the sources in the order of loading.
+    // the other files, so only note a *claim* to a name.
     let mut claims = Vec::new();
     for TemplateSource { source, text } in sources {
         let file = &source.path;
@@ -194,7 +198,7 @@ fn load_stacks(
             )));
         } else {
             loader.add_assembly(file, &target, &start)?;
-            loader.source += 1;
+            loader.seed_file += 1;
         }
     }
 
@@ -203,7 +207,7 @@ fn load_stacks(
     for claim in claims {
         let template = loader.reader.parse(claim.file, claim.text)?;
         loader.add_stack(template, claim.target, None)?;
-        loader.source += 1;
+        loader.seed_file += 1;
     }
 
     report.catalog.warnings.append(&mut loader.reader.warnings);
@@ -251,14 +255,14 @@ fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
             let value = scope.output(name, &output.at).ok()?;
             Some((name.clone(), value.text().ok()?.to_owned()))
         });
-        // The `root` is the top-level stack. A parent precedes its nested stacks, so it is already in the catalog.
-        let root = match &scope.stack.parent {
-            Some((parent, _)) => report.catalog.stacks[*parent].root.clone(),
+        // A parent precedes its nested stacks, so it is already in the catalog.
+        let root_stack = match &scope.stack.parent {
+            Some((parent, _)) => report.catalog.stacks[*parent].root_stack.clone(),
             None => (target.name.clone(), target.region.clone(), target.account),
         };
 
         report.catalog.stacks.push(LoadedStack {
-            root,
+            root_stack,
             name: target.name.clone(),
             account: target.account,
             region: target.region.clone(),

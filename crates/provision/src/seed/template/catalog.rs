@@ -32,13 +32,23 @@ pub struct Catalog {
     pub unknown_principals: BTreeMap<String, Position>,
 }
 
+impl Catalog {
+    /// Returns whether a top-level stack is among the loaded ones.
+    pub(super) fn has_root_stack(&self, root_stack: &RootStack) -> bool {
+        self.stacks.iter().any(|stack| stack.root_stack == *root_stack)
+    }
+}
+
+/// The name, Region and account of a *root stack*, which is CloudFormation's term for one that is not nested in another.
+pub(super) type RootStack = (String, Region, AccountId);
+
 /// A stack, with the resources that Keyrum loads.
 #[derive(Debug, Clone)]
 pub struct LoadedStack {
     /// The stack's name. That of a nested stack is `PARENT-LOGICALID`.
     pub name: String,
-    /// The name, Region and account of the top-level stack, which is this one unless it is nested.
-    pub root: (String, Region, AccountId),
+    /// The top-level stack, which is this one unless it is nested.
+    pub root_stack: RootStack,
     /// The account that owns the resources.
     pub account: AccountId,
     /// The Region of the keys and aliases.

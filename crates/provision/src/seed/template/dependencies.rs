@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::{AccountId, Region};
 
+use super::cycles::{Graph, find_cycles};
 use super::functions::{Evaluator, Scope};
 use super::node::{Node, Result, is_listed};
 use super::report::Report;
@@ -24,9 +25,6 @@ const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Poli
 /// The properties that SAM moves to other generated resources.
 const DETACHED_PROPERTIES: &str =
     "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
-
-/// Maps each resource or stack to those that it depends on, which must be created first.
-type Graph<T> = BTreeMap<T, BTreeSet<T>>;
 
 /// The indexes of the stacks that have an export, by their *place* (account and Region) and the export's name.
 type Exporters<'a> = BTreeMap<((AccountId, &'a Region), String), Vec<usize>>;
@@ -60,10 +58,11 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
             let Some(found) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
                 continue;
             };
-            // A stack's `source` is its seed file. Exporters in different files make the import ambiguous, unless the
-            // user supplies its value with `--seed-parameter`.
+            // Exporters in different seed files make the import ambiguous, unless the user supplies its value with
+            // `--seed-parameter`.
             let first = &stacks[found[0]];
-            let in_other_file = found.iter().map(|&other| &stacks[other]).find(|other| other.source != first.source);
+            let in_other_file =
+                found.iter().map(|&other| &stacks[other]).find(|other| other.seed_file != first.seed_file);
             if let Some(other) = in_other_file
                 && scope.supplied(&name).is_none()
             {
@@ -78,7 +77,7 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
     }
 
     // Report the cycles between stacks.
-    for cycle in cycles(&graph) {
+    for cycle in find_cycles(&graph) {
         let names = Vec::from_iter(cycle.iter().map(|&index| stacks[index].target.name.as_str())).join(" -> ");
         let warning = format!(
             "CloudFormation could not create these stacks, whose imports form a circular dependency: {names}; remove one import"
@@ -147,7 +146,7 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
     }
 
     // Report the cycles. A parameter or unknown name has no edges, so a cycle consists of resources.
-    for cycle in cycles(&graph) {
+    for cycle in find_cycles(&graph) {
         let warning = format!(
             "CloudFormation would reject the circular dependency {}; remove one reference, or move a role's policy to an AWS::IAM::Policy",
             cycle.join(" -> ")
@@ -271,37 +270,4 @@ impl<'a> References<'a> {
         // Search the items or fields too, which include a function's arguments.
         node.children().for_each(|child| self.add(scope, child));
     }
-}
-
-/// Returns cycles that share no vertex, and at least one if the graph has any. Each ends with its first vertex.
-fn cycles<T: Ord + Copy>(graph: &Graph<T>) -> Vec<Vec<T>> {
-    let mut unvisited: BTreeMap<_, _> = graph.iter().map(|(from, to)| (*from, to.iter())).collect();
-    let mut found = Vec::new();
-
-    // A depth-first search with an explicit path, because a chain of resources can be longer than the call stack.
-    while let Some((start, edges)) = unvisited.pop_first() {
-        // Each vertex of the path has the edges that are still to be followed. `depths` has its index in the path.
-        let mut path = vec![(start, edges)];
-        let mut depths = BTreeMap::from([(start, 0)]);
-        while let Some((vertex, edges)) = path.last_mut() {
-            let Some(next) = edges.next() else {
-                depths.remove(&*vertex);
-                path.pop();
-                continue;
-            };
-
-            if let Some(&depth) = depths.get(next) {
-                // The edge leads back into the path. Cut the cycle off, so that no other one shares its vertices.
-                let cycle = Vec::from_iter(path.drain(depth..).map(|(vertex, _)| vertex).chain([*next]));
-                for vertex in &cycle {
-                    depths.remove(vertex);
-                }
-                found.push(cycle);
-            } else if let Some(edges) = unvisited.remove(next) {
-                depths.insert(*next, path.len());
-                path.push((*next, edges));
-            }
-        }
-    }
-    found
 }

@@ -2,8 +2,8 @@
 //! template, not a Raft node, and a [`Problem`] is an error at one of its lines.
 //!
 //! For example, [`Scope::evaluate`] turns `!Sub 'alias/${Stage}'` into `alias/dev` if the parameter `Stage` is `dev`.
-//! A [`Scope`] is the evaluator of one stack, and `references` has its methods that look up names such as `Stage`.
-//! Every module that reads a resource's properties evaluates them here.
+//! A [`Scope`] is the evaluator of one stack, and has further methods in other modules: `references`, `parameters` and
+//! `imports` look up names such as `Stage`, and `interpolation` joins texts.
 //!
 //! Evaluation is lazy: a value is computed when it is needed, so stacks need no order. A value is *missing* if only a
 //! deployment would know it, as with a parameter that has no default. Whatever is computed from it is *unknown*, and
@@ -20,7 +20,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::document::VALUE_BYTES;
-use super::node::{Map, Needs, Node, Position, Problem, Result, Value, combine};
+use super::node::{Map, Needs, Node, Position, Problem, Result, Value, fail_if_any};
 use super::overrides::Overrides;
 use super::policy::{add_needs, to_json};
 use super::stacks::{Resource, Stack};
@@ -30,17 +30,14 @@ const DEPTH_MAX: usize = 50;
 /// The limit on the size of all intermediate results together. A value counts as its text plus [`VALUE_BYTES`].
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
-/// The reason why the value of a `{{resolve:...}}` is missing.
-const DYNAMIC_REFERENCE: &str = "is a dynamic reference";
-
 /// The state that the evaluation of all stacks shares.
 pub(super) struct Evaluator<'a> {
     pub(super) stacks: &'a [Stack],
     /// The values that the user has supplied with `--seed-parameter`.
     pub(super) overrides: &'a Overrides<'a>,
-    /// Whether `references` is searching the stacks for a Parameter Store parameter. The search evaluates each
+    /// Whether `imports` is searching the stacks for a Parameter Store parameter. The search evaluates each
     /// parameter's name, which must not start another search.
-    pub(super) is_searching: Cell<bool>,
+    pub(super) is_searching_parameter_store: Cell<bool>,
     /// The number of calls of [`Scope::evaluate`] that are in progress.
     depth: Cell<usize>,
     /// The size of the results so far.
@@ -56,7 +53,13 @@ pub(super) struct Scope<'a> {
 
 impl<'a> Evaluator<'a> {
     pub(super) fn new(stacks: &'a [Stack], overrides: &'a Overrides<'a>) -> Self {
-        Self { stacks, overrides, is_searching: Cell::new(false), depth: Cell::new(0), bytes: Cell::new(0) }
+        Self {
+            stacks,
+            overrides,
+            is_searching_parameter_store: Cell::new(false),
+            depth: Cell::new(0),
+            bytes: Cell::new(0),
+        }
     }
 
     /// Returns the scope of the stack with this index.
@@ -127,7 +130,7 @@ impl Scope<'_> {
     /// Evaluates the operands of a function. If any is unknown, the error has the missing values of all.
     fn operands<const N: usize>(self, operands: [&Node; N]) -> Result<[Node; N]> {
         let values = operands.iter().map(|node| self.evaluate(node)).collect::<Result<Vec<_>>>()?;
-        combine(values.iter().filter_map(|value| value.require_known().err()))?;
+        fail_if_any(values.iter().filter_map(|value| value.require_known().err()))?;
         Ok(values.try_into().expect("each operand has a value"))
     }
 
@@ -145,7 +148,7 @@ impl Scope<'_> {
                 add_needs(&value, &mut needs);
             }
         }
-        problem.needing(needs.conditional())
+        problem.with_needs(needs.conditional())
     }
 
     /// Evaluates the items of a list, the fields of a mapping, or the function that a mapping stands for.
@@ -273,113 +276,8 @@ impl Scope<'_> {
             }
         }
         // No known operand decides the result, so fail with the needs of the unknown ones, if there are any.
-        combine(unknown)?;
+        fail_if_any(unknown)?;
         Ok(false)
-    }
-
-    /// Joins evaluated items. If one is unknown, so is the result, which keeps its *pattern* and its known start, or
-    /// *prefix*. For `alias/` and a missing `Stage`, the pattern is `alias/${Stage}` and the prefix is `alias/`.
-    fn join(self, separator: &str, items: &Node) -> Result<Node> {
-        // Concatenate the items. An unknown item contributes its pattern, and the first such item ends the prefix.
-        let mut joined = String::new();
-        let mut known_prefix = None;
-        for (index, item) in items.list()?.iter().enumerate() {
-            if index > 0 {
-                joined += separator;
-            }
-            let text = match &item.value {
-                Value::Unknown(problem) if let Some(missing) = &problem.missing => {
-                    known_prefix.get_or_insert_with(|| format!("{joined}{}", missing.prefix));
-                    missing.pattern.as_str()
-                }
-                // The result is already unknown, so an item that is not a text is left out instead of being an error.
-                _ if known_prefix.is_some() => item.text().unwrap_or_default(),
-                _ => item.text()?,
-            };
-            self.charge(&items.at, separator.len() + text.len())?;
-            joined += text;
-        }
-
-        // If all items are known, so is the result. It is *derived* if an item is, which means that Keyrum computed the
-        // item for a resource that it does not create, such as a queue's ARN.
-        let name = items.first_missing_or_derived();
-        let Err(mut problem) = items.require_known() else {
-            return Ok(Node { derived_from: name.map(Into::into), ..items.at.text(joined) });
-        };
-
-        // The result is unknown. Once it is known, the dynamic references in it will need values too.
-        let later_needs = self.needs_of_dynamic_references(&joined, &items.at);
-        // `problem` describes only the first unknown item. Make it describe the whole text.
-        if let Some(missing) = &mut problem.missing {
-            missing.name = name.unwrap_or_default().to_owned();
-            missing.prefix = known_prefix.unwrap_or_default();
-            missing.pattern = joined;
-        }
-        Err(problem.needing(later_needs.conditional()))
-    }
-
-    /// Returns a need for each `{{resolve:...}}` in a pattern that the user has not supplied.
-    fn needs_of_dynamic_references(self, pattern: &str, at: &Position) -> Needs {
-        let mut needs = Needs::default();
-        // Take the last `}}`, because a reference may end with an unknown part, as in `{{resolve:ssm:${Path}}}`.
-        for (reference, _) in pattern.split("{{resolve:").skip(1).filter_map(|rest| rest.rsplit_once("}}")) {
-            if self.supplied(reference).is_none() {
-                needs.add(&at.missing(reference, DYNAMIC_REFERENCE, String::new()));
-            }
-        }
-        needs
-    }
-
-    /// Evaluates `Fn::Sub`. `${NAME}` is one of the `variables` or else a reference, and `${!NAME}` is literal text.
-    fn substitute(self, template: &Node, variables: &Map) -> Result<Node> {
-        let at = &template.at;
-        let mut rest = template.text()?;
-        let mut parts = Vec::new();
-        while let Some((before, after)) = rest.split_once("${") {
-            let (name, after) = after.split_once('}').ok_or_else(|| at.problem("a `${` has no `}`"))?;
-            let value = match (name.strip_prefix('!'), variables.get(name.trim())) {
-                (Some(literal), _) => at.text(format!("${{{literal}}}")),
-                (None, Some(variable)) => self.evaluate(variable)?,
-                (None, None) => self.evaluate(&at.map([("Ref", at.text(name.trim()))]))?,
-            };
-            parts.extend([at.text(before), value]);
-            rest = after;
-        }
-        parts.push(at.text(rest));
-
-        // A variable that is `AWS::NoValue` contributes nothing.
-        parts.retain(|part| !part.is_null());
-        self.join("", &at.node(Value::List(parts)))
-    }
-
-    /// Replaces each `{{resolve:...}}` in a text with its value. If one is missing, the text becomes unknown.
-    fn resolve_dynamic_references(self, node: Node) -> Result<Node> {
-        let Value::Text(text) = &node.value else {
-            return Ok(node);
-        };
-
-        let at = &node.at;
-        let mut rest = text.as_str();
-        let mut parts = Vec::new();
-        while let Some((before, after)) = rest.split_once("{{resolve:")
-            && let Some((name, after)) = after.split_once("}}")
-        {
-            let value = match self.dynamic_reference(name, at)? {
-                Some(value) => value,
-                None => at.node(Value::Unknown(at.missing(name, DYNAMIC_REFERENCE, String::new()).into())),
-            };
-            let bytes = value.text().map_or_else(|problem| problem.bytes(), str::len);
-            self.charge(at, VALUE_BYTES + bytes)?;
-            // `with_text` keeps the mark of a derived text, which `join` passes on to the result.
-            parts.extend([node.with_text(before), value]);
-            rest = after;
-        }
-
-        if parts.is_empty() {
-            return Ok(node);
-        }
-        parts.push(at.text(rest));
-        self.join("", &at.node(Value::List(parts)))
     }
 }
 
@@ -406,7 +304,7 @@ fn with_need_for_import(problem: Problem) -> Problem {
     let mut needs = Needs::default();
     if let Some(missing) = &problem.missing {
         let reason = "is an import, which a loaded stack may export";
-        needs.add(&problem.at.missing(&missing.pattern, reason, String::new()));
+        needs.add(&problem.at.missing(&missing.pattern, reason));
     }
-    problem.needing(needs.conditional())
+    problem.with_needs(needs.conditional())
 }

@@ -109,11 +109,10 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
 
 /// Returns the error for a customer managed policy that no template defines.
 pub(super) fn missing_policy(arn: &str, at: &Position) -> Problem {
-    // `missing` marks the ARN as a value that the user can supply. Its last argument is the known start of that value,
-    // of which there is none. Only the message is replaced, to ask for JSON.
+    // `missing` marks the ARN as a value that the user can supply. Only the message is replaced, to ask for JSON.
     Problem {
         text: format!("no template defines the policy {arn}; supply its document with --seed-parameter '{arn}=JSON'"),
-        ..at.missing(arn, "is a policy that no template defines; its value is the JSON document", String::new())
+        ..at.missing(arn, "is a policy that no template defines; its value is the JSON document")
     }
 }
 
@@ -161,9 +160,9 @@ impl Translation<'_> {
         }
     }
 
-    /// Returns the ARN of a managed policy that `item` refers to. It must be an AWS managed policy, one that a template
-    /// defines, or one whose document the user supplies with `--seed-parameter`, which is then added.
-    fn resolve_policy_arn(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
+    /// Makes a managed policy that `item` refers to available, and returns its ARN. It must be an AWS managed policy, one
+    /// that a template defines, or one whose document the user supplies with `--seed-parameter`, which is then added.
+    fn use_managed_policy(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
         let target = &item.scope.stack.target;
         let arn = node.text()?.to_owned();
         let parts = PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
@@ -210,11 +209,11 @@ impl Translation<'_> {
             permissions.add_inline(policy.require("PolicyName")?, document)?;
         }
         for arn in properties.items_of("ManagedPolicyArns")? {
-            permissions.iam.attached.insert(self.resolve_policy_arn(item, arn)?);
+            permissions.iam.attached.insert(self.use_managed_policy(item, arn)?);
         }
         // An empty text means that there is no boundary.
         let boundary = properties.get("PermissionsBoundary")?.filter(|arn| !matches!(arn.text(), Ok("")));
-        permissions.iam.boundary_arn = boundary.map(|arn| self.resolve_policy_arn(item, arn)).transpose()?;
+        permissions.iam.boundary_arn = boundary.map(|arn| self.use_managed_policy(item, arn)).transpose()?;
         permissions.iam.description = item.description();
         for group in properties.items_of("Groups")? {
             permissions.groups.push(self.require_group(item, group)?);
@@ -248,16 +247,16 @@ impl Translation<'_> {
         Ok(group)
     }
 
-    /// Returns the policies of the holder that `item` names in `node`, for the caller to add to.
+    /// Reports that `item` applies to the holder that `node` names, and returns its policies for the caller to add to.
     ///
     /// If no template defines the holder, reports it as skipped and returns `None`. That is an error instead if
-    /// `may_lose_access` says that `item` may carry a Deny, because skipping a Deny would allow more than AWS does.
-    fn permissions_of(
+    /// `may_deny` says that `item` may carry a Deny, because skipping a Deny would allow more than AWS does.
+    fn apply_to_holder(
         &mut self,
         item: &Evaluated<'_>,
         kind: &'static str,
         node: &Node,
-        may_lose_access: bool,
+        may_deny: bool,
     ) -> Result<Option<&mut Permissions>> {
         let name = node.text()?;
         if name.contains(':') {
@@ -267,7 +266,7 @@ impl Translation<'_> {
         let permissions = self.holders.get_mut(&holder_name(item, kind, name));
         match permissions {
             Some(_) => self.report.note_loaded(item.resource, &format!("applies to {name}")),
-            None if may_lose_access => {
+            None if may_deny => {
                 return Err(node.at.problem(format!(
                     "no template defines {name}, so a Deny for it would be lost; define it in the template, or remove it here"
                 )));
@@ -282,8 +281,8 @@ impl Translation<'_> {
         let group = self.require_group(item, item.properties.require("GroupName")?)?;
         for user in item.properties.items_of("Users")? {
             // Assume that the group has a Deny, because its policies may not all be attached yet.
-            let may_lose_access = true;
-            if let Some(permissions) = self.permissions_of(item, USER, user, may_lose_access)? {
+            let may_deny = true;
+            if let Some(permissions) = self.apply_to_holder(item, USER, user, may_deny)? {
                 permissions.groups.push(group.clone());
             }
         }
@@ -301,7 +300,7 @@ impl Translation<'_> {
         for (kind, one, several) in HOLDERS {
             for name in properties.items_of(several)?.iter().chain(properties.get(one)?) {
                 has_holder = true;
-                let Some(permissions) = self.permissions_of(item, kind, name, may_deny)? else {
+                let Some(permissions) = self.apply_to_holder(item, kind, name, may_deny)? else {
                     continue;
                 };
                 if item.resource.kind == MANAGED_POLICY {
@@ -321,22 +320,27 @@ impl Translation<'_> {
         Ok(())
     }
 
+    /// Returns the policies of `item`'s holder, together with copies of its groups' policies.
+    fn permissions_with_groups(&self, item: &Evaluated<'_>, holder: &HolderName) -> Result<Permissions> {
+        let own = &self.holders[holder];
+        let mut all = own.clone();
+        for group in &own.groups {
+            let of_group = &self.holders[group];
+            all.iam.attached.extend(of_group.iam.attached.iter().cloned());
+            for (name, document) in &of_group.inline {
+                // Count each copy toward the size limit. Cut its name, because IAM limits the length of a policy's name.
+                item.scope.charge(&item.properties.at, document.policy.text().len())?;
+                all.inline.insert(format!("{}@{name:.63}", group.name), document.clone());
+            }
+        }
+        Ok(all)
+    }
+
     /// Builds a user or role with all of its policies.
     fn build_principal(&mut self, item: &Evaluated<'_>) -> Result<Identity> {
         let kind = if item.resource.kind == USER { USER } else { ROLE };
         let IamName { name, path, unique_id: id, arn } = item.scope.iam_name(item.resource)?;
-        let Permissions { mut inline, mut iam, groups } = self.holders[&holder_name(item, kind, &name)].clone();
-
-        // Copy the policies of a user's groups, counting each copy toward the size limit. In `GROUP@POLICY`, `POLICY`
-        // is cut to 63 characters, because IAM limits the length of a policy's name.
-        for group in &groups {
-            let permissions = &self.holders[group];
-            iam.attached.extend(permissions.iam.attached.iter().cloned());
-            for (name, document) in &permissions.inline {
-                item.scope.charge(&item.properties.at, document.policy.text().len())?;
-                inline.insert(format!("{}@{name:.63}", group.name), document.clone());
-            }
-        }
+        let Permissions { inline, iam, .. } = self.permissions_with_groups(item, &holder_name(item, kind, &name))?;
 
         // Record the lines of the inline policies under their final names.
         let mut policies = BTreeMap::new();

@@ -29,9 +29,11 @@ use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Identity, Stacks};
 use keyrum_types::{AccountId, Region, alias_arn, key_arn};
 use tokio::time::{Instant, sleep};
 
+use self::canonical_name::is_from_template;
 use self::difference::{Differences, Notice, label};
-use self::identity_update::{ChangedIds, arn_if_from_template};
+use self::identity_update::ChangedIds;
 use self::key_update::{KeyUpdate, WantedKey};
+use self::provenance::Provenance;
 use self::regions::{BATCH_SIZE, Regions};
 use super::catalog::{Catalog, LoadedStack};
 use super::keys::FinalSettings;
@@ -39,6 +41,7 @@ use super::node::{Position, Result};
 use super::stack_names::StackFiles;
 
 mod absent_stacks;
+mod canonical_name;
 mod difference;
 mod guessed_names;
 mod identity_update;
@@ -46,6 +49,7 @@ mod key_update;
 mod leftovers;
 mod ownership;
 mod policy_arns;
+mod provenance;
 mod regions;
 mod unrecorded;
 
@@ -80,7 +84,7 @@ pub(in crate::seed) struct Installation<'a> {
     recorded: Stacks,
     /// The ARNs in `wanted` that did not exist at `begin`. Empty if the cluster had no stacks, because everything is
     /// new then and need not be reported.
-    missing: Vec<String>,
+    absent_at_begin: Vec<String>,
     identities_created: usize,
     notice: Notice,
     /// The data directory's list of the file from which each stack was last loaded.
@@ -149,7 +153,7 @@ impl<'a> Installation<'a> {
         // Find the resources that the templates want, and the old record (`earlier`).
         let catalog = &contents.catalog;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
-        let wanted = regions.with_actual_arns(&ownership::of_templates(catalog, &seeds, &identities));
+        let wanted = regions.with_actual_arns(&ownership::template_entries(catalog, &seeds, &identities));
         let mut notice = Notice::default();
         let earlier = earlier_resources(&regions, catalog, &wanted, &mut notice).await;
 
@@ -162,7 +166,7 @@ impl<'a> Installation<'a> {
         }
 
         // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
-        let mut recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
+        let mut recorded = ownership::new_record(&regions, &wanted, &earlier, &seeds, &identities);
         absent_stacks::protect(&regions, catalog, &earlier, &wanted, &mut recorded, update)?;
 
         // Third, an update must not change a managed policy's ARN while a role or user still needs the old one.
@@ -179,7 +183,7 @@ impl<'a> Installation<'a> {
         regions.record(&recorded).await?;
 
         // Note what is absent now, so that `finish` can report what this start has added.
-        let missing = wanted
+        let absent_at_begin = wanted
             .iter()
             .map(|resource| resource.arn.clone())
             .filter(|arn| !earlier.is_empty() && regions.find(arn).is_none())
@@ -191,7 +195,7 @@ impl<'a> Installation<'a> {
             update,
             wanted,
             recorded,
-            missing,
+            absent_at_begin,
             identities_created: 0,
             notice,
             files,
@@ -224,8 +228,8 @@ impl<'a> Installation<'a> {
                 let installed = result.map_err(|cause| at.problem(cause))?;
                 self.identities_created += usize::from(installed.is_created);
                 // The notice names an identity by its entry in the record, if it has one.
-                let record = ownership::of_identity(&self.recorded, identity);
-                let name = record.map_or_else(|| identity.name().to_string(), label);
+                let entry = ownership::identity_entry(&self.recorded, identity);
+                let name = entry.map_or_else(|| identity.name().to_string(), label);
                 self.notice.add(&name, installed.differences);
             }
         }
@@ -294,8 +298,8 @@ impl<'a> Installation<'a> {
 
     /// Creates, compares or updates one identity, in a transaction of its own.
     async fn install_identity(&self, identity: &Identity, ids: &ChangedIds) -> Result<InstalledIdentity, String> {
-        let parts =
-            ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone()).unwrap_or_default();
+        let entry = ownership::identity_entry(&self.recorded, identity);
+        let parts = entry.map(Provenance::of).unwrap_or_default().parts;
         // The transaction applies whatever `run` leaves in its `put` and `delete` fields.
         let run = |transaction: &mut IamTransaction<'_>| {
             let wanted = identity_update::prepare(transaction.state, identity, ids, transaction.now());
@@ -336,10 +340,8 @@ impl<'a> Installation<'a> {
     ) -> InstalledIdentity {
         let (updated, mut differences) = identity_update::update(transaction.state, existing, wanted, parts);
         let differs = !differences.changes.is_empty();
-        // The second argument is the ARN's partition. It can be empty, because the ARN itself is discarded.
-        let is_from_template = arn_if_from_template(existing, "").is_some();
 
-        if differs && !is_from_template {
+        if differs && !is_from_template(existing) {
             // Leave this identity alone: turn its `changes`, which an update applies, into `remarks`, which are only
             // printed.
             let remark = "no template created it; delete it, so that an update can create the template's";
@@ -379,7 +381,7 @@ impl<'a> Installation<'a> {
             .iter()
             .find(|seed| seed.key == *key && seed.regions().any(|own| own == region))
             .expect("every key of a template has a seed");
-        let parts = &self.recorded.get(&arn).map(|record| record.parts.clone()).unwrap_or_default();
+        let parts = &self.recorded.get(&arn).map(Provenance::of).unwrap_or_default().parts;
         let wanted = WantedKey { seed, policy: ids.apply(&settings.policy), is_enabled: settings.is_enabled, parts };
 
         // An unfinished key gets its settings even without an update, and they do not count as differences.
@@ -412,6 +414,22 @@ impl<'a> Installation<'a> {
         Ok(())
     }
 
+    /// Adds to the notice which of the templates' resources this start has created, or could not create.
+    fn report_created_resources(&mut self) {
+        for resource in self.wanted.iter() {
+            let exists = self.regions.find(&resource.arn).is_some();
+            let is_key = resource.key_id().is_some();
+            let label = label(resource);
+            if exists && self.absent_at_begin.contains(&resource.arn) && !self.notice.changes.contains_key(&label) {
+                self.notice.created.push(label);
+            } else if !exists && is_key {
+                // Only a replica can still be missing.
+                let remark = "it was not created, because only an enabled primary key can be replicated";
+                self.notice.remarks.insert(label, [remark.to_owned()].into());
+            }
+        }
+    }
+
     /// Handles the resources that the templates no longer have, and returns the summary.
     pub(in crate::seed) async fn finish(mut self) -> Result<String, String> {
         // An update may have changed the path, and so the ARN, of an identity.
@@ -425,20 +443,12 @@ impl<'a> Installation<'a> {
         leftovers::handle(&self.regions, &self.contents.catalog, &mut self.recorded, &mut self.notice, self.update)
             .await;
 
-        // Report which of the templates' resources this start has added, or could not create.
-        for resource in self.wanted.iter() {
-            let exists = self.regions.find(&resource.arn).is_some();
-            let label = label(resource);
-            if exists && self.missing.contains(&resource.arn) && !self.notice.changes.contains_key(&label) {
-                self.notice.created.push(label);
-            } else if !exists && resource.key_id().is_some() {
-                // Only a replica can still be missing. `key_id` is `None` for aliases and identities.
-                let remark = "it was not created, because only an enabled primary key can be replicated";
-                self.notice.remarks.insert(label, [remark.to_owned()].into());
-            }
-            // Replace the resource's entry with that of today's template. The entry from `begin` also lists the tags
-            // and policies of earlier templates, which an update has removed by now.
-            if self.update {
+        self.report_created_resources();
+
+        // The entries from `begin` also list the tags and policies of earlier templates. An update has removed those, so
+        // replace the entries with those of today's templates.
+        if self.update {
+            for resource in self.wanted.iter() {
                 self.recorded.insert(resource.clone());
             }
         }

@@ -103,9 +103,17 @@ impl Needs {
 
 impl Problem {
     /// Adds further needs to the problem of a missing value. Returns any other problem unchanged.
-    pub(super) fn needing(mut self, needs: Needs) -> Self {
+    pub(super) fn with_needs(mut self, needs: Needs) -> Self {
         if let Some(missing) = &mut self.missing {
             missing.needs.extend(needs);
+        }
+        self
+    }
+
+    /// Sets the known start of a missing value. Returns any other problem unchanged.
+    pub(super) fn with_prefix(mut self, prefix: String) -> Self {
+        if let Some(missing) = &mut self.missing {
+            missing.prefix = prefix;
         }
         self
     }
@@ -149,11 +157,11 @@ impl Position {
         Problem { at: self.clone(), text: text.into(), missing: None }
     }
 
-    /// Returns the problem of a value that the user can supply as `name`. `prefix` is the value's known start.
-    pub(super) fn missing(&self, name: &str, reason: &str, prefix: String) -> Problem {
+    /// Returns the problem of a value that the user can supply as `name`.
+    pub(super) fn missing(&self, name: &str, reason: &str) -> Problem {
         let need = Need { at: self.clone(), name: name.to_owned(), reason: reason.to_owned(), is_conditional: false };
         let needs = Needs([((self.file.clone(), name.to_owned()), need)].into());
-        let missing = Missing { name: name.to_owned(), prefix, pattern: format!("${{{name}}}"), needs };
+        let missing = Missing { name: name.to_owned(), prefix: String::new(), pattern: format!("${{{name}}}"), needs };
 
         let text = format!("{name} {reason}; supply it with --seed-parameter '{name}=VALUE'");
         Problem { missing: Some(Box::new(missing)), ..self.problem(text) }
@@ -306,15 +314,15 @@ impl Node {
     pub(super) fn require_known(&self) -> Result<()> {
         match &self.value {
             Value::Unknown(problem) => Err((**problem).clone()),
-            _ => combine(self.children().filter_map(|child| child.require_known().err())),
+            _ => fail_if_any(self.children().filter_map(|child| child.require_known().err())),
         }
     }
 }
 
 /// Fails with the first of `problems`, if there is one. If it is about a missing value, it gains the others' needs.
-pub(super) fn combine(problems: impl IntoIterator<Item = Problem>) -> Result<()> {
+pub(super) fn fail_if_any(problems: impl IntoIterator<Item = Problem>) -> Result<()> {
     let merge = |first: Problem, next: Problem| match next.missing {
-        Some(missing) => first.needing(missing.needs),
+        Some(missing) => first.with_needs(missing.needs),
         None => first,
     };
     problems.into_iter().reduce(merge).map_or(Ok(()), Err)

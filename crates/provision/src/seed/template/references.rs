@@ -1,8 +1,8 @@
-//! Resolves a CloudFormation template's references to parameters, resources and other stacks.
+//! Resolves a CloudFormation template's references to resources and pseudo parameters.
 //!
-//! `functions` calls these methods of [`Scope`], the evaluator of one stack, for `Ref`, `Fn::GetAtt`, imports and
-//! `{{resolve:...}}`. `keys` and `identities` take their IDs and ARNs from the same methods, so that a reference always
-//! matches the resource. The value of `!GetAtt X.Arn` depends on `X`:
+//! `functions` calls these methods of [`Scope`], the evaluator of one stack, for `Ref` and `Fn::GetAtt`. `keys` and
+//! `identities` take their IDs and ARNs from the same methods, so that a reference always matches the resource. The
+//! value of `!GetAtt X.Arn` depends on `X`:
 //!
 //! - If Keyrum *loads* `X`, as it does a key or a role, the ARN follows from the stack and the template.
 //! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
@@ -18,8 +18,11 @@ use keyrum_types::KeyId;
 use super::derived::derive;
 use super::document;
 use super::functions::Scope;
-use super::node::{Needs, Node, Position, Problem, Result, Value};
+use super::node::{Node, Position, Problem, Result, Value};
 use super::stacks::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, Resource, SamOwner, USER};
+
+/// Stands for the attribute in a plain `Ref`, which names none.
+const REF: &str = "";
 
 /// The name and ARN of a role, user, group or managed policy.
 pub(super) struct IamName {
@@ -58,12 +61,13 @@ impl<'a> Scope<'a> {
         self.stack.template.find(&["Globals", "Function", name])
     }
 
-    fn text_property(self, resource: &Resource, name: &str) -> Result<Option<String>> {
+    /// Evaluates one property of a resource, which must be a known text if it is present.
+    pub(super) fn text_property(self, resource: &Resource, name: &str) -> Result<Option<String>> {
         self.property(resource, name)?.map(|node| node.text().map(str::to_owned)).transpose()
     }
 
     /// Returns the scope and the resource that create this stack, if it is nested.
-    fn parent(self) -> Option<(Scope<'a>, &'a Resource)> {
+    pub(super) fn parent(self) -> Option<(Scope<'a>, &'a Resource)> {
         let (index, id) = self.stack.parent.as_ref()?;
         let parent = self.evaluator.scope(*index);
         Some((parent, &parent.stack.resources[id]))
@@ -109,7 +113,7 @@ impl<'a> Scope<'a> {
             return self.parameter(name, definition, at);
         }
 
-        let (id, attribute) = name.split_once('.').unwrap_or((name, ""));
+        let (id, attribute) = name.split_once('.').unwrap_or((name, REF));
         if let Some(resource) = self.stack.resources.get(id) {
             return self.attribute(resource, attribute, name, at);
         }
@@ -129,68 +133,11 @@ impl<'a> Scope<'a> {
 
     /// Returns the value of `--seed-parameter NAME`, or else the error that it is missing. `reason` completes a
     /// sentence that starts with the name.
-    fn supplied_or_missing(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
-        // The last argument of `missing` is the known start of the value. Here, none of it is known.
-        self.supplied(name).map(|text| at.text(text)).ok_or_else(|| at.missing(name, reason, String::new()))
+    pub(super) fn supplied_or_missing(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
+        self.supplied(name).map(|text| at.text(text)).ok_or_else(|| at.missing(name, reason))
     }
 
-    /// Returns the value of the parameter with this `definition`, which is a text or a list of texts.
-    fn parameter(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
-        let kind = definition.require("Type")?.text()?;
-        let is_stored = kind.starts_with("AWS::SSM::Parameter::Value");
-        let is_list = kind.contains("List");
-
-        // Choose the value. For an ordinary type, the parent stack's comes first, then the user's, and then the
-        // default.
-        let value = match (self.passed_by_parent(name)?, definition.get("Default")?) {
-            // For a Parameter Store type, the parent or the default gives only a path. The user's value comes first,
-            // and then the one that a loaded stack stores under that path.
-            (passed, default) if is_stored => {
-                match self.supplied_or_missing(name, "is stored in Parameter Store", at) {
-                    Ok(supplied) => supplied,
-                    Err(missing) => {
-                        let path = passed.as_ref().or(default).and_then(|path| path.text().ok());
-                        path.and_then(|path| self.stored_parameter(path, name)).ok_or(missing)?
-                    }
-                }
-            }
-            (Some(passed), _) => passed,
-            (None, Some(default)) if self.supplied(name).is_none() => at.text(default.text()?),
-            (None, _) => self.supplied_or_missing(name, "is a parameter without a default", at)?,
-        };
-
-        // Make the value point to the line of the reference, and split a list at its commas.
-        let value = Node { at: at.clone(), ..value };
-        let text = value.text()?;
-        let items: Vec<_> = if is_list { text.split(',').map(str::trim).collect() } else { vec![text] };
-
-        // Check each item against `AllowedValues`. For a Parameter Store type, those restrict the path, not the value.
-        let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text).collect::<Result<Vec<_>>>()?;
-        // Count the comparisons toward the evaluation's size limit.
-        self.charge(at, items.len() * allowed.len())?;
-        let is_restricted = !is_stored && !allowed.is_empty();
-        if is_restricted && !items.iter().all(|item| allowed.contains(item)) {
-            return Err(definition.at.problem(format!("the parameter {name} must be one of {}", allowed.join(", "))));
-        }
-
-        if is_list {
-            // `with_text` keeps the mark of a derived value.
-            Ok(at.node(Value::List(items.iter().map(|item| value.with_text(*item)).collect())))
-        } else {
-            Ok(value.with_text(text))
-        }
-    }
-
-    /// Returns the value that the parent of this nested stack passes for a parameter, if it passes one.
-    fn passed_by_parent(self, name: &str) -> Result<Option<Node>> {
-        let Some((parent, resource)) = self.parent() else {
-            return Ok(None);
-        };
-        let passed = resource.node.find(&["Properties", "Parameters", name]);
-        Ok(passed.map(|value| parent.evaluate(value)).transpose()?.filter(|value| !value.is_null()))
-    }
-
-    /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty. `name` is the whole reference.
+    /// Returns an attribute of a resource, which may be [`REF`]. `name` is the whole reference.
     fn attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
         // Keyrum loads the role that SAM generates for a state machine, yet a supplied value wins. Keyrum 1.4 required
         // one, so existing key policies name the supplied role.
@@ -207,15 +154,15 @@ impl<'a> Scope<'a> {
         }
 
         let text = match (kind, attribute) {
-            (KEY | REPLICA_KEY, "" | "KeyId") => self.key_id(resource)?.to_string(),
+            (KEY | REPLICA_KEY, REF | "KeyId") => self.key_id(resource)?.to_string(),
             (KEY | REPLICA_KEY, "Arn") => self.key_arn(self.key_id(resource)?),
-            ("AWS::KMS::Alias", "") => {
+            ("AWS::KMS::Alias", REF) => {
                 return self.evaluate(resource.node.require("Properties")?.require("AliasName")?);
             }
-            (ROLE | USER | GROUP, "") => self.iam_name(resource)?.name,
-            (ROLE | USER | GROUP, "Arn") | (MANAGED_POLICY, "" | "PolicyArn") => self.iam_name(resource)?.arn,
+            (ROLE | USER | GROUP, REF) => self.iam_name(resource)?.name,
+            (ROLE | USER | GROUP, "Arn") | (MANAGED_POLICY, REF | "PolicyArn") => self.iam_name(resource)?.arn,
             (ROLE, "RoleId") | (MANAGED_POLICY, "PolicyId") => self.iam_name(resource)?.unique_id,
-            ("AWS::IAM::OIDCProvider", "" | "Arn") if let Some(url) = self.property(resource, "Url")? => {
+            ("AWS::IAM::OIDCProvider", REF | "Arn") if let Some(url) = self.property(resource, "Url")? => {
                 let target = &self.stack.target;
                 let url = url.text()?.trim_start_matches("https://");
                 format!("arn:{}:iam::{}:oidc-provider/{url}", target.region.partition(), target.account)
@@ -285,124 +232,7 @@ impl<'a> Scope<'a> {
             _ => String::new(),
         };
         let reason = format!("belongs to a skipped {}, and could change a KMS decision here", resource.kind);
-        at.missing(name, &reason, prefix)
-    }
-
-    /// Returns the value of `{{resolve:NAME}}`, if the user or a loaded stack supplies it.
-    ///
-    /// Deviation: `output:STACK.OUTPUT` is Keyrum's own form. In a parameter, it replaces the script that would pass
-    /// one stack's output to the next.
-    pub(super) fn dynamic_reference(self, name: &str, at: &Position) -> Result<Option<Node>> {
-        if let Some(text) = self.supplied(name) {
-            return Ok(Some(at.text(text)));
-        }
-        // `ssm:PATH` reads Parameter Store. Keyrum cannot look up AWS's other forms.
-        let Some(output) = name.strip_prefix("output:") else {
-            return Ok(name.strip_prefix("ssm:").and_then(|path| self.stored_parameter(path, name)));
-        };
-
-        let (stack, output) = output.split_once('.').unwrap_or((output, ""));
-        let is_named = |scope: &Scope<'_>| {
-            let target = &scope.stack.target;
-            stack == target.name || stack.split_once('@') == Some((&target.name, target.region.as_str()))
-        };
-        match Vec::from_iter(self.evaluator.scopes().filter(is_named))[..] {
-            [scope] => scope.output(output, at).map(Some),
-            _ => Err(at.problem(format!(
-                "{name} must name exactly one loaded stack, as in output:STACK.OUTPUT or output:STACK@REGION.OUTPUT"
-            ))),
-        }
-    }
-
-    /// Returns the value of the `AWS::SSM::Parameter` resource named `path`, if there is exactly one in this stack's
-    /// *place*, which is its account and Region. The value is marked as derived for the reference `name`.
-    fn stored_parameter(self, path: &str, name: &str) -> Option<Node> {
-        // The search evaluates each parameter's `Name`, which must not start another search.
-        let was_searching = self.evaluator.is_searching.replace(true);
-        if was_searching {
-            return None;
-        }
-        let found = Vec::from_iter(self.evaluator.resources().filter(|(scope, resource)| {
-            resource.kind == "AWS::SSM::Parameter"
-                && scope.stack.target.place() == self.stack.target.place()
-                && scope.text_property(resource, "Name").is_ok_and(|name| name.as_deref() == Some(path))
-                && scope.is_deployed(&resource.node).unwrap_or(false)
-        }));
-        self.evaluator.is_searching.set(false);
-
-        let [(scope, resource)] = found[..] else {
-            return None;
-        };
-        let text = scope.text_property(resource, "Value").ok().flatten()?;
-        Some(Node { derived_from: Some(name.into()), ..resource.node.at.text(text) })
-    }
-
-    /// Evaluates one of this stack's `Outputs`.
-    pub(super) fn output(self, name: &str, at: &Position) -> Result<Node> {
-        match self.stack.template.find(&["Outputs", name]) {
-            Some(output) if self.is_deployed(output)? => self.evaluate(output.require("Value")?),
-            _ => Err(at.problem(format!("the stack {} has no output {name}", self.stack.target.name))),
-        }
-    }
-
-    /// Evaluates `Fn::GetStackOutput`, which reads an output of a stack in any account and Region.
-    pub(super) fn stack_output(self, fields: &Node) -> Result<Node> {
-        let own = &self.stack.target;
-        let stack = fields.require("StackName")?.text()?;
-        let output = fields.require("OutputName")?.text()?;
-        let region = fields.text_of("Region")?.unwrap_or(own.region.as_str());
-        // The stack is in the account of `RoleArn`, if that is given.
-        let account_of_role = fields.text_of("RoleArn")?.and_then(|arn| arn.split(':').nth(4)?.parse().ok());
-        let account = account_of_role.unwrap_or(own.account);
-
-        let producer = self.evaluator.scopes().find(|scope| {
-            let target = &scope.stack.target;
-            target.name == stack && target.region.as_str() == region && target.account == account
-        });
-        match producer {
-            Some(producer) => producer.output(output, &fields.at),
-            None => {
-                let name = format!("{stack}.{output}");
-                self.supplied_or_missing(&name, "is an output of a stack that is not loaded", &fields.at)
-            }
-        }
-    }
-
-    /// Evaluates `Fn::ImportValue`, which sees the exports of the other stacks in its own account and Region.
-    pub(super) fn import(self, name: &str, at: &Position) -> Result<Node> {
-        if let Some(text) = self.supplied(name) {
-            return Ok(at.text(text));
-        }
-
-        // An export whose name has a missing part may be the wanted one. Collect the *needs* of such names, which are
-        // the values that the user must supply to complete them.
-        let mut needs_of_export_names = Needs::default();
-        let is_visible = |scope: &Scope<'a>| {
-            scope.stack.target.place() == self.stack.target.place() && !std::ptr::eq(scope.stack, self.stack)
-        };
-        for scope in self.evaluator.scopes().filter(is_visible) {
-            for (_, output) in scope.stack.template.entries_of("Outputs")? {
-                let Some(export) = output.find(&["Export", "Name"]) else {
-                    continue;
-                };
-                // Count the comparison toward the evaluation's size limit.
-                self.charge(at, 1)?;
-                let is_match = match &export.value {
-                    Value::Text(text) => text == name,
-                    _ => scope
-                        .text(export)
-                        .inspect_err(|problem| needs_of_export_names.add(problem))
-                        .is_ok_and(|text| text == name),
-                };
-                if is_match && scope.is_deployed(output)? {
-                    return scope.evaluate(output.require("Value")?);
-                }
-            }
-        }
-
-        // No export matches. The collected needs are conditional, because supplying the import makes them unnecessary.
-        let problem = at.missing(name, "is not exported by a loaded stack of this account and Region", String::new());
-        Err(problem.needing(needs_of_export_names.conditional()))
+        at.missing(name, &reason).with_prefix(prefix)
     }
 
     /// Returns a key's ID, which is a hash of its stack and logical ID. A replica has the ID of its primary key.

@@ -47,8 +47,8 @@ pub(super) struct Target {
 /// A parsed template with its target.
 pub(super) struct Stack {
     pub(super) target: Target,
-    /// Which seed file the stack comes from. A seed file is the template or directory that one `--seed-file` names.
-    pub(super) source: usize,
+    /// The index of the stack's *seed file*, which is the template or directory that one `--seed-file` names.
+    pub(super) seed_file: usize,
     /// All sections except `Resources`.
     pub(super) template: Node,
     /// The resources, by logical ID.
@@ -154,21 +154,21 @@ pub(super) struct Loader<'a> {
     /// The stacks so far, each before its nested stacks.
     pub(super) stacks: Vec<Stack>,
     /// The number of files that the loader has read.
-    files: usize,
+    files_read: usize,
     pub(super) reader: Reader,
     /// The index of the seed file that is being read.
-    pub(super) source: usize,
+    pub(super) seed_file: usize,
 }
 
 impl<'a> Loader<'a> {
     pub(super) fn new(overrides: &'a Overrides<'a>) -> Self {
-        Self { overrides, stacks: Vec::new(), files: 0, reader: Reader::default(), source: 0 }
+        Self { overrides, stacks: Vec::new(), files_read: 0, reader: Reader::default(), seed_file: 0 }
     }
 
     /// Reads and parses a file. `named_at` is the line that refers to it, where a failure to read it is reported.
     fn read(&mut self, file: &Path, named_at: &Position) -> Result<Node> {
-        self.files += 1;
-        if self.files > FILES_MAX {
+        self.files_read += 1;
+        if self.files_read > FILES_MAX {
             return Err(named_at.problem(format!(
                 "more than {FILES_MAX} files are included; load only the stacks that have keys or roles"
             )));
@@ -210,7 +210,7 @@ impl<'a> Loader<'a> {
         let index = self.stacks.len();
         let resources = take_resources(&mut template, index)?;
         let nested: Vec<_> = resources.values().filter_map(NestedTemplate::of).collect();
-        self.stacks.push(Stack { target: target.clone(), source: self.source, template, resources, parent });
+        self.stacks.push(Stack { target: target.clone(), seed_file: self.seed_file, template, resources, parent });
 
         // Add the nested stacks recursively, and link each to the resource that creates it.
         for NestedTemplate { id, file, at } in nested {
@@ -226,7 +226,7 @@ impl<'a> Loader<'a> {
     /// Rejects a stack whose name, account and Region also occur in another seed file. Key IDs are derived from these,
     /// so the two stacks would share their keys.
     fn check_name(&self, target: &Target, at: &Position) -> Result<()> {
-        let is_rival = |other: &&Stack| other.source != self.source && other.target.is_same_stack(target);
+        let is_rival = |other: &&Stack| other.seed_file != self.seed_file && other.target.is_same_stack(target);
         let Some(other) = self.stacks.iter().find(is_rival) else {
             return Ok(());
         };

@@ -5,36 +5,15 @@
 //! policy seems to have been removed, and `--update-stacks` would delete it. `install` calls [`protect`], which rejects
 //! that update.
 //!
-//! The cluster's record of a resource has *parts*, which name the tags and policies that templates have set, such as
-//! `inline policy audit`. An identity's parts also name its *companions*, the stacks that were loaded with it, such as
-//! `stack extras@us-east-1`. An update removes none of its policies while a companion is absent.
-//!
-//! An *identity* is a role, user or managed policy. A resource's `root` is the name, Region and account of its
-//! top-level stack.
-
-use std::collections::BTreeSet;
+//! The record shows this through a role's `Provenance`: its *parts*, such as `inline policy audit`, and its *companions*,
+//! the stacks that were loaded with it. An update removes none of its policies while a companion is absent.
 
 use keyrum_state::{StackResource, Stacks};
-use keyrum_types::{AccountId, Region};
 
-use super::difference::{label, part};
-use super::key_update::TAG;
+use super::difference::label;
+use super::provenance::{PartKind, Provenance, companion};
 use super::regions::Regions;
 use crate::seed::template::catalog::Catalog;
-
-/// The kind of part that names a companion.
-const COMPANION: &str = "stack";
-
-/// Returns the part that names a top-level stack.
-fn companion((name, region, _): &(String, Region, AccountId)) -> String {
-    part(COMPANION, &format!("{name}@{region}"))
-}
-
-/// Returns the parts that name the loaded stacks of an account.
-pub(super) fn companions(catalog: &Catalog, account: AccountId) -> BTreeSet<String> {
-    let stacks = catalog.stacks.iter().filter(|stack| stack.account == account);
-    stacks.map(|stack| companion(&stack.root)).collect()
-}
 
 /// Keeps an absent stack as the recorded owner of its existing resources, even if a loaded stack defines them too. With
 /// `update` (`--update-stacks`), fails instead on such a resource, and on the removal of a policy that an absent stack
@@ -64,7 +43,7 @@ pub(super) fn protect(
 
         // A loaded stack defines a resource that belongs to an absent one.
         if let Some(root) = &old.root
-            && catalog.stacks.iter().all(|stack| stack.root != *root)
+            && !catalog.has_root_stack(root)
         {
             if update {
                 return reject("belongs to", &companion(root));
@@ -72,11 +51,12 @@ pub(super) fn protect(
             recorded.insert(StackResource { root: old.root.clone(), parts: old.parts.clone(), ..new.clone() });
         }
 
-        // An identity has lost both a companion and a policy, which may therefore have come from that companion.
-        let lost_parts = || old.parts.difference(&new.parts);
+        // A role or user has lost both a companion and a policy, which may therefore have come from that companion.
+        let before = Provenance::of(old);
+        let now = Provenance::of(new);
         if update
-            && let Some(stack) = lost_parts().find(|name| name.starts_with(COMPANION))
-            && let Some(policy) = lost_parts().find(|name| !name.starts_with(COMPANION) && !name.starts_with(TAG))
+            && let Some(stack) = before.companions.difference(&now.companions).next()
+            && let Some(policy) = before.parts.difference(&now.parts).find(|part| !PartKind::Tag.is_kind_of(part))
         {
             return reject(&format!("may have its {policy} from"), stack);
         }

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::StackResource;
 
+use super::provenance::PartKind;
+
 /// The differences of one resource.
 #[derive(Default)]
 pub(super) struct Differences {
@@ -17,12 +19,6 @@ pub(super) struct Differences {
     pub(super) changes: Vec<String>,
     /// Those that an update leaves.
     pub(super) remarks: Vec<String>,
-}
-
-/// Returns the name of a *part* of a resource, such as `tag team` or `inline policy audit`. The name is shown to the
-/// user, and stored in [`StackResource::parts`].
-pub(super) fn part(kind: &str, name: &str) -> String {
-    format!("{kind} {name}")
 }
 
 impl Differences {
@@ -40,20 +36,20 @@ impl Differences {
     }
 
     /// Returns the template's tags or policies, together with the current ones that no template has set, and notes each
-    /// difference. `parts` names those that a template has set, now or earlier.
+    /// difference. `parts` names those that a template has set, now or earlier, as in `tag team`.
     ///
     /// For example, a template once set the tag `old` and now sets `team`, and a user has added `owner`. The result has
     /// `team` and `owner`.
     pub(super) fn merge<V: PartialEq + Clone>(
         &mut self,
-        kind: &str,
+        kind: PartKind,
         current: &BTreeMap<String, V>,
         wanted: &BTreeMap<String, V>,
         parts: &BTreeSet<String>,
     ) -> BTreeMap<String, V> {
         let mut merged = wanted.clone();
         for name in BTreeSet::from_iter(current.keys().chain(wanted.keys())) {
-            let part = part(kind, name);
+            let part = kind.part(name);
             match (current.get(name), wanted.get(name)) {
                 (current, wanted) if current == wanted => {}
                 (Some(_), Some(_)) => self.differs(&part),

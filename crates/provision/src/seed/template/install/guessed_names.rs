@@ -19,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{KeyId, key_arn};
 
-use super::regions::{Regions, resource_name};
+use super::canonical_name::CanonicalName;
+use super::regions::Regions;
 use crate::seed::template::catalog::{Catalog, LoadedResource, LoadedStack};
 use crate::seed::template::stack_names::{EarlierFile, Guess};
 use crate::seed::template::stacks::{KEY, REPLICA_KEY};
@@ -28,7 +29,7 @@ use crate::seed::template::stacks::{KEY, REPLICA_KEY};
 fn has_keys_as(root_name: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) -> bool {
     stacks.iter().any(|stack| {
         // The name of a nested stack starts with that of its top-level stack.
-        let (current_root_name, ..) = &stack.root;
+        let (current_root_name, ..) = &stack.root_stack;
         let mut target = stack.target();
         target.name = stack.name.replacen(current_root_name, root_name, 1);
 
@@ -48,15 +49,15 @@ struct NamedResource<'a> {
     has_generated_name: bool,
 }
 
-/// Returns the resources of `stacks` other than keys, by [`resource_name`].
-fn named_resources<'a>(stacks: &[&'a LoadedStack]) -> BTreeMap<String, NamedResource<'a>> {
+/// Returns the resources of `stacks` other than keys.
+fn named_resources<'a>(stacks: &[&'a LoadedStack]) -> BTreeMap<CanonicalName, NamedResource<'a>> {
     let mut named = BTreeMap::new();
     for stack in stacks {
         let target = stack.target();
         for (logical_id, resource) in &stack.resources {
             if ![KEY, REPLICA_KEY].contains(&resource.kind.as_str()) {
                 let has_generated_name = resource.arn.ends_with(&target.generated_name(logical_id));
-                named.insert(resource_name(&resource.arn), NamedResource { resource, has_generated_name });
+                named.insert(CanonicalName::of_arn(&resource.arn), NamedResource { resource, has_generated_name });
             }
         }
     }
@@ -77,7 +78,7 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
     let mut unmatched = named_resources(stacks);
     let mut only_earlier = None;
     for resource in earlier.iter().filter(|resource| resource.key_id().is_none()) {
-        match unmatched.remove(&resource_name(&resource.arn)) {
+        match unmatched.remove(&CanonicalName::of_arn(&resource.arn)) {
             Some(shared) if shared.has_generated_name => {}
             Some(_) => return None,
             // The earlier file itself no longer had a leftover.
@@ -94,9 +95,9 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
 /// Returns a resource that the earlier file had, and that an update from `stacks` would delete or disable.
 fn find_removed<'a>(earlier: &[&'a StackResource], stacks: &[&LoadedStack]) -> Option<&'a StackResource> {
     let resources = stacks.iter().flat_map(|stack| stack.resources.values());
-    let kept = BTreeSet::from_iter(resources.map(|resource| resource_name(&resource.arn)));
+    let kept = BTreeSet::from_iter(resources.map(|resource| CanonicalName::of_arn(&resource.arn)));
     earlier.iter().copied().find(|resource| {
-        !resource.is_leftover && !resource.is_retained && !kept.contains(&resource_name(&resource.arn))
+        !resource.is_leftover && !resource.is_retained && !kept.contains(&CanonicalName::of_arn(&resource.arn))
     })
 }
 
@@ -135,9 +136,9 @@ pub(super) fn check(
     let (account, region) = guess.target.place();
     let path = guess.file.display();
 
-    // Consider only the guessed stack and its nested stacks, whose `root` identifies the top-level stack.
+    // Consider only the guessed stack and its nested stacks, which share its root stack.
     let root = (name.clone(), region.clone(), account);
-    let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root == root));
+    let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root_stack == root));
     let earlier = Vec::from_iter(earlier.iter().filter(|resource| resource.root.as_ref() == Some(&root)));
     let shares_keys = has_keys_as(name, &stacks, regions);
 

@@ -11,41 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_state::{IamSettings, Identity, ManagedPolicy, POLICY_VERSIONS_MAX, Role, State, StoredPolicy, User};
 use keyrum_types::UnixMillis;
 
-use super::difference::{Differences, part};
-use super::key_update::TAG;
-
-/// The kind of part that an inline policy is.
-const INLINE: &str = "inline policy";
-/// The kind of part that an attached managed policy is.
-pub(super) const ATTACHED: &str = "attached policy";
-
-/// Returns the ARN of an identity that a template has created. A caller that ignores the `partition` passes `""`.
-///
-/// After its four-letter prefix, such as `AROA`, such an identity's unique ID is hexadecimal. All others are in base
-/// 32, and one in 17 million of those has only hexadecimal digits too.
-pub(super) fn arn_if_from_template(identity: &Identity, partition: &str) -> Option<String> {
-    let (id, arn) = match identity {
-        Identity::Role(role) => (&role.id, role.arn(partition)),
-        Identity::User(user) => (&user.id, user.arn(partition)),
-        Identity::Policy(policy) => (&policy.id, policy.arn(partition)),
-        _ => return None,
-    };
-    let has_hexadecimal_id = id.bytes().skip("AROA".len()).all(|byte| byte.is_ascii_hexdigit());
-    has_hexadecimal_id.then_some(arn)
-}
-
-/// Returns the names of a role's or user's tags and policies.
-pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
-    let (Identity::Role(Role { tags, policies, iam, .. }) | Identity::User(User { tags, policies, iam, .. })) =
-        identity
-    else {
-        return BTreeSet::new();
-    };
-
-    let tags = tags.keys().map(|name| part(TAG, name));
-    let inline = policies.keys().map(|name| part(INLINE, name));
-    tags.chain(inline).chain(iam.attached.iter().map(|arn| part(ATTACHED, arn))).collect()
-}
+use super::difference::Differences;
+use super::provenance::PartKind;
 
 /// The identities whose unique ID is not the one that the templates assume, as after a deletion and a new creation.
 ///
@@ -128,16 +95,16 @@ pub(super) fn update(
             if state.bind_policy(role.trust.text()) != wanted.trust.text() {
                 found.set("trust policy", &mut role.trust, &wanted.trust);
             }
-            role.tags = found.merge(TAG, &role.tags, &wanted.tags, parts);
-            role.policies = found.merge(INLINE, &role.policies, &wanted.policies, parts);
+            role.tags = found.merge(PartKind::Tag, &role.tags, &wanted.tags, parts);
+            role.policies = found.merge(PartKind::InlinePolicy, &role.policies, &wanted.policies, parts);
             found.set("permissions boundary", &mut role.boundary, &None);
             update_settings(&mut found, &mut role.iam, &wanted.iam, parts);
         }
         (Identity::User(user), Identity::User(wanted)) => {
             found.set("name", &mut user.name, &wanted.name);
             found.set("path", &mut user.path, &wanted.path);
-            user.tags = found.merge(TAG, &user.tags, &wanted.tags, parts);
-            user.policies = found.merge(INLINE, &user.policies, &wanted.policies, parts);
+            user.tags = found.merge(PartKind::Tag, &user.tags, &wanted.tags, parts);
+            user.policies = found.merge(PartKind::InlinePolicy, &user.policies, &wanted.policies, parts);
             found.set("permissions boundary", &mut user.boundary, &None);
             update_settings(&mut found, &mut user.iam, &wanted.iam, parts);
             for group in state.groups_of(&user.iam) {
@@ -157,7 +124,8 @@ fn update_settings(found: &mut Differences, iam: &mut IamSettings, wanted: &IamS
 
     // `merge` compares mappings, so each ARN gets an empty value.
     let attached = |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
-    iam.attached = found.merge(ATTACHED, &attached(iam), &attached(wanted), parts).into_keys().collect();
+    iam.attached =
+        found.merge(PartKind::AttachedPolicy, &attached(iam), &attached(wanted), parts).into_keys().collect();
 }
 
 /// As in CloudFormation, a new document becomes the default version, and displaces the oldest if there are too many.

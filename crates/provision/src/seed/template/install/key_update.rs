@@ -17,9 +17,7 @@ use keyrum_state::{Command, Key, KeyRef, State, command};
 use keyrum_types::{AliasName, KeyState, MultiRegionRole};
 
 use super::difference::Differences;
-
-/// The first word of a tag's *part* name, as in `tag team`. A resource's parts are its tags and policies.
-pub(super) const TAG: &str = "tag";
+use super::provenance::PartKind;
 
 /// What a template says about a key or replica key.
 pub(super) struct WantedKey<'a> {
@@ -67,7 +65,7 @@ impl KeyUpdate {
     fn compare_tags(&mut self, existing: &Key, wanted: &[(String, String)], parts: &BTreeSet<String>) {
         let key = existing.reference();
         let current = &existing.tags;
-        let merged = self.differences.merge(TAG, current, &wanted.iter().cloned().collect(), parts);
+        let merged = self.differences.merge(PartKind::Tag, current, &wanted.iter().cloned().collect(), parts);
 
         let removed = Vec::from_iter(current.keys().filter(|name| !merged.contains_key(*name)).cloned());
         if !removed.is_empty() {

@@ -67,11 +67,10 @@ pub(super) async fn handle(
 
 /// Returns why no update touches a leftover, if its stack is unknown or is not loaded.
 fn remark_if_stack_not_loaded(catalog: &Catalog, resource: &StackResource) -> Option<String> {
-    // `root` is the name, Region and account of the top-level stack.
     let Some(root @ (name, region, _)) = &resource.root else {
         return Some("it is no longer in a loaded template, and version 1.4 did not record its stack; if it is obsolete, delete it through the API".to_owned());
     };
-    catalog.stacks.iter().all(|stack| stack.root != *root).then(|| {
+    (!catalog.has_root_stack(root)).then(|| {
         format!("its stack is no longer loaded; to remove it, update with --seed-file {name}@{region}=FILE and a FILE with `Resources: {{}}`")
     })
 }

@@ -1,12 +1,12 @@
 //! Works out which resources belong to which *stack*, that is, to which loaded CloudFormation template.
 //!
 //! The inputs are today's templates and the *record* that an earlier launch stored in every Region. The result is the
-//! new record, with a [`StackResource`] for each key, alias, role, user and managed policy. A resource's *parts* name
-//! the tags and policies that a template has set, such as `tag team`. An *update* (`--update-stacks`) can remove only
-//! these, so tags and policies that were added through the API stay.
+//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy. An entry includes
+//! the resource's [`Provenance`], such as its *parts*: the tags and policies that a template has set.
 //!
-//! Suppose that an edit removes a key's tag `team`, and a role. [`of_templates`] then returns neither. [`combine`] adds
-//! both from the earlier record: the tag as a part of the key, and the role as a *leftover*, which an update deletes.
+//! Suppose that an edit removes a key's tag `team`, and a role. [`template_entries`] then has neither. [`new_record`]
+//! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update*
+//! (`--update-stacks`) removes both.
 //!
 //! Here, an *identity* is only a role, user or managed policy. A *seed* describes a key to create, with its aliases and
 //! replicas. The *catalog* lists the loaded stacks and their resources.
@@ -15,87 +15,87 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::KeySeed;
 use keyrum_state::{Identity, IdentityName, StackResource, Stacks};
-use keyrum_types::key_arn;
+use keyrum_types::{AccountId, key_arn};
 
-use super::absent_stacks::companions;
-use super::difference::part;
-use super::identity_update::{arn_if_from_template, parts_of};
-use super::key_update::TAG;
-use super::regions::{Existing, Regions, resource_name};
+use super::canonical_name::CanonicalName;
+use super::provenance::{PartKind, Provenance, companion, parts_of};
+use super::regions::{Existing, Regions};
 use crate::seed::template::catalog::Catalog;
 
-/// Returns the resources that the templates define.
-pub(super) fn of_templates(catalog: &Catalog, seeds: &[&KeySeed], identities: &[&Identity]) -> Stacks {
-    // The parts of each key and identity, by `resource_name`.
-    let mut parts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for seed in seeds {
-        for region in seed.regions() {
-            let tags = seed.settings_in(region).tags.iter().map(|(name, _)| part(TAG, name));
-            parts.insert(key_arn(region, seed.key.account, seed.key.id), tags.collect());
-        }
-    }
-    for identity in identities {
-        let arn = arn_if_from_template(identity, "").unwrap_or_default();
-        parts.insert(resource_name(&arn), parts_of(identity));
-    }
-
-    let mut stacks = Stacks::default();
+/// Returns an entry for each resource that the templates define.
+pub(super) fn template_entries(catalog: &Catalog, seeds: &[&KeySeed], identities: &[&Identity]) -> Stacks {
+    let mut parts = template_parts(seeds, identities);
+    let mut entries = Stacks::default();
     for stack in &catalog.stacks {
         for (logical_id, resource) in &stack.resources {
-            let mut parts = parts.remove(&resource_name(&resource.arn)).unwrap_or_default();
-            // An identity's parts also name its *companions*, the loaded stacks of its account. If a later launch omits
-            // one, `absent_stacks` keeps the policies that it may have attached.
-            if resource.arn.contains(":iam:") {
-                parts.extend(companions(catalog, stack.account));
-            }
-            stacks.insert(StackResource {
+            let is_identity = resource.arn.contains(":iam:");
+            let provenance = Provenance {
+                parts: parts.remove(&CanonicalName::of_arn(&resource.arn)).unwrap_or_default(),
+                companions: if is_identity { companions_in(catalog, stack.account) } else { BTreeSet::new() },
+            };
+            entries.insert(provenance.added_to(StackResource {
                 arn: resource.arn.clone(),
                 stack: stack.name.clone(),
                 logical_id: logical_id.clone(),
-                root: Some(stack.root.clone()),
+                root: Some(stack.root_stack.clone()),
                 is_retained: resource.is_retained,
-                is_leftover: false,
-                parts,
-            });
+                ..StackResource::default()
+            }));
         }
     }
-    stacks
+    entries
 }
 
-/// Returns the entry in `stacks` for one of the templates' identities. A managed policy from `--seed-parameter` has
-/// none.
-pub(super) fn of_identity<'s>(stacks: &'s Stacks, identity: &Identity) -> Option<&'s StackResource> {
-    let arn = arn_if_from_template(identity, "")?;
-    let name = resource_name(&arn);
-    let suffix = arn.rsplit('/').next()?;
-
-    stacks.iter().find(|resource| {
-        // Comparing the ends first avoids the allocation of `resource_name` for most resources.
-        let end = resource.arn.get(resource.arn.len().saturating_sub(suffix.len())..);
-        end.is_some_and(|end| end.eq_ignore_ascii_case(suffix)) && resource_name(&resource.arn) == name
-    })
+/// Returns the parts that the templates set on each key and identity.
+fn template_parts(seeds: &[&KeySeed], identities: &[&Identity]) -> BTreeMap<CanonicalName, BTreeSet<String>> {
+    let mut parts = BTreeMap::new();
+    for seed in seeds {
+        for region in seed.regions() {
+            let arn = key_arn(region, seed.key.account, seed.key.id);
+            let tags = seed.settings_in(region).tags.iter().map(|(name, _)| PartKind::Tag.part(name));
+            parts.insert(CanonicalName::of_arn(&arn), tags.collect());
+        }
+    }
+    for identity in identities {
+        if let Some(name) = CanonicalName::of_template_identity(identity) {
+            parts.insert(name, parts_of(identity));
+        }
+    }
+    parts
 }
 
-/// Returns the new record: the `wanted` resources with the parts that `earlier` templates gave them, and the leftovers
-/// that still exist. `seeds` are the keys of all seed files, and `identities` are those of the templates.
-pub(super) fn combine(
+/// Returns the loaded stacks of an account, each of which may have given a policy to any of its identities.
+fn companions_in(catalog: &Catalog, account: AccountId) -> BTreeSet<String> {
+    let stacks = catalog.stacks.iter().filter(|stack| stack.account == account);
+    stacks.map(|stack| companion(&stack.root_stack)).collect()
+}
+
+/// Returns the entry for one of the templates' identities. A managed policy from `--seed-parameter` has none.
+pub(super) fn identity_entry<'s>(entries: &'s Stacks, identity: &Identity) -> Option<&'s StackResource> {
+    let name = CanonicalName::of_template_identity(identity)?;
+    entries.iter().find(|entry| name.is_name_of(&entry.arn))
+}
+
+/// Returns the new record: the `wanted` entries with their provenance in the `earlier` record, and the leftovers that
+/// still exist. `seeds` are the keys of all seed files, and `identities` are those of the templates.
+pub(super) fn new_record(
     regions: &Regions<'_>,
     wanted: &Stacks,
     earlier: &Stacks,
     seeds: &[&KeySeed],
     identities: &[&Identity],
 ) -> Stacks {
-    let mut combined = wanted.clone();
+    let mut record = wanted.clone();
 
     // For a resource that exists but is not in the earlier record, the origin of its tags and policies is unknown.
     // Count all of them as a template's.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
         let parts = match regions.find(&new.arn) {
-            Some(Existing::Key(_, key)) => key.tags.keys().map(|name| part(TAG, name)).collect(),
+            Some(Existing::Key(_, key)) => key.tags.keys().map(|name| PartKind::Tag.part(name)).collect(),
             Some(Existing::Identity(identity)) => parts_of(identity),
             Some(Existing::Alias(..)) | None => continue,
         };
-        combined.insert(StackResource { parts: &new.parts | &parts, ..new.clone() });
+        record.insert(Provenance { parts, ..Provenance::default() }.added_to(new.clone()));
     }
 
     // Carry over what still matters from the earlier record.
@@ -103,15 +103,15 @@ pub(super) fn combine(
     for old in earlier.iter() {
         match fate_of(old, regions, wanted, seeds, &by_name) {
             Fate::Continues(new) => {
-                combined.insert(StackResource { parts: &new.parts | &old.parts, ..new.clone() });
+                record.insert(Provenance::of(old).added_to(new.clone()));
             }
             Fate::Leftover => {
-                combined.insert(StackResource { is_leftover: true, ..old.clone() });
+                record.insert(StackResource { is_leftover: true, ..old.clone() });
             }
             Fate::Forgotten => {}
         }
     }
-    combined
+    record
 }
 
 /// What becomes of a resource of the earlier record.
@@ -140,7 +140,7 @@ fn fate_of<'s>(
         None => Fate::Forgotten,
         // `--seed-parameter` or a stack of another partition may define the identity now.
         Some(Existing::Identity(identity)) => match identities.get(&identity.name().lowercased()) {
-            Some(new) => of_identity(wanted, new).map_or(Fate::Forgotten, Fate::Continues),
+            Some(new) => identity_entry(wanted, new).map_or(Fate::Forgotten, Fate::Continues),
             None => Fate::Leftover,
         },
         // A seed file that is not a template may define the key or alias now. A seed that `is_assumed` does not count:

@@ -6,14 +6,14 @@
 //! exists. `install` therefore calls [`check`] before an update changes anything. A *holder* of a policy is an identity
 //! that has it attached, or as its permissions boundary.
 //!
-//! `recorded` has one *record* for each resource that a template has created. A record's `parts` name the tags and
-//! policies that the template has set, and it `is_leftover` if no template defines the resource any more.
+//! `recorded` has an *entry* for each resource that a template has created. An entry `is_leftover` if no template defines
+//! the resource any more.
 
 use keyrum_state::{IamSettings, Identity, Stacks};
 
-use super::difference::{label, part};
-use super::identity_update::ATTACHED;
-use super::ownership::of_identity;
+use super::difference::label;
+use super::ownership::identity_entry;
+use super::provenance::{PartKind, Provenance};
 use super::regions::{Existing, Regions};
 
 /// Fails if one of the templates' `identities` is a policy that gets a new ARN, and a holder would keep the old one.
@@ -21,27 +21,27 @@ use super::regions::{Existing, Regions};
 pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &Stacks) -> Result<(), String> {
     for identity in identities {
         if let Identity::Policy(new) = identity
-            && let Some(record) = of_identity(recorded, identity)
-            && let Some(Existing::Identity(Identity::Policy(old))) = regions.find(&record.arn)
+            && let Some(entry) = identity_entry(recorded, identity)
+            && let Some(Existing::Identity(Identity::Policy(old))) = regions.find(&entry.arn)
             && (old.path != new.path || old.name != new.name)
         {
-            // `of_identity` matches by name, ignoring path and case, so the names can differ only in case. Such a
+            // `identity_entry` matches by name, ignoring path and case, so the names can differ only in case. Such a
             // change deletes the old policy, which any holder prevents.
             let is_renamed = old.name != new.name;
             let blocks_update = |holder: &&Identity| {
                 let Some(iam) = holder.iam_settings() else {
                     return false;
                 };
-                let uses_policy = iam.policy_arns().any(|arn| *arn == record.arn);
-                uses_policy && (is_renamed || !follows_new_path(holder, iam, &record.arn, recorded))
+                let uses_policy = iam.policy_arns().any(|arn| *arn == entry.arn);
+                uses_policy && (is_renamed || !follows_new_path(holder, iam, &entry.arn, recorded))
             };
 
-            let mut existing = regions.home_state().identities().map(|record| &record.identity);
+            let mut existing = regions.home_state().identities().map(|stored| &stored.identity);
             if let Some(holder) = existing.find(blocks_update) {
                 return Err(format!(
                     "{} cannot get a new ARN while {} uses it, so nothing was updated; detach it first, or give the \
                      policy a different name",
-                    label(record),
+                    label(entry),
                     holder.name()
                 ));
             }
@@ -53,10 +53,10 @@ pub(super) fn check(regions: &Regions<'_>, identities: &[&Identity], recorded: &
 /// Returns whether the update also replaces `policy_arn` in a holder with the settings `iam`. It does so only in a
 /// template's identity, and there for the permissions boundary and for an attachment that a template has made.
 fn follows_new_path(holder: &Identity, iam: &IamSettings, policy_arn: &str, recorded: &Stacks) -> bool {
-    let Some(record) = of_identity(recorded, holder) else {
+    let Some(entry) = identity_entry(recorded, holder) else {
         return false;
     };
-    let is_attached_through_api =
-        iam.attached.contains(policy_arn) && !record.parts.contains(&part(ATTACHED, policy_arn));
-    !record.is_leftover && !is_attached_through_api
+    let is_attached_by_template = Provenance::of(entry).parts.contains(&PartKind::AttachedPolicy.part(policy_arn));
+    let is_attached_through_api = iam.attached.contains(policy_arn) && !is_attached_by_template;
+    !entry.is_leftover && !is_attached_through_api
 }

@@ -15,7 +15,7 @@ use keyrum_service::{IamTransaction, Service};
 use keyrum_state::{Identity, Key, KeyRef, StackResource, Stacks, State};
 use keyrum_types::{AccountId, AliasName, Arn, Region, Resource};
 
-use super::identity_update::arn_if_from_template;
+use super::canonical_name::{CanonicalName, arn_if_from_template};
 
 /// The number of resources that are changed concurrently.
 pub(super) const BATCH_SIZE: usize = 64;
@@ -26,8 +26,8 @@ pub(super) struct Regions<'a> {
     pub(super) states: BTreeMap<Region, Arc<State>>,
     /// The node of the Region that manages the identities.
     home: &'a Service,
-    /// The identities that templates have created, by [`resource_name`].
-    identities: BTreeMap<String, Identity>,
+    /// The identities that templates have created.
+    identities: BTreeMap<CanonicalName, Identity>,
 }
 
 /// A resource that exists.
@@ -38,18 +38,6 @@ pub(super) enum Existing<'a> {
     Alias(&'a Region, AliasName, KeyRef),
     /// A role, user or managed policy that a template has created.
     Identity(&'a Identity),
-}
-
-/// Returns what identifies the resource with an ARN. For a key or an alias, that is the ARN. An identity stays the same
-/// if its partition, its path or the case of its name changes, so `arn:aws:iam::111122223333:role/team/App` becomes
-/// `111122223333:role/app`.
-pub(super) fn resource_name(arn: &str) -> String {
-    let Some((account_and_kind, path_and_name)) = arn.split_once(":iam::").and_then(|(_, rest)| rest.split_once('/'))
-    else {
-        return arn.to_owned();
-    };
-    let name = path_and_name.rsplit('/').next().unwrap_or(path_and_name);
-    format!("{account_and_kind}/{name}").to_ascii_lowercase()
 }
 
 impl<'a> Regions<'a> {
@@ -74,8 +62,8 @@ impl<'a> Regions<'a> {
         }
 
         let identities = self.home_state().identities().filter_map(|record| {
-            let arn = arn_if_from_template(&record.identity, "")?;
-            Some((resource_name(&arn), record.identity.clone()))
+            let name = CanonicalName::of_template_identity(&record.identity)?;
+            Some((name, record.identity.clone()))
         });
         self.identities = identities.collect();
         Ok(())
@@ -89,7 +77,7 @@ impl<'a> Regions<'a> {
     pub(super) fn find(&self, arn: &str) -> Option<Existing<'_>> {
         // `Arn` parses only the ARNs of keys and aliases.
         let Some(parts) = Arn::parse(arn) else {
-            return self.identities.get(&resource_name(arn)).map(Existing::Identity);
+            return self.identities.get(&CanonicalName::of_arn(arn)).map(Existing::Identity);
         };
 
         let (region, state) = self.states.get_key_value(&parts.region.parse::<Region>().ok()?)?;
@@ -106,7 +94,7 @@ impl<'a> Regions<'a> {
 
     /// Returns the ARN that a resource has now. An identity's differs from the template's until a new path is applied.
     pub(super) fn actual_arn(&self, arn: &str) -> String {
-        if let Some(identity) = self.identities.get(&resource_name(arn))
+        if let Some(identity) = self.identities.get(&CanonicalName::of_arn(arn))
             && let Some(partition) = arn.split(':').nth(1)
             && let Some(actual) = arn_if_from_template(identity, partition)
         {

@@ -16,13 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_consensus::HistoryEntry;
 use keyrum_service::Service;
 use keyrum_state::{Event, Feature, Identity, KeyRef, ManagedPolicy, Role, StackResource, Stacks, User};
-use keyrum_types::{AccountId, NodeId, Region, UnixMillis, alias_arn, key_arn};
+use keyrum_types::{NodeId, Region, UnixMillis, alias_arn, key_arn};
 
-use super::difference::part;
-use super::identity_update::{arn_if_from_template, parts_of};
-use super::key_update::TAG;
+use super::canonical_name::arn_if_from_template;
+use super::provenance::{PartKind, parts_of};
 use super::regions::Regions;
-use crate::seed::template::catalog::Catalog;
+use crate::seed::template::catalog::{Catalog, RootStack};
 
 /// One Region's keys, aliases and identities that no API request created.
 #[derive(Default)]
@@ -56,7 +55,7 @@ impl Creation {
 struct Known<'a> {
     arn: &'a String,
     creation: &'a Creation,
-    root: (String, Region, AccountId),
+    root: RootStack,
 }
 
 /// Returns the unique ID of an identity that has no creation date.
@@ -109,7 +108,7 @@ impl Seeded {
 
         let (arn, creation) = match event {
             Event::KeyCreated { key } | Event::KeyReplicated { key, .. } => {
-                let parts = key.tags.keys().map(|name| part(TAG, name)).collect();
+                let parts = key.tags.keys().map(|name| PartKind::Tag.part(name)).collect();
                 (key_arn(region, key.account, key.id), Creation { key: Some(key.reference()), start, parts })
             }
             // Only a template sets a key policy without an API request. The start that did so replaces the key's own.
@@ -171,7 +170,7 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
             && let Some(arn) = arn_if_from_template(identity, home.region().partition())
         {
             let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(&id[.."AROA".len()], &arn) == id);
-            let root = stack.map(|stack| stack.root.clone());
+            let root = stack.map(|stack| stack.root_stack.clone());
             found.insert(StackResource { arn, root, parts: parts_of(identity), ..StackResource::default() });
         }
     }
