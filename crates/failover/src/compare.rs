@@ -16,13 +16,16 @@ use std::rc::Rc;
 use keyrum_authz::PrincipalMatch;
 use keyrum_types::{GrantOperation, Region};
 
-use crate::derive::{Doubt, Probes, is_variable, probes};
+use crate::derive::{Probes, is_variable, probes};
+use crate::doubt::Doubt;
+use crate::operations::Operations;
 use crate::probe::{Probe, translate};
 use crate::recorded::Calls;
-use crate::rule::{Condition, Layer, Operations};
+use crate::rule::{Condition, Layer};
 use crate::side::Side;
-use crate::site::Standing;
-use crate::values::{Origin, instance, origin, resource_field};
+use crate::site::Policies;
+use crate::value_source::{ValueSource, resource_field, value_source};
+use crate::values::matching_text;
 
 /// The cache is emptied when its `size` exceeds this.
 const CACHED_USES_MAX: usize = 200_000;
@@ -69,7 +72,7 @@ pub(crate) struct Cache {
 
 /// A rule without its text and resources, so that it can be compared with a rule of another Region.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct RuleEffect {
+struct RuleTerms {
     /// Where the rule comes from: the key (its policy or a grant), an identity policy, or a permissions boundary.
     layer: Layer,
     is_deny: bool,
@@ -86,10 +89,10 @@ impl Comparison<'_> {
     /// Returns the principal's uses of `operations`. Because results are cached, the caller must pass the same
     /// `operations` for all keys of one type.
     pub(crate) fn uses(&self, operations: Operations, cache: &mut Cache) -> Rc<[Use]> {
-        let evaluate = || -> Rc<[Use]> {
+        let find_uses = || -> Rc<[Use]> {
             let mut uses = Vec::new();
             for class in self.classes(operations) {
-                uses.extend(self.evaluate(class));
+                uses.extend(self.uses_of_class(class));
                 uses.extend(self.unevaluated_uses(class));
             }
             uses.into()
@@ -97,8 +100,8 @@ impl Comparison<'_> {
 
         // Bypass the cache if the signatures would miss an input. They lack the recorded calls, and have the lost key's
         // aliases only if that side's own rules test them.
-        if self.calls.is_some() || self.reads_key_of(|origin| origin == Origin::Alias) {
-            return evaluate();
+        if self.calls.is_some() || self.reads_value_from(|source| source == ValueSource::RequestAlias) {
+            return find_uses();
         }
 
         if cache.size > CACHED_USES_MAX {
@@ -107,18 +110,17 @@ impl Comparison<'_> {
         let mut signature = Vec::with_capacity(32);
         self.sides().for_each(|side| side.write_signature(&mut signature));
         let uses = cache.results.entry(signature).or_insert_with(|| {
-            let uses = evaluate();
+            let uses = find_uses();
             cache.size += uses.len() + 1;
             uses
         });
         uses.clone()
     }
 
-    /// Returns whether any side's rules read a condition key (not a KMS key) with a wanted *origin*, which is what
-    /// determines its value. For example, the origin of `kms:RequestAlias` is `Origin::Alias`.
-    fn reads_key_of(&self, is_wanted: impl Fn(Origin) -> bool) -> bool {
+    /// Returns whether any side's rules read a value from a wanted source.
+    fn reads_value_from(&self, is_wanted: impl Fn(ValueSource) -> bool) -> bool {
         let rules = self.sides().flat_map(|side| &side.rules);
-        rules.flat_map(|(rule, _)| rule.condition_keys()).any(|key| is_wanted(origin(key)))
+        rules.flat_map(|(rule, _)| rule.condition_keys()).any(|key| is_wanted(value_source(key)))
     }
 
     /// Splits operations into *classes*: sets that no rule and no recorded call tells apart, so that one decision holds
@@ -126,8 +128,9 @@ impl Comparison<'_> {
     fn classes(&self, operations: Operations) -> Vec<Operations> {
         // Recorded calls, request parameters and attestations differ by operation, so nothing can be shared then.
         let alone = |operation| Operations::from_iter([operation]);
-        let depends_on_operation = |origin| matches!(origin, Origin::Parameter | Origin::Attestation);
-        if self.calls.is_some() || self.reads_key_of(depends_on_operation) {
+        let depends_on_operation =
+            |source| matches!(source, ValueSource::OperationParameter | ValueSource::Attestation);
+        if self.calls.is_some() || self.reads_value_from(depends_on_operation) {
             return operations.iter().map(alone).collect();
         }
 
@@ -148,38 +151,38 @@ impl Comparison<'_> {
     }
 
     /// Returns the uses of one class of operations. Its first operation stands for all.
-    fn evaluate(&self, operations: Operations) -> Vec<Use> {
+    fn uses_of_class(&self, operations: Operations) -> Vec<Use> {
         let lost = &self.lost;
         let operation = operations.first();
         if !lost.may_allow(operations) {
             return Vec::new();
         }
 
-        // Derive the probes. `local` has the *locations*: values for the conditions that depend on where the client
-        // runs, such as `aws:SourceVpce`. `portable` has the requests to try from each location.
-        let Probes { portable, local, mut doubt } = probes(lost, &self.survivors, operation);
+        // Each of the `requests` is tried from each of the `locations`, which differ in keys such as `aws:SourceVpce`.
+        let Probes { requests, locations, mut doubt } = probes(lost, &self.survivors, operation);
 
-        // `Doubt::Principal` means that Keyrum lacks the principal's policies: it is `Unresolved`, like a user that
-        // does not exist, or its permissions boundary is unknown. Only one doubt is kept, and this one replaces a doubt
-        // about the probes because it is harder to dispel.
-        if lost.actor.standing == Standing::Unresolved || lost.actor.unknown_boundary.is_some() {
+        // Keyrum may lack the principal's policies. Only one doubt is kept, and this one replaces a doubt about the
+        // probes because it is harder to dispel.
+        if lost.actor.policies == Policies::NoSuchPrincipal || lost.actor.unknown_boundary.is_some() {
             doubt = Some(Doubt::Principal);
         }
 
-        let is_for_any_name =
-            !self.sides().flat_map(|side| side.condition_keys(operation)).any(|key| origin(key) == Origin::Alias);
-        let recorded = self.recorded(operation, portable.first());
+        let is_for_any_name = !self
+            .sides()
+            .flat_map(|side| side.condition_keys(operation))
+            .any(|key| value_source(key) == ValueSource::RequestAlias);
+        let recorded = self.recorded_probes(operation, requests.first());
 
         // A request is a use if the lost Region allows it from some location.
         let mut uses = Vec::new();
-        for (index, probe) in recorded.iter().chain(&portable).enumerate() {
+        for (index, probe) in recorded.iter().chain(&requests).enumerate() {
             let is_recorded = index < recorded.len();
-            let located = from_each_location(probe, &local);
-            let Some(probe) = located.iter().find(|probe| lost.allows(operation, probe)) else {
+            let from_locations = from_each_location(probe, &locations);
+            let Some(probe) = from_locations.iter().find(|probe| lost.allows(operation, probe)) else {
                 continue;
             };
             // Decide it in each surviving Region, but do not trust an Allow that rests on an assumed policy.
-            let decide = |side| match self.decide(side, operation, &located) {
+            let decide = |side| match self.decide(side, operation, &from_locations) {
                 Decision::Allowed if self.assumes_policy(side, operation, probe, is_recorded) => {
                     Decision::Undecided(Doubt::Principal)
                 }
@@ -194,7 +197,7 @@ impl Comparison<'_> {
         if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
             doubt = Some(Doubt::SessionPolicy);
         }
-        uses.extend(doubt.map(|doubt| self.missed_use(operations, doubt)));
+        uses.extend(doubt.map(|doubt| self.doubtful_use(operations, doubt)));
         uses
     }
 
@@ -206,12 +209,12 @@ impl Comparison<'_> {
         let operation = operations.first();
         lost.unevaluated(operations)
             .filter(move |_| lost.delegates(operation) && !allows_every_request(lost, operation))
-            .map(move |policy| self.missed_use(operations, Doubt::ManagedPolicy(policy.clone())))
+            .map(move |policy| self.doubtful_use(operations, Doubt::ManagedPolicy(policy.clone())))
     }
 
     /// Returns the recorded calls of an operation as probes, without any alias that the key no longer has. Recorded
     /// calls lack parameters such as the algorithm, so they take those of `simplest`, the first derived probe.
-    fn recorded(&self, operation: GrantOperation, simplest: Option<&Probe>) -> Vec<Probe> {
+    fn recorded_probes(&self, operation: GrantOperation, simplest: Option<&Probe>) -> Vec<Probe> {
         let calls = self.calls.into_iter().flat_map(|calls| &calls.requests).filter(|(_, used)| used.has(operation));
         Vec::from_iter(calls.map(|(call, _)| Probe {
             alias: call.alias.clone().filter(|alias| self.lost.member.aliases.contains(alias)),
@@ -221,7 +224,7 @@ impl Comparison<'_> {
     }
 
     /// Returns the use that stands for all requests that the probes may have missed because of a doubt.
-    fn missed_use(&self, operations: Operations, doubt: Doubt) -> Use {
+    fn doubtful_use(&self, operations: Operations, doubt: Doubt) -> Use {
         let decide = |side| {
             if doubt != Doubt::SessionPolicy && self.dispels(&doubt, side, operations.first()) {
                 Decision::Allowed
@@ -233,39 +236,39 @@ impl Comparison<'_> {
         Use { operations, probe: Probe::default(), is_for_any_name: true, doubt: Some(doubt), decisions }
     }
 
-    /// Decides a request in a surviving Region. `located` has that request from every location.
-    fn decide(&self, side: &Side<'_>, operation: GrantOperation, located: &[Probe]) -> Decision {
+    /// Decides a request in a surviving Region. `from_locations` has that request from every location.
+    fn decide(&self, side: &Side<'_>, operation: GrantOperation, from_locations: &[Probe]) -> Decision {
         if self.lacks_identity(side) {
             return Decision::Denied;
         }
 
         // `equivalent_probe` rewrites the lost Region's name in the request, as a client that fails over would.
         let is_allowed = |probe: &&Probe| side.allows(operation, &side.equivalent_probe(probe, &self.lost));
-        let allowed = located.iter().filter(is_allowed).count();
+        let allowed = from_locations.iter().filter(is_allowed).count();
         if allowed == 0 {
-            let doubt = located.iter().find_map(|probe| self.other_resource(side, operation, probe));
+            let doubt = from_locations.iter().find_map(|probe| self.doubt_about_resource(side, operation, probe));
             return doubt.map_or(Decision::Denied, Decision::Undecided);
         }
 
         // If only some locations are allowed, the outcome depends on where the client runs after the failover.
         match location_key(side, operation) {
-            Some(key) if allowed < located.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
+            Some(key) if allowed < from_locations.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
             _ => Decision::Allowed,
         }
     }
 
     /// Returns a doubt if `side` denies a request, but would allow it for another AWS resource. For example, the
     /// surviving Region may allow only its own S3 bucket, which the application may well use after a failover.
-    fn other_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
+    fn doubt_about_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let lost = &self.lost;
         let account = side.member.key.account.to_string();
         for (rule, _) in side.rules_for(operation) {
-            // Make the request name the resources that this rule names. `instance` fills in a pattern's wildcards.
+            // Make the request name the resources that this rule names. `matching_text` fills in a pattern's wildcards.
             let mut renamed = side.equivalent_probe(probe, lost);
             let mut doubt = None;
             for condition in &rule.conditions {
                 if let (Some(field), Some(value)) = (resource_field(condition), condition.values.first()) {
-                    renamed.set(&field, &instance(value, side.member.region(), &account));
+                    renamed.set(&field, &matching_text(value, side.member.region(), &account));
                     doubt = Some(Doubt::Resource(condition.key.clone()));
                 }
             }
@@ -284,13 +287,13 @@ impl Comparison<'_> {
     /// Returns whether the principal exists in the lost Region, but not on `side`.
     pub(crate) fn lacks_identity(&self, side: &Side<'_>) -> bool {
         let lost = &self.lost.actor;
-        lost.id == side.actor.id && lost.standing == Standing::Known && side.actor.standing != Standing::Known
+        lost.id == side.actor.id && lost.policies == Policies::Known && side.actor.policies != Policies::Known
     }
 
-    /// Returns whether `side` allows a request only by assumption. The authorizer assumes that an `Undeclared` role,
-    /// one that nobody has created in Keyrum, has an identity policy that allows everything.
+    /// Returns whether `side` allows a request only because the authorizer assumes that a role which nobody has created
+    /// has an identity policy that allows everything.
     fn assumes_policy(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe, is_recorded: bool) -> bool {
-        if side.actor.standing != Standing::Undeclared {
+        if side.actor.policies != Policies::AssumedAllowAll {
             return false;
         }
 
@@ -300,7 +303,7 @@ impl Comparison<'_> {
             allow.is_some_and(|(_, named)| named > PrincipalMatch::Account)
         };
         // The assumption matters only if there is evidence, beyond the same assumption, that the lost key is used.
-        let is_real_use = is_recorded || self.lost.actor.standing == Standing::Known || key_names_principal(&self.lost);
+        let is_real_use = is_recorded || self.lost.actor.policies == Policies::Known || key_names_principal(&self.lost);
         // A key that names the principal needs no identity policy, except across accounts, where both must allow.
         is_real_use && (side.is_cross_account() || !key_names_principal(side))
     }
@@ -335,8 +338,8 @@ impl Comparison<'_> {
         }
 
         // Compare the rules, both written for the surviving Region.
-        let before = effects_in(lost, operation, side.member.region());
-        let after = effects_in(side, operation, side.member.region());
+        let before = terms_in(lost, operation, side.member.region());
+        let after = terms_in(side, operation, side.member.region());
         let keeps_every_allow = before.difference(&after).all(|rule| rule.is_deny);
         let adds_no_deny = after.difference(&before).all(|rule| !rule.is_deny);
         keeps_every_allow && adds_no_deny
@@ -359,17 +362,17 @@ fn allows_every_request(side: &Side<'_>, operation: GrantOperation) -> bool {
 
 /// Returns a condition key of a side's rules whose value depends on where the client runs.
 fn location_key<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a str> {
-    side.condition_keys(operation).find(|key| origin(key) == Origin::Location)
+    side.condition_keys(operation).find(|key| value_source(key) == ValueSource::ClientLocation)
 }
 
 /// Returns a side's rules as they would be written for `region`.
-fn effects_in(side: &Side<'_>, operation: GrantOperation, region: &Region) -> BTreeSet<RuleEffect> {
+fn terms_in(side: &Side<'_>, operation: GrantOperation, region: &Region) -> BTreeSet<RuleTerms> {
     let rules = side.rules_for(operation).map(|(rule, named)| {
         let mut conditions = rule.conditions.clone();
         for value in conditions.iter_mut().flat_map(|condition| &mut condition.values) {
             *value = translate(value, side.member.region(), region);
         }
-        RuleEffect { layer: rule.layer, is_deny: rule.is_deny, named, conditions }
+        RuleTerms { layer: rule.layer, is_deny: rule.is_deny, named, conditions }
     });
     rules.collect()
 }

@@ -16,45 +16,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_authz::{PrincipalKind, matches_wildcards};
 use keyrum_types::{GrantOperation, KeySpec};
 
-use crate::managed_policies::UnevaluatedPolicy;
+use crate::doubt::Doubt;
 use crate::probe::{Field, Probe, translate};
 use crate::rule::{Condition, Rule};
 use crate::side::Side;
-use crate::values::{
-    OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, Origin, context_field, may_overlap_partly, origin, parameter_values, samples,
-};
+use crate::value_source::{ValueSource, context_field, value_source};
+use crate::values::{OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, may_overlap_partly, parameter_values, values_to_try};
 
 /// The most combinations that are tried for one principal, key and operation.
 const COMBINATIONS_MAX: usize = 4096;
 
-/// The reason why the check cannot decide whether a request would still succeed after a failover. Each `String` is a
-/// lowercase condition key. This module raises the first three, and the rest of the check raises the others.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    /// The value depends on where the client runs.
-    Location(String),
-    /// The probes may lack a value that matters.
-    Values(String),
-    /// There are more than [`COMBINATIONS_MAX`] combinations.
-    Combinations,
-    /// The answer depends on identity policies or a permissions boundary that Keyrum does not have.
-    Principal,
-    /// The principal has an AWS managed policy that Keyrum does not evaluate, and that may allow a denied request.
-    ManagedPolicy(UnevaluatedPolicy),
-    /// The surviving Region allows the request only if it names another AWS resource, such as another bucket. That may
-    /// be the resource that takes over.
-    Resource(String),
-    /// A recorded call had session policies, which the record omits.
-    SessionPolicy,
-}
-
-/// The requests to try. Each portable probe is to be tried together with each local one.
+/// The probes for one operation. Each request is to be tried from each location.
 pub(crate) struct Probes {
-    /// The combinations of the *portable* fields, which keep their values in a failover, simplest first.
-    pub(crate) portable: Vec<Probe>,
-    /// The combinations of the *local* fields, which depend on where the client runs, as `aws:SourceVpce` does. There
-    /// is at least one, which may be empty.
-    pub(crate) local: Vec<Probe>,
+    /// The combinations of all fields but [`Field::Location`], simplest first.
+    pub(crate) requests: Vec<Probe>,
+    /// The combinations of the fields that depend on where the client runs, as `aws:SourceVpce` does. There is at least
+    /// one, which may be empty.
+    pub(crate) locations: Vec<Probe>,
     /// Why the probes may miss a request that matters.
     pub(crate) doubt: Option<Doubt>,
 }
@@ -109,18 +87,17 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
 
 /// Returns whether the condition key `key`, in lowercase, can have different values in the principal's requests.
 pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
-    // A key's `Origin` says what supplies its value.
-    match origin(key) {
+    match value_source(key) {
         // The authorizer supplies these, but a role's `aws:userid` ends with a session name that the caller chooses.
-        Origin::Fixed => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
-        Origin::PrincipalTag => side.actor.may_tag_sessions,
+        ValueSource::Authorizer => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
+        ValueSource::PrincipalTag => side.actor.may_tag_sessions,
         // A service principal belongs to no organization.
-        Origin::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
+        ValueSource::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
         // If Keyrum does not know the organization, it may be any. Its ID tells, so `aws:principalorgpaths` is looked
         // up as `aws:principalorgid`.
-        Origin::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
+        ValueSource::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
         // Only symmetric encryption keys take an encryption context.
-        Origin::Context | Origin::ContextKeys => side.member.key.spec == KeySpec::SymmetricDefault,
+        ValueSource::ContextPair | ValueSource::ContextPairNames => side.member.key.spec == KeySpec::SymmetricDefault,
         _ => true,
     }
 }
@@ -136,135 +113,163 @@ impl Derivation<'_> {
 
         let mut witness = Probe::default();
         for condition in rule.conditions.iter().filter(|condition| is_variable(side, &condition.key)) {
-            let Some(field) = self.field_of(condition) else {
-                continue;
-            };
-            let values = self.values_of(side, condition, &field);
-            // A condition's first value meets it, unless the operator is negated, as in `StringNotEquals`. Witnesses
-            // have no local fields, because those are combined separately.
-            let helps_witness = !condition.operator_has("not") && !matches!(field, Field::Local(_));
-            if helps_witness && let Some(value) = values.first() {
-                witness.set(&field, value);
-            }
-            self.choices_for(field).extend(values.into_iter().map(Some));
+            self.add_condition(side, condition, &mut witness);
         }
         self.witnesses.insert(witness);
     }
 
-    /// Returns the field to which the caller should add the values that a condition names. Returns `None` if a request
-    /// cannot choose the value freely, and then adds the possible values itself.
-    fn field_of(&mut self, condition: &Condition) -> Option<Field> {
-        use GrantOperation::{Decrypt, DeriveSharedSecret, GenerateDataKey, GenerateDataKeyPair};
-        let member = self.lost.member;
-        let portable = Field::Portable(condition.key.clone());
+    /// Adds the values that can decide one condition, according to the source of the value that it tests.
+    fn add_condition(&mut self, side: &Side<'_>, condition: &Condition, witness: &mut Probe) {
+        let key = &condition.key;
+        let own_field = Field::ConditionKey(key.clone());
 
-        match origin(&condition.key) {
-            // `Via` is the service through which the principal calls, and `Context` is a pair of the encryption
-            // context.
-            Origin::Via => return Some(Field::Via),
-            Origin::Context => return Some(context_field(condition)),
-            Origin::Location => return Some(Field::Local(condition.key.clone())),
-            Origin::Client | Origin::Organization | Origin::PrincipalTag => return Some(portable),
-            // Only an operation with a `Recipient` can carry an enclave's attestation.
-            Origin::Attestation => {
-                let has_recipient =
-                    matches!(self.operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair);
-                return has_recipient.then_some(portable);
+        match value_source(key) {
+            // A request can choose these freely.
+            ValueSource::ViaService => self.add_named_values(side, condition, Field::ViaService, witness),
+            ValueSource::ContextPair => self.add_named_values(side, condition, context_field(condition), witness),
+            ValueSource::ClientLocation => {
+                self.add_named_values(side, condition, Field::Location(key.clone()), witness)
             }
-            kind @ (Origin::SourceArn | Origin::SourceAccount) => {
-                // Only a call by or through a service has a source. Calling `choices_for` makes the probes vary a
-                // field, even if no rule tests it.
-                if !self.lost.actor.is_service() {
-                    self.choices_for(Field::Via);
+            ValueSource::ClientSession | ValueSource::Organization | ValueSource::PrincipalTag => {
+                self.add_named_values(side, condition, own_field, witness);
+            }
+
+            // Only some requests have these.
+            ValueSource::Attestation => {
+                if takes_attestation(self.operation) {
+                    self.add_named_values(side, condition, own_field, witness);
                 }
-                self.choices_for(Field::SourceArn);
-                return Some(if kind == Origin::SourceArn { Field::SourceArn } else { portable });
             }
-            // The remaining arms return `None`. A request can use only an alias that the key has.
-            Origin::Alias => self.choices_for(Field::Alias).extend(member.aliases.iter().cloned().map(Some)),
+            ValueSource::SourceArn => {
+                self.add_calls_with_a_source();
+                self.add_named_values(side, condition, Field::SourceArn, witness);
+            }
+            ValueSource::SourceAccount => {
+                self.add_calls_with_a_source();
+                self.add_named_values(side, condition, own_field, witness);
+            }
+
+            // These have a fixed set of values, whatever the condition names.
+            ValueSource::RequestAlias => self.vary(Field::Alias, self.lost.member.aliases.clone()),
+            ValueSource::OperationParameter => self.add_parameter_values(key),
+
             // The condition's values are the names of context pairs, and each name becomes a field.
-            Origin::ContextKeys => {
-                let names = self.values_of(self.lost, condition, &portable);
+            ValueSource::ContextPairNames => {
+                self.check_coverage(self.lost, condition, &own_field);
+                let names = self.named_values(self.lost, condition, &own_field);
                 for name in names.into_iter().chain([OTHER.to_owned()]) {
-                    self.choices_for(Field::Context(name));
+                    self.vary(Field::ContextPair(name), Vec::new());
                 }
             }
-            // A parameter such as the algorithm. Bypass `choices_for`, because it cannot be absent or invented.
-            Origin::Parameter => {
-                for value in parameter_values(&condition.key, self.operation, member.key.spec) {
-                    self.choices.entry(portable.clone()).or_default().insert(Some(value));
-                }
-            }
+
             // Only `aws:userid` gets here, and no probe varies its session name. That is harmless if every value
             // accepts any session, as `AROA...:*` does.
-            Origin::Fixed if condition.values.iter().all(|value| value.ends_with(":*")) => {}
-            Origin::Fixed => self.doubt = Some(Doubt::Values(condition.key.clone())),
+            ValueSource::Authorizer => {
+                if !condition.values.iter().all(|value| value.ends_with(":*")) {
+                    self.doubt = Some(Doubt::Values(key.clone()));
+                }
+            }
         }
-        None
     }
 
-    /// Returns a field's values, and adds the field if it is new. It starts with two choices: absent, and a well-formed
-    /// value that is meant to match no rule. An alias cannot be invented, so it starts only as absent.
-    fn choices_for(&mut self, field: Field) -> &mut BTreeSet<Option<String>> {
-        let other = match &field {
+    /// Adds the values that a condition names to a field, and makes the witness meet the condition.
+    fn add_named_values(&mut self, side: &Side<'_>, condition: &Condition, field: Field, witness: &mut Probe) {
+        self.check_coverage(side, condition, &field);
+        let values = self.named_values(side, condition, &field);
+
+        // A condition's first value meets it, unless the operator is negated, as in `StringNotEquals`. Witnesses have no
+        // location, because locations are combined separately.
+        let helps_witness = !condition.operator_has("not") && !matches!(field, Field::Location(_));
+        if helps_witness && let Some(value) = values.first() {
+            witness.set(&field, value);
+        }
+        self.vary(field, values);
+    }
+
+    /// Adds the requests that have a source ARN, which are those by or through an AWS service.
+    fn add_calls_with_a_source(&mut self) {
+        if !self.lost.actor.is_service() {
+            self.vary(Field::ViaService, Vec::new());
+        }
+        self.vary(Field::SourceArn, Vec::new());
+    }
+
+    /// Adds every valid value of a parameter such as the algorithm, which can be neither absent nor invented.
+    fn add_parameter_values(&mut self, key: &str) {
+        for value in parameter_values(key, self.operation, self.lost.member.key.spec) {
+            self.choices.entry(Field::ConditionKey(key.to_owned())).or_default().insert(Some(value));
+        }
+    }
+
+    /// Makes the probes try a field with each of `values`, with its unmatched value, and without any value.
+    fn vary(&mut self, field: Field, values: Vec<String>) {
+        let unmatched = self.unmatched_value(&field);
+        let choices = self.choices.entry(field).or_insert_with(|| [None, unmatched].into());
+        choices.extend(values.into_iter().map(Some));
+    }
+
+    /// Returns a well-formed value of a field that is meant to match no rule. An alias has none, because a request can
+    /// use only those that the key has.
+    fn unmatched_value(&self, field: &Field) -> Option<String> {
+        match field {
             Field::Alias => None,
             Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.member.region().partition())),
-            Field::Portable(key) if key == "aws:sourceaccount" => Some(OTHER_ACCOUNT.to_owned()),
-            Field::Portable(key) if matches!(key.as_str(), "aws:securetransport" | "aws:multifactorauthpresent") => {
+            Field::ConditionKey(key) if key == "aws:sourceaccount" => Some(OTHER_ACCOUNT.to_owned()),
+            Field::ConditionKey(key)
+                if matches!(key.as_str(), "aws:securetransport" | "aws:multifactorauthpresent") =>
+            {
                 Some("true".to_owned())
             }
             _ => Some(OTHER.to_owned()),
-        };
-        self.choices.entry(field).or_insert_with(|| [None, other].into())
+        }
     }
 
-    /// Returns the values to try for a condition of `side`, in requests to the lost Region. Records a doubt if some
-    /// other value could be decided differently from all of them.
-    fn values_of(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) -> Vec<String> {
-        // These booleans need no samples. `false` comes from the authorizer when the probe lacks the field, and `true`
-        // from the second choice that `choices_for` adds.
-        if matches!(condition.key.as_str(), "aws:securetransport" | "aws:viaawsservice") {
+    /// Returns the values to try for a condition of `side`, in requests to the lost Region.
+    fn named_values(&self, side: &Side<'_>, condition: &Condition, field: &Field) -> Vec<String> {
+        if is_presence_flag(condition) {
             return Vec::new();
         }
 
+        // Try each value as the lost Region would write it, and also as it is written.
         let region = self.lost.member.region();
         let mut values = Vec::new();
-        // The values are *exact* if every other value is decided like one of them. Ranges, `?` and partly overlapping
-        // patterns, such as `a*` and `*z`, prevent that.
-        let mut is_exact = !["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
-        for written in &condition.values {
-            // Bring the value into the form that a probe has, with the lost Region's name in an ARN or a service name.
-            let mut value = substitute(side, written);
-            if *field == Field::Via {
-                // A probe has only the `s3` of `s3.us-east-1.amazonaws.com`.
-                value.truncate(value.find('.').unwrap_or(value.len()));
+        for written in written_values(side, condition, field) {
+            let in_lost_region = translate(&written, side.member.region(), region);
+            values.extend(values_to_try(condition, &in_lost_region, region, &self.accounts));
+            if in_lost_region != written {
+                values.extend(values_to_try(condition, &written, region, &self.accounts));
             }
-            let in_lost_region = translate(&value, side.member.region(), region);
+        }
+        values
+    }
 
-            // Compare a new pattern with the field's earlier ones, and remember it.
-            if condition.has_wildcards() && value.contains(['*', '?']) {
-                let patterns = self.patterns.entry(field.clone()).or_default();
-                if !patterns.contains(&in_lost_region) {
-                    let overlaps = patterns.iter().any(|other| may_overlap_partly(&in_lost_region, other));
-                    is_exact &= !value.contains('?') && !overlaps;
-                    patterns.insert(in_lost_region.clone());
+    /// Remembers a condition's patterns, and records a doubt if some value could be decided differently from all that the
+    /// probes have. That is so with ranges, `?` and partly overlapping patterns, such as `a*` and `*z`.
+    fn check_coverage(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) {
+        if is_presence_flag(condition) {
+            return;
+        }
+
+        let is_range = ["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
+        let mut is_covered = !is_range;
+        for written in written_values(side, condition, field) {
+            if condition.has_wildcards() && written.contains(['*', '?']) {
+                let pattern = translate(&written, side.member.region(), self.lost.member.region());
+                let earlier = self.patterns.entry(field.clone()).or_default();
+                if !earlier.contains(&pattern) {
+                    let overlaps = earlier.iter().any(|other| may_overlap_partly(&pattern, other));
+                    is_covered &= !pattern.contains('?') && !overlaps;
+                    earlier.insert(pattern);
                 }
-            }
-
-            // Sample the value as the lost Region would write it, and also as it is written.
-            values.extend(samples(condition, &in_lost_region, region, &self.accounts));
-            if in_lost_region != value {
-                values.extend(samples(condition, &value, region, &self.accounts));
             }
         }
 
-        if !is_exact {
+        if !is_covered {
             self.doubt = Some(match field {
-                Field::Local(key) => Doubt::Location(key.clone()),
+                Field::Location(key) => Doubt::Location(key.clone()),
                 _ => Doubt::Values(condition.key.clone()),
             });
         }
-        values
     }
 
     /// Adds other spellings of the invented value `any-other` where a pattern tells them apart. For example,
@@ -288,22 +293,52 @@ impl Derivation<'_> {
         self.add_spellings();
 
         let count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
-        let (local, portable): (Choices, Choices) =
-            self.choices.into_iter().partition(|(field, _)| matches!(field, Field::Local(_)));
-        let (mut portable, local) = if count <= COMBINATIONS_MAX {
-            (combine(vec![Probe::default()], &portable), combine(vec![Probe::default()], &local))
+        let (location_choices, request_choices): (Choices, Choices) =
+            self.choices.into_iter().partition(|(field, _)| matches!(field, Field::Location(_)));
+        let empty = || vec![Probe::default()];
+
+        let mut probes = if count <= COMBINATIONS_MAX {
+            Probes {
+                requests: combine(empty(), &request_choices),
+                locations: combine(empty(), &location_choices),
+                doubt: self.doubt,
+            }
         } else {
-            self.doubt = Some(Doubt::Combinations);
+            // The witnesses do not vary the location. If a rule tests it, a witness could be denied only for lack of the
+            // right location, so drop all witnesses.
+            let witnesses = if location_choices.is_empty() { Vec::from_iter(self.witnesses) } else { Vec::new() };
             // Each witness still needs the fields that a request cannot omit.
-            let required = Choices::from_iter(portable.into_iter().filter(|(_, values)| !values.contains(&None)));
-            // The witnesses do not vary the local fields. If there are any, a witness could be denied only for lack of
-            // the right location, so drop all witnesses.
-            let witnesses = self.witnesses.into_iter().filter(|_| local.is_empty());
-            (combine(witnesses.collect(), &required), vec![Probe::default()])
+            let required =
+                Choices::from_iter(request_choices.into_iter().filter(|(_, values)| !values.contains(&None)));
+            Probes { requests: combine(witnesses, &required), locations: empty(), doubt: Some(Doubt::Combinations) }
         };
-        portable.retain(Probe::is_possible);
-        Probes { portable, local, doubt: self.doubt }
+        probes.requests.retain(Probe::is_possible);
+        probes
     }
+}
+
+/// Returns whether an operation has the parameter `Recipient`, which carries an enclave's attestation.
+fn takes_attestation(operation: GrantOperation) -> bool {
+    use GrantOperation::{Decrypt, DeriveSharedSecret, GenerateDataKey, GenerateDataKeyPair};
+    matches!(operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair)
+}
+
+/// Returns whether a condition tests a Boolean that is true if a probe has the field, and false otherwise. The probes try
+/// both in any case, so the condition's own values add nothing.
+fn is_presence_flag(condition: &Condition) -> bool {
+    matches!(condition.key.as_str(), "aws:securetransport" | "aws:viaawsservice")
+}
+
+/// Returns a condition's values in the form that `field` has in a probe, and without policy variables.
+fn written_values(side: &Side<'_>, condition: &Condition, field: &Field) -> Vec<String> {
+    let mut values = Vec::from_iter(condition.values.iter().map(|value| substitute(side, value)));
+    if *field == Field::ViaService {
+        // A probe has only the `s3` of `s3.us-east-1.amazonaws.com`.
+        for value in &mut values {
+            value.truncate(value.find('.').unwrap_or(value.len()));
+        }
+    }
+    values
 }
 
 /// Extends each probe with every combination of `choices`.

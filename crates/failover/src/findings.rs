@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::Region;
 
+use crate::operations::Operations;
 use crate::report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status};
-use crate::rule::Operations;
 use crate::text::{actions, capitalize, list};
 use crate::values::OTHER_ACCOUNT;
 

@@ -1,5 +1,5 @@
-//! Finds, key by key, the requests that would stop working if one Region were lost, and records why. `check` runs one
-//! [`OutageCheck`] for each Region whose loss it assumes.
+//! Finds the requests for one key that would stop working if a Region were lost, and records why. `outage_check` runs a
+//! [`KeyCheck`] for each key of that Region.
 //!
 //! A *use* is a request that succeeds in the lost Region. Another Region *serves* it if it succeeds there too. Each key
 //! is checked in three steps:
@@ -26,13 +26,13 @@ use crate::diagnose::access::{Causes, Denial, missing_identity};
 use crate::diagnose::doubt::undecided;
 use crate::diagnose::key::{no_replica, not_imported, unusable, wrong_alias};
 use crate::findings::{Diagnosis, Failure, Findings, unreachable};
+use crate::member::Member;
+use crate::operations::Operations;
+use crate::outage_check::OutageCheck;
 use crate::probe::{Probe, translate};
-use crate::recorded::RecordedCalls;
-use crate::report::{Example, KeyResult, Outage, Status};
-use crate::rule::Operations;
-use crate::selection::Selection;
-use crate::side::{Member, Side};
-use crate::site::{Actor, Site};
+use crate::report::{Example, KeyResult, Status};
+use crate::side::Side;
+use crate::site::Actor;
 use crate::text::{count, list};
 
 /// Source: AWS KMS Developer Guide, "Multi-Region keys in AWS KMS".
@@ -42,52 +42,6 @@ const PRIMARY_NOTE: &str =
 const OTHER_ACCOUNTS_NOTE: &str =
     "Other accounts can use some keys. Only those of their users and roles that Keyrum has were checked.";
 
-/// The check of one lost Region.
-pub(crate) struct OutageCheck<'s> {
-    /// The state of the lost Region. A `Site` is one Region's state.
-    pub(crate) lost: &'s Site<'s>,
-    /// The reachable Regions that may take over.
-    pub(crate) survivors: Vec<&'s Site<'s>>,
-    /// The Regions that would be survivors if they were reachable.
-    pub(crate) unreachable: Vec<&'s Region>,
-    /// The only Region that may take over, if `--to` names one.
-    pub(crate) to: Option<&'s Region>,
-    /// The command's flags: which keys, principals and operations to check, and which failures to accept.
-    pub(crate) selection: &'s Selection,
-    /// The real calls that have succeeded on the cluster.
-    pub(crate) calls: &'s RecordedCalls,
-}
-
-impl OutageCheck<'_> {
-    /// Checks every selected key, and adds the notes that apply to `notes`.
-    pub(crate) fn run(&self, notes: &mut BTreeSet<String>) -> Outage {
-        let mut findings = Findings::default();
-        let mut cache = Cache::default();
-        let mut keys = Vec::new();
-        let declared_names = BTreeSet::from_iter(self.lost.state.principal_arns());
-        // The users and roles that the Region's state defines, each as an `Actor`: a principal as one Region knows it.
-        // They are the same for all keys, so they are looked up only for the first.
-        let mut declared: Option<Vec<Rc<Actor>>> = None;
-
-        for key in self.lost.state.all_keys().filter(|key| self.selection.has_key(key)) {
-            // Choose the principals to check: the declared ones, and those that only this key's rules or calls name.
-            let check = KeyCheck::new(self, key);
-            let select = |name: &String| self.selection.has_principal(name).then(|| self.lost.actor(name, key.account));
-            let declared = declared.get_or_insert_with(|| declared_names.iter().filter_map(select).collect());
-            let named = check.named_principals();
-            let actors = declared.iter().cloned().chain(named.difference(&declared_names).filter_map(select));
-
-            // Find their uses, and report those that no other Region serves.
-            let users = check.users(actors, &mut cache);
-            keys.push(check.judge(&users, &mut findings));
-            check.add_notes(&users, notes);
-        }
-
-        // The summary is filled in later.
-        Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings: findings.finish() }
-    }
-}
-
 /// The key's copy in a surviving Region. A `Member` is a key in one Region. Unlike in the glossary, it can also be a
 /// single-Region key.
 struct Survivor<'s> {
@@ -96,8 +50,8 @@ struct Survivor<'s> {
     obstacle: Option<Diagnosis>,
 }
 
-/// A principal of any kind that can use the key, with its uses.
-struct KeyUser<'s> {
+/// A principal that can use the key, with its uses.
+pub(crate) struct KeyClient<'s> {
     /// The principal's *sides*. A `Side` is one principal's access to the key in one Region.
     comparison: Comparison<'s>,
     uses: Rc<[Use]>,
@@ -157,17 +111,17 @@ impl<'a> Explanation<'a> {
 }
 
 /// The check of one key of the lost Region.
-struct KeyCheck<'s> {
+pub(crate) struct KeyCheck<'s> {
     outage: &'s OutageCheck<'s>,
     /// The key in the lost Region.
     lost: Member<'s>,
     survivors: Vec<Survivor<'s>>,
     /// An unreachable Region that has a member of the key's family, and so might serve its uses.
-    unreachable: Option<&'s Region>,
+    unreachable_member: Option<&'s Region>,
 }
 
 impl<'s> KeyCheck<'s> {
-    fn new(outage: &'s OutageCheck<'s>, key: &'s Key) -> Self {
+    pub(crate) fn new(outage: &'s OutageCheck<'s>, key: &'s Key) -> Self {
         let lost = Member::new(outage.lost, key);
         // A key with the same account and ID is a survivor only if it also has the same spec and usage.
         let survivors = outage.survivors.iter().filter_map(|site| {
@@ -180,12 +134,12 @@ impl<'s> KeyCheck<'s> {
 
         let family = outage.lost.state.family(key.reference());
         let has_member = |region: &&Region| family.is_some_and(|family| family.roster.contains_key(*region));
-        Self { outage, lost, survivors, unreachable: outage.unreachable.iter().copied().find(has_member) }
+        Self { outage, lost, survivors, unreachable_member: outage.unreachable.iter().copied().find(has_member) }
     }
 
     /// Returns the principals to check in addition to the declared users and roles: those that the lost key's policy
     /// and grants name, those that a survivor's Deny names, and those that have really called the key.
-    fn named_principals(&self) -> BTreeSet<String> {
+    pub(crate) fn named_principals(&self) -> BTreeSet<String> {
         let mut names = self.lost.principals(|_| true);
         names.extend(self.survivors.iter().flat_map(|survivor| survivor.member.principals(|rule| rule.is_deny)));
         names.extend(self.outage.calls.other_callers(&self.lost.arn));
@@ -193,7 +147,7 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns those of the principals that can use the key before the outage.
-    fn users(&self, actors: impl Iterator<Item = Rc<Actor>>, cache: &mut Cache) -> Vec<KeyUser<'_>> {
+    pub(crate) fn clients(&self, actors: impl Iterator<Item = Rc<Actor>>, cache: &mut Cache) -> Vec<KeyClient<'_>> {
         let key = self.lost.key;
         // A key that is already unusable, such as a disabled one, has no uses to lose.
         if check_state(self.lost.site.state, key).is_err() {
@@ -203,17 +157,17 @@ impl<'s> KeyCheck<'s> {
         // Check the selected operations that suit this kind of key. `may_allow` cheaply rules out most principals.
         let possible = Operations::from_iter(grant_operations_for(key.spec, key.usage));
         let operations = possible & self.outage.selection.operations;
-        let mut users = Vec::new();
+        let mut clients = Vec::new();
         for lost in actors.map(|actor| Side::new(&self.lost, actor)).filter(|lost| lost.may_allow(operations)) {
             let survivors = self.surviving_sides(&lost.actor);
             let calls = self.outage.calls.of(&self.lost.arn, &lost.actor.name);
             let comparison = Comparison { lost, survivors, calls };
             let uses = comparison.uses(operations, cache);
             if !uses.is_empty() {
-                users.push(KeyUser { comparison, uses });
+                clients.push(KeyClient { comparison, uses });
             }
         }
-        users
+        clients
     }
 
     /// Returns a side for each survivor and each principal that can make `actor`'s requests there.
@@ -230,7 +184,7 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Adds the report's notes on what a failover cannot do and what was not checked, if the key has a survivor.
-    fn add_notes(&self, users: &[KeyUser<'_>], notes: &mut BTreeSet<String>) {
+    pub(crate) fn add_notes(&self, clients: &[KeyClient<'_>], notes: &mut BTreeSet<String>) {
         if self.survivors.is_empty() {
             return;
         }
@@ -238,15 +192,15 @@ impl<'s> KeyCheck<'s> {
             notes.insert(PRIMARY_NOTE.to_owned());
         }
         let is_other_account = |side: &Side<'_>| side.actor.kind == PrincipalKind::Root && side.is_cross_account();
-        if users.iter().any(|user| is_other_account(&user.comparison.lost)) {
+        if clients.iter().any(|client| is_other_account(&client.comparison.lost)) {
             notes.insert(OTHER_ACCOUNTS_NOTE.to_owned());
         }
     }
 
     /// Returns an attempt for each use, and one for each alias that the use could name instead.
-    fn attempts<'a>(&'a self, users: &'a [KeyUser<'a>]) -> Vec<Attempt<'a>> {
+    fn attempts<'a>(&'a self, clients: &'a [KeyClient<'a>]) -> Vec<Attempt<'a>> {
         let mut attempts = Vec::new();
-        for KeyUser { comparison, uses } in users {
+        for KeyClient { comparison, uses } in clients {
             for usage in uses.iter() {
                 attempts.push(Attempt { comparison, usage, alias: usage.probe.alias.as_ref() });
                 // The use's decisions hold however the request names the key, so a caller may be using any alias.
@@ -260,10 +214,10 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns the attempts that no survivor serves, and how many attempts each survivor fails.
-    fn failures<'a>(&'a self, users: &'a [KeyUser<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
+    fn failures<'a>(&'a self, clients: &'a [KeyClient<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
         let mut failed = Vec::new();
         let mut failure_counts = vec![0; self.survivors.len()];
-        for attempt in self.attempts(users) {
+        for attempt in self.attempts(clients) {
             let mut survives = false;
             for (survivor, failure_count) in self.survivors.iter().zip(&mut failure_counts) {
                 if attempt.reaches(survivor) && attempt.is_allowed(survivor) {
@@ -280,13 +234,13 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Records the key's findings, and returns its entry in the report.
-    fn judge(&self, users: &[KeyUser<'_>], findings: &mut Findings) -> KeyResult {
+    pub(crate) fn judge(&self, clients: &[KeyClient<'_>], findings: &mut Findings) -> KeyResult {
         let key = self.lost.key;
         let selection = self.outage.selection;
         let state = self.lost.site.state;
 
         // Find the failed attempts, and the survivor that fails the fewest.
-        let (failed, failure_counts) = self.failures(users);
+        let (failed, failure_counts) = self.failures(clients);
         let with_counts = || self.survivors.iter().zip(&failure_counts);
         let best = with_counts()
             .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
@@ -300,9 +254,9 @@ impl<'s> KeyCheck<'s> {
         }
 
         // Build the result. If the key has findings, `Report::conclude` later replaces its status and summary.
-        let serving_all = with_counts().filter(|(_, count)| **count == 0 && !users.is_empty());
+        let serving_all = with_counts().filter(|(_, count)| **count == 0 && !clients.is_empty());
         let survivors = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
-        let (status, summary) = self.verdict(users, &survivors, !failed.is_empty());
+        let (status, summary) = self.verdict(clients, &survivors, !failed.is_empty());
         let logical_id = || state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
         KeyResult {
             arn: self.lost.arn.clone(),
@@ -337,7 +291,8 @@ impl<'s> KeyCheck<'s> {
             // it if this principal already has a finding for the use's first operation on this key.
             let is_first = reported.insert((actor.id, attempt.usage.operations.first()));
             if is_first || attempt.usage.doubt.is_none() {
-                let Explanation { side, causes, failing_probe } = self.diagnose(attempt, best);
+                let Explanation { side, causes, failing_probe } =
+                    self.explain_doubt(attempt).unwrap_or_else(|| self.explain_failure(attempt, best));
                 let failure = self.failure(attempt, side, failing_probe);
                 indexes.extend(causes.into_iter().map(|(diagnosis, value)| findings.add(diagnosis, value, &failure)));
             }
@@ -347,50 +302,55 @@ impl<'s> KeyCheck<'s> {
 
     /// Returns the status and the summary of a key without findings, all of whose failures were therefore accepted.
     /// `survivors` are the Regions that serve every attempt.
-    fn verdict(&self, users: &[KeyUser<'_>], survivors: &[Region], has_failures: bool) -> (Status, String) {
+    fn verdict(&self, clients: &[KeyClient<'_>], survivors: &[Region], has_failures: bool) -> (Status, String) {
         let state = self.lost.site.state;
         let key = self.lost.key;
         if check_state(state, key).is_err() {
             (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))
-        } else if users.is_empty() {
+        } else if clients.is_empty() {
             (Status::Unused, "not in use: none of the checked principals may use it".to_owned())
         } else if has_failures {
             (Status::Accepted, "accepted: not every use survives".to_owned())
         } else if survivors.is_empty() {
-            (Status::Ok, format!("ok for {}, but no single Region serves all uses; see --to", describe(users)))
+            (Status::Ok, format!("ok for {}, but no single Region serves all uses; see --to", describe(clients)))
         } else {
-            (Status::Ok, format!("ok in {}, for {}", list(survivors), describe(users)))
+            (Status::Ok, format!("ok in {}, for {}", list(survivors), describe(clients)))
         }
     }
 
-    /// Explains an attempt that no survivor serves. `best` is the survivor that fails the fewest attempts.
-    fn diagnose<'a>(&self, attempt: &Attempt<'a>, best: Option<&Survivor<'_>>) -> Explanation<'a> {
+    /// Explains why an attempt that no survivor is known to serve may work anyway. Returns `None` if it is certain to fail.
+    fn explain_doubt<'a>(&self, attempt: &Attempt<'a>) -> Option<Explanation<'a>> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
 
-        // The attempt may still work in an unreachable Region, or where the decision is unknown.
-        if let Some(region) = self.unreachable {
-            return Explanation::undecided(lost, unreachable(region, format!("needs {region}")));
+        if let Some(region) = self.unreachable_member {
+            return Some(Explanation::undecided(lost, unreachable(region, format!("needs {region}"))));
         }
         let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
         for (side, decision) in reached.flat_map(|survivor| attempt.decisions(survivor)) {
             if let Decision::Undecided(doubt) = decision {
-                return Explanation::undecided(side, undecided(lost, side, operation, doubt));
+                return Some(Explanation::undecided(side, undecided(lost, side, operation, doubt)));
             }
         }
+        None
+    }
 
-        // Otherwise the attempt fails. `before` is its request to the lost Region. Without a survivor, the cause is the
-        // missing replica. Each cause comes with a value for its fix, such as an ARN to add, or with `None`.
-        let before = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
+    /// Explains an attempt that is certain to fail. `best` is the survivor that fails the fewest attempts.
+    fn explain_failure<'a>(&self, attempt: &Attempt<'a>, best: Option<&Survivor<'_>>) -> Explanation<'a> {
+        let lost = &attempt.comparison.lost;
+        let operation = attempt.usage.operations.first();
+
+        // Without a survivor, the cause is the missing replica. Each cause comes with a value for its fix, such as an ARN
+        // to add, or with `None`.
+        let lost_request = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
         let first_decision = best.and_then(|best| attempt.decisions(best).next());
         let (Some(best), Some((side, decision))) = (best, first_decision) else {
             let causes = vec![(no_replica(&self.lost, self.outage.to), None)];
-            return Explanation { side: lost, causes, failing_probe: Some(before) };
+            return Explanation { side: lost, causes, failing_probe: Some(lost_request) };
         };
 
-        // List everything that the best survivor lacks, so that one round of fixes is enough. `after` is the request as
-        // the survivor would receive it.
-        let after = side.equivalent_probe(&before, lost);
+        // List everything that the best survivor lacks, so that one round of fixes is enough.
+        let surviving_request = side.equivalent_probe(&lost_request, lost);
         let mut causes = Causes::new();
         if let Some(obstacle) = attempt.obstacle(best) {
             causes.push((obstacle.clone(), None));
@@ -403,9 +363,16 @@ impl<'s> KeyCheck<'s> {
         if attempt.comparison.lacks_identity(side) {
             causes.push((missing_identity(side), None));
         } else if *decision == Decision::Denied && !attempt.is_allowed(best) {
-            causes.extend(Denial { lost, side, operation, before: &before, after: &after }.causes());
+            let denial = Denial {
+                lost,
+                survivor: side,
+                operation,
+                lost_request: &lost_request,
+                surviving_request: &surviving_request,
+            };
+            causes.extend(denial.causes());
         }
-        Explanation { side, causes, failing_probe: Some(after) }
+        Explanation { side, causes, failing_probe: Some(surviving_request) }
     }
 
     /// Describes a failed attempt for its findings. A use with a doubt is not one request, so it has no example.
@@ -427,17 +394,16 @@ impl<'s> KeyCheck<'s> {
 }
 
 /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is alone.
-fn describe(users: &[KeyUser<'_>]) -> String {
+fn describe(clients: &[KeyClient<'_>]) -> String {
     let noun = |side: &Side<'_>| match side.actor.kind {
-        // The owner's root user matches none of the kinds that are counted below.
-        PrincipalKind::Root if !side.is_cross_account() => "",
-        PrincipalKind::Root => "other account",
-        PrincipalKind::AssumedRole => "role",
-        PrincipalKind::Service => "service",
-        PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => "user",
+        PrincipalKind::Root if !side.is_cross_account() => None,
+        PrincipalKind::Root => Some("other account"),
+        PrincipalKind::AssumedRole => Some("role"),
+        PrincipalKind::Service => Some("service"),
+        PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => Some("user"),
     };
     let counts = ["role", "user", "service", "other account"].into_iter().filter_map(|kind| {
-        let number = users.iter().filter(|user| noun(&user.comparison.lost) == kind).count();
+        let number = clients.iter().filter(|client| noun(&client.comparison.lost) == Some(kind)).count();
         (number > 0).then(|| count(number, kind))
     });
 

@@ -23,9 +23,13 @@
 mod compare;
 mod derive;
 mod diagnose;
+mod doubt;
 mod findings;
 mod key_check;
 mod managed_policies;
+mod member;
+mod operations;
+mod outage_check;
 mod probe;
 mod recorded;
 mod report;
@@ -34,6 +38,7 @@ mod selection;
 mod side;
 mod site;
 mod text;
+mod value_source;
 mod values;
 
 use std::collections::BTreeSet;
@@ -46,7 +51,7 @@ pub use recorded::RecordedCalls;
 pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status, Unreachable};
 pub use selection::{CheckError, Request};
 
-use key_check::OutageCheck;
+use outage_check::OutageCheck;
 use selection::Selection;
 use site::Site;
 

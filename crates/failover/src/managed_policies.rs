@@ -13,7 +13,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::rule::Operations;
+use crate::operations::Operations;
 
 /// An attached policy that allows nothing in Keyrum, but may allow a use in AWS.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -33,14 +33,14 @@ pub struct Probe {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Field {
     Alias,
-    Via,
+    ViaService,
     SourceArn,
     /// The value of the encryption context's pair with this name.
-    Context(String),
-    /// A condition key that keeps its value in a failover, such as the signing algorithm.
-    Portable(String),
-    /// A condition key whose value after a failover is unknown, such as the VPC endpoint.
-    Local(String),
+    ContextPair(String),
+    /// Any other condition key that keeps its value in a failover, such as the signing algorithm.
+    ConditionKey(String),
+    /// A condition key that depends on where the client runs, such as the VPC endpoint. A failover may change it.
+    Location(String),
 }
 
 impl Probe {
@@ -48,10 +48,10 @@ impl Probe {
         let value = value.to_owned();
         match field {
             Field::Alias => self.alias.replace(value),
-            Field::Via => self.via_service.replace(value),
+            Field::ViaService => self.via_service.replace(value),
             Field::SourceArn => self.source_arn.replace(value),
-            Field::Context(name) => self.encryption_context.insert(name.clone(), value),
-            Field::Portable(name) | Field::Local(name) => self.conditions.insert(name.clone(), value),
+            Field::ContextPair(name) => self.encryption_context.insert(name.clone(), value),
+            Field::ConditionKey(name) | Field::Location(name) => self.conditions.insert(name.clone(), value),
         };
     }
 

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_server::decision::CallDecision;
 use keyrum_types::{GrantOperation, PrincipalName};
 
+use crate::operations::Operations;
 use crate::probe::Probe;
-use crate::rule::Operations;
 
 /// One principal's requests for one key.
 #[derive(Default)]

@@ -6,11 +6,10 @@
 //! yields the same `Condition`, so the `derive` module chooses requests for both in one way. A rule only suggests
 //! requests. Whether one is allowed is decided by the real authorizer, `keyrum_authz`.
 //!
-//! The `side` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
+//! The `member` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
-use std::ops::{BitAnd, BitOrAssign, Sub};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
@@ -19,63 +18,8 @@ use keyrum_state::{Grant, StoredPolicy};
 use keyrum_types::{GrantOperation, KeyId};
 use serde_json::Value;
 
+use crate::operations::Operations;
 use crate::report::Place;
-
-/// A set of policy actions, such as `kms:Decrypt`, with one bit for each. [`GrantOperation`] names the actions for
-/// statements too, because it has all that the check needs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Operations(u32);
-
-impl Operations {
-    /// Returns all actions that the check examines: the cryptographic ones, and GetPublicKey.
-    pub(crate) fn all() -> Self {
-        use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
-        Self::from_iter(GrantOperation::ALL.iter().copied()) - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
-    }
-
-    pub(crate) fn has(self, operation: GrantOperation) -> bool {
-        self.0 & (1 << operation as u32) != 0
-    }
-
-    pub(crate) fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    pub(crate) fn iter(self) -> impl Iterator<Item = GrantOperation> {
-        GrantOperation::ALL.iter().copied().filter(move |operation| self.has(*operation))
-    }
-
-    /// Returns the first action of a set that is not empty.
-    pub(crate) fn first(self) -> GrantOperation {
-        GrantOperation::ALL[self.0.trailing_zeros() as usize]
-    }
-}
-
-impl FromIterator<GrantOperation> for Operations {
-    fn from_iter<I: IntoIterator<Item = GrantOperation>>(operations: I) -> Self {
-        Self(operations.into_iter().fold(0, |bits, operation| bits | (1 << operation as u32)))
-    }
-}
-
-impl BitAnd for Operations {
-    type Output = Self;
-    fn bitand(self, other: Self) -> Self {
-        Self(self.0 & other.0)
-    }
-}
-
-impl BitOrAssign for Operations {
-    fn bitor_assign(&mut self, other: Self) {
-        self.0 |= other.0;
-    }
-}
-
-impl Sub for Operations {
-    type Output = Self;
-    fn sub(self, other: Self) -> Self {
-        Self(self.0 & !other.0)
-    }
-}
 
 /// Gives equal texts equal numbers, which are cheaper to compare and to hash.
 #[derive(Default)]
@@ -143,7 +87,7 @@ pub(crate) struct Rule {
     /// The examined actions that the rule covers.
     pub(crate) operations: Operations,
     pub(crate) conditions: Vec<Condition>,
-    /// The entries of `Resource`, or `None` if there is no such element.
+    /// The entries of `Resource`. A grant has none, and neither has a statement with `NotResource`.
     pub(crate) resources: Option<Vec<String>>,
     /// The key IDs in `resources`, or `None` unless every entry ends with one. With this set, `may_cover` can exclude a
     /// key without scanning a long list, which would take quadratic time over all keys.
@@ -153,8 +97,8 @@ pub(crate) struct Rule {
     /// Whether `Resource` or `NotResource` has a policy variable.
     pub(crate) has_variable_resource: bool,
     /// A number from the [`Interner`] that rules share if they differ at most in their principals and resources, as a
-    /// statement and its copy in another Region do. It covers the actions and conditions, not just IAM's `Effect`.
-    pub(crate) effect_id: usize,
+    /// statement and its copy in another Region do. The *terms* are the effect, actions and conditions.
+    pub(crate) terms_id: usize,
     /// The resource that holds the rule, and for a statement its position in the policy.
     pub(crate) place: Place,
     /// The rule's name in a sentence, such as `statement 2 of the key policy in eu-west-1`.
@@ -194,13 +138,13 @@ impl Rule {
                 continue;
             }
 
-            // Build the rule. `effect` is the text behind `effect_id`. It includes the policy's `Version`, which
+            // Build the rule. Its `terms` include the policy's `Version`, which
             // decides whether `${...}` is a variable or literal text.
             let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
             let is_deny = statement.is_deny();
             let condition_json = json["Condition"].to_string();
             let resource_json = format!("{}{}", json["Resource"], json["NotResource"]);
-            let effect = format!("{layer:?} {is_deny} {operations:?} {} {condition_json}", document["Version"]);
+            let terms = format!("{layer:?} {is_deny} {operations:?} {} {condition_json}", document["Version"]);
             let sid = match json["Sid"].as_str() {
                 None | Some("") => String::new(),
                 Some(sid) => format!(" ({sid})"),
@@ -215,7 +159,7 @@ impl Rule {
                 key_ids: items(&json["Resource"]).iter().map(key_id_in).collect(),
                 variables: variables_in(&condition_json).chain(variables_in(&resource_json)).collect(),
                 has_variable_resource: resource_json.contains("${"),
-                effect_id: interner.id(effect),
+                terms_id: interner.id(terms),
                 place: Place { statement: Some(index + 1), ..place.clone() },
                 title: format!("statement {}{sid} of {title}", index + 1),
             }));
@@ -250,7 +194,7 @@ impl Rule {
             variables: Vec::new(),
             has_variable_resource: false,
             // The issuer, the account that created the grant, affects whether the grantee needs its own permission too.
-            effect_id: interner.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
+            terms_id: interner.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
             place: Place::of(key_arn),
             title: match &grant.terms.name {
                 Some(name) => format!("the grant {name} ({:.8})", grant.id.to_string()),
@@ -265,6 +209,11 @@ impl Rule {
             Body::Statement(statement) => Some(statement),
             Body::Grant(_) => None,
         }
+    }
+
+    /// Returns whether this is a statement with `NotResource` in place of `Resource`.
+    pub(crate) fn has_not_resource(&self) -> bool {
+        self.statement().is_some() && self.resources.is_none()
     }
 
     /// Returns false if the rule's resources exclude the KMS key with this ID and ARN, whatever values its policy

@@ -16,10 +16,10 @@ use keyrum_state::{Key, KeyRef};
 use keyrum_types::{PrincipalError, PrincipalName, Region, alias_arn, key_arn, similar_names};
 use serde::{Deserialize, Serialize};
 
+use crate::member::Member;
+use crate::operations::Operations;
 use crate::recorded::RecordedCalls;
 use crate::report::{Outage, Status, Unreachable};
-use crate::rule::Operations;
-use crate::side::Member;
 use crate::site::Site;
 use crate::text::list;
 
@@ -171,11 +171,11 @@ impl Selection {
         })
     }
 
-    pub(crate) fn has_key(&self, key: &Key) -> bool {
+    pub(crate) fn includes_key(&self, key: &Key) -> bool {
         self.keys.is_empty() || self.keys.contains(&key.reference())
     }
 
-    pub(crate) fn has_principal(&self, name: &str) -> bool {
+    pub(crate) fn includes_principal(&self, name: &str) -> bool {
         self.principals.is_empty() || self.principals.contains(name)
     }
 

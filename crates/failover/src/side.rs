@@ -16,164 +16,23 @@
 //! side, and `diagnose` asks which rules applied.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use keyrum_authz::{
-    AuthorizationRequest, Constraints, NamedPrincipal, PrincipalMatch, constraints_met, default_policy,
-    match_grant_principal, regional_service_name,
-};
+use keyrum_authz::{AuthorizationRequest, Constraints, PrincipalMatch, constraints_met};
 use keyrum_server::service_call::ServiceCall;
-use keyrum_state::{Caller, GrantPrincipal, Key, inspect_key_request, permit_key};
-use keyrum_types::{AccountId, GrantOperation, MultiRegionRole, Region, key_arn};
+use keyrum_state::{Caller, inspect_key_request, permit_key};
+use keyrum_types::{AccountId, GrantOperation};
 
 use crate::managed_policies::UnevaluatedPolicy;
+use crate::member::Member;
+use crate::operations::Operations;
 use crate::probe::Probe;
-use crate::report::Place;
-use crate::rule::{Body, Condition, Layer, Operations, Rule};
-use crate::site::{Actor, Site, Standing};
-use crate::values::{OTHER_ACCOUNT, instance};
+use crate::rule::{Body, Condition, Layer, Rule};
+use crate::site::Actor;
 
-/// A key in one Region: a primary key, a replica or, unlike the glossary's member, a single-Region key.
-pub(crate) struct Member<'s> {
-    /// The state of the member's Region.
-    pub(crate) site: &'s Site<'s>,
-    pub(crate) key: &'s Key,
-    pub(crate) arn: String,
-    /// The names of the aliases that point to the key in this Region.
-    pub(crate) aliases: Vec<String>,
-    /// The rules of the key policy and the grants, including statements about other resources.
-    pub(crate) rules: Vec<Rc<Rule>>,
-    /// A number that is equal for keys of the same Region, account, spec, usage, origin and multi-Region role. It comes
-    /// from the site's *interner*, which gives equal texts equal numbers.
-    kind_id: usize,
-}
-
-impl<'s> Member<'s> {
-    /// Collects a key's rules and aliases. The `None` arguments are page markers, and list from the start.
-    pub(crate) fn new(site: &'s Site<'s>, key: &'s Key) -> Self {
-        let state = site.state;
-        let region = site.region();
-        let arn = key_arn(region, key.account, key.id);
-
-        let policy = key.policy.clone().unwrap_or_else(|| default_policy(region, key.account).into());
-        let title = format!("the key policy in {region}");
-        let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
-        let grants = state.grants_on(key.reference(), None);
-        rules.extend(grants.filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
-
-        let aliases = state.aliases_of(key.reference(), None).map(|(name, _)| name.as_str().to_owned()).collect();
-        let kind = (region, key.account, key.spec, key.usage, key.origin, key.multi_region);
-        Self { site, key, arn, aliases, rules, kind_id: site.interner.id(format!("{kind:?}")) }
-    }
-
-    pub(crate) fn region(&self) -> &'s Region {
-        self.site.region()
-    }
-
-    pub(crate) fn is_primary(&self) -> bool {
-        self.key.multi_region == Some(MultiRegionRole::Primary)
-    }
-
-    /// Returns the member's name in a sentence, such as `the replica in eu-west-1`.
-    pub(crate) fn title(&self) -> String {
-        format!("the {} in {}", self.noun(), self.region())
-    }
-
-    pub(crate) fn noun(&self) -> &'static str {
-        match self.key.multi_region {
-            Some(MultiRegionRole::Primary) => "primary key",
-            Some(MultiRegionRole::Replica) => "replica",
-            None => "key",
-        }
-    }
-
-    /// Returns the name and value of the key's tag for a lowercase condition key such as `aws:resourcetag/team`.
-    pub(crate) fn tag(&self, condition_key: &str) -> Option<(&'s String, &'s String)> {
-        let wanted = condition_key.strip_prefix("aws:resourcetag/")?;
-        self.key.tags.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))
-    }
-
-    /// Returns the principals worth checking, as ARNs or service names: the root user of the key's account, and those
-    /// that the rules for which `is_chosen` holds name or test in a condition.
-    pub(crate) fn principals(&self, is_chosen: impl Fn(&Rule) -> bool) -> BTreeSet<String> {
-        let owner = self.key.account;
-        let is_resolved = |name: &String| self.site.actor(name, owner).standing != Standing::Unresolved;
-
-        let mut names = BTreeSet::from([self.root_arn(owner)]);
-        for rule in self.rules.iter().filter(|rule| is_chosen(rule)) {
-            match &rule.body {
-                Body::Grant(grant) => names.extend(self.grantee_name(&grant.terms.grantee)),
-                Body::Statement(statement) => {
-                    names.extend(statement.named_principals().iter().filter_map(|named| self.principal_name(named)));
-                }
-            }
-            // A condition may yield a principal that can make no request, such as a user that does not exist. Such an
-            // `Unresolved` one is left out.
-            for condition in &rule.conditions {
-                let tested = condition.values.iter().filter_map(|value| self.tested_principal(&condition.key, value));
-                names.extend(tested.filter(is_resolved));
-            }
-        }
-        names
-    }
-
-    fn root_arn(&self, account: AccountId) -> String {
-        Caller::root(self.region(), account).arn
-    }
-
-    /// Returns a grantee's ARN, or its service name without the Region. A grant may store a unique ID for the ARN.
-    fn grantee_name(&self, grantee: &GrantPrincipal) -> Option<String> {
-        match grantee {
-            GrantPrincipal::Aws(arn) if arn.starts_with("arn:") => Some(arn.clone()),
-            GrantPrincipal::Aws(id) => self.site.state.principal_arn(id),
-            GrantPrincipal::Service(name) => Some(name.replacen(&format!(".{}.", self.region()), ".", 1)),
-        }
-    }
-
-    /// Returns the ARN or service name for an entry of `Principal`. `*` is represented by another account's root user.
-    fn principal_name(&self, named: &NamedPrincipal) -> Option<String> {
-        match named {
-            NamedPrincipal::Anyone => OTHER_ACCOUNT.parse().ok().map(|account| self.root_arn(account)),
-            NamedPrincipal::Account(account) | NamedPrincipal::Root { account, .. } => Some(self.root_arn(*account)),
-            NamedPrincipal::Arn(name) | NamedPrincipal::Service(name) => Some(name.clone()),
-            NamedPrincipal::UniqueId(id) => self.site.state.principal_arn(id),
-            NamedPrincipal::Federated(_) => None,
-        }
-    }
-
-    /// Returns a principal with which to try one value of a condition, if the lowercase condition key is about the
-    /// caller. For a pattern, [`instance`] makes up a name that matches it.
-    fn tested_principal(&self, condition_key: &str, value: &str) -> Option<String> {
-        match condition_key {
-            "kms:calleraccount" | "aws:principalaccount" => value.parse().ok().map(|account| self.root_arn(account)),
-            // Any service will do, so the name is made up.
-            "aws:principalisawsservice" => Some("example.amazonaws.com".to_owned()),
-            "aws:principalarn" | "aws:principalservicename" | "aws:principalservicenameslist" => {
-                Some(instance(value, self.region(), &self.key.account.to_string()))
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns how one of this member's rules names a principal: directly, by its role, by its account or not at all. A
-    /// more direct match compares as greater.
-    pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
-        match &rule.body {
-            Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
-            Body::Grant(grant) => match &grant.terms.grantee {
-                // `true` selects the matching rules of current feature levels, which also compare partitions.
-                GrantPrincipal::Aws(name) => match_grant_principal(name, &actor.requester(), true),
-                GrantPrincipal::Service(name)
-                    if actor.is_service() && *name == regional_service_name(self.region(), &actor.name) =>
-                {
-                    PrincipalMatch::Direct
-                }
-                GrantPrincipal::Service(_) => PrincipalMatch::NoMatch,
-            },
-        }
-    }
-}
+/// The name of a key's ARN among [`Side::tested_properties`]. No condition key has this name.
+const KEY_ARN_PROPERTY: &str = "the key's ARN";
 
 /// A principal's access to one member.
 pub(crate) struct Side<'s> {
@@ -258,8 +117,8 @@ impl<'s> Side<'s> {
         let mut properties = BTreeMap::new();
         for (rule, _) in &self.rules {
             if rule.has_variable_resource {
-                // A resource with a policy variable is matched against the ARN. That has no condition key, so use `""`.
-                properties.insert("", member.arn.clone());
+                // A resource with a policy variable is matched against the ARN.
+                properties.insert(KEY_ARN_PROPERTY, member.arn.clone());
             }
             for key in rule.condition_keys() {
                 let value = match key {
@@ -282,8 +141,8 @@ impl<'s> Side<'s> {
         let properties_id =
             if properties.is_empty() { usize::MAX } else { self.member.site.interner.id(format!("{properties:?}")) };
         signature.extend([self.member.kind_id, self.actor.id, properties_id, self.rules.len()]);
-        // Rules share an `effect_id` if they act alike on the principals and keys that they cover.
-        signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.effect_id, *named as usize]));
+        // Rules share an `terms_id` if they act alike on the principals and keys that they cover.
+        signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.terms_id, *named as usize]));
     }
 
     /// Translates a probe for the side `from` into the one that this side's Region would receive after a failover.

@@ -2,7 +2,7 @@
 //! authorizer whether a principal could make the same request in each Region.
 //!
 //! A [`Site`] is one Region's state, and `check` creates one per Region. An [`Actor`] is a principal as one site knows
-//! it. The `key_check` and `side` modules look up actors by name, and a site caches them. For example, the actor for
+//! it. The check looks up actors by name, and a site caches them. For example, the actor for
 //! `arn:aws:iam::111122223333:role/orders` has:
 //!
 //! - A *caller*, which is what authentication would produce for a request from a session of that role.
@@ -36,15 +36,15 @@ pub(crate) struct Site<'s> {
     actors: RefCell<HashMap<String, Rc<Actor>>>,
 }
 
-/// How much Keyrum knows about a principal.
+/// What the authorizer uses as a principal's identity policies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// A user or role with its policies, a root user, or a service.
+pub(crate) enum Policies {
+    /// The real ones. The principal is an existing user or role, or is a root user or service and needs none.
     Known,
-    /// A role that nobody has created. The authorizer treats its identity policy as allowing everything.
-    Undeclared,
-    /// A principal that the state cannot resolve, such as a user that does not exist. It can make no request.
-    Unresolved,
+    /// One that allows everything. The principal is a role that nobody has created, which callers may assume anyway.
+    AssumedAllowAll,
+    /// None, because the principal can make no request. An example is a user that does not exist.
+    NoSuchPrincipal,
 }
 
 /// A principal in one Region.
@@ -56,7 +56,7 @@ pub(crate) struct Actor {
     pub(crate) parsed: PrincipalName,
     /// The caller that the authorizer receives for this principal.
     pub(crate) caller: Caller,
-    pub(crate) standing: Standing,
+    pub(crate) policies: Policies,
     pub(crate) kind: PrincipalKind,
     role_arn: Option<String>,
     unique_id: String,
@@ -106,17 +106,17 @@ impl<'s> Site<'s> {
             .unwrap_or_else(by_name);
         caller.details.at = Some(self.now);
 
-        // Ask the state how policies see that caller. It has no `requester` if it is unresolved.
+        // Ask the state how policies see that caller. It has no `requester` if there is no such principal.
         let resolved = self.state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
         let mut actor = Actor {
             name: name.to_owned(),
             id: self.interner.id(name.to_owned()),
             parsed,
-            standing: match (requester, caller.undeclared_role()) {
-                (None, _) => Standing::Unresolved,
-                (Some(_), Some(_)) => Standing::Undeclared,
-                (Some(_), None) => Standing::Known,
+            policies: match (requester, caller.undeclared_role()) {
+                (None, _) => Policies::NoSuchPrincipal,
+                (Some(_), Some(_)) => Policies::AssumedAllowAll,
+                (Some(_), None) => Policies::Known,
             },
             kind: requester.map_or(PrincipalKind::FederatedUser, |requester| requester.kind),
             role_arn: requester.and_then(|requester| requester.role_arn.map(str::to_owned)),
@@ -232,7 +232,7 @@ impl Actor {
 
     /// Returns whether the principal needs an identity policy to benefit from a key policy that allows its account.
     pub(crate) fn needs_identity_policy(&self) -> bool {
-        !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service) && self.standing != Standing::Undeclared
+        !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service) && self.policies != Policies::AssumedAllowAll
     }
 
     /// Returns the shortest name that selects the principal among those of `account`.

@@ -33,28 +33,29 @@ pub(crate) type Causes = Vec<(Diagnosis, Option<String>)>;
 /// `member` in one Region. The two actors can differ, as a service's name may contain its Region.
 pub(crate) struct Denial<'a> {
     pub(crate) lost: &'a Side<'a>,
-    /// The side in the surviving Region.
-    pub(crate) side: &'a Side<'a>,
+    pub(crate) survivor: &'a Side<'a>,
     pub(crate) operation: GrantOperation,
     /// The request to the lost Region.
-    pub(crate) before: &'a Probe,
+    pub(crate) lost_request: &'a Probe,
     /// The request to the surviving Region.
-    pub(crate) after: &'a Probe,
+    pub(crate) surviving_request: &'a Probe,
 }
 
 impl Denial<'_> {
     /// Returns at least one cause.
     pub(crate) fn causes(&self) -> Causes {
-        let side = self.side;
-        let model = |layer| self.lost.strongest_allow(layer, self.operation, self.before);
+        let survivor = self.survivor;
+        let model = |layer| self.lost.strongest_allow(layer, self.operation, self.lost_request);
 
         // Report each Deny that applies in the surviving Region.
-        let denies = side.rules_for(self.operation).filter(|(rule, _)| rule.is_deny && side.applies(rule, self.after));
+        let denies = survivor
+            .rules_for(self.operation)
+            .filter(|(rule, _)| rule.is_deny && survivor.applies(rule, self.surviving_request));
         let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
 
         // Blame the surviving key if it allows nothing, or if the lost key's rule would leave fewer of the principal's
         // layers lacking. `named` is how a rule names the principal: `NoMatch` < `Account` < `Role` < `Direct`.
-        let key_allow = side.strongest_allow(Layer::Key, self.operation, self.after);
+        let key_allow = survivor.strongest_allow(Layer::Key, self.operation, self.surviving_request);
         let mut named = key_allow.map_or(PrincipalMatch::NoMatch, |(_, named)| named);
         if let Some((rule, named_before)) = model(Layer::Key)
             && (named == PrincipalMatch::NoMatch
@@ -72,25 +73,26 @@ impl Denial<'_> {
 
         // No single rule explains the denial, so refer the user to the authorizer's own explanation.
         if causes.is_empty() {
-            let name = &side.actor.name;
+            let name = &survivor.actor.name;
             let operation = self.operation;
-            let arn = &side.member.arn;
+            let arn = &survivor.member.arn;
             let fix = Fix::Text(format!("Run `keyrum policy explain {name} {operation} {arn}`."));
             let reason = "The policies and grants do not allow it.".to_owned();
-            causes.push((diagnosis(side, Cause::KeyPolicy, Place::of(arn), reason, fix), None));
+            causes.push((diagnosis(survivor, Cause::KeyPolicy, Place::of(arn), reason, fix), None));
         }
         causes
     }
 
     /// Returns the principal's layers that need an Allow and have none, if the surviving key names it as `named` says.
     fn lacking_layers(&self, named: PrincipalMatch) -> Vec<Layer> {
-        let side = self.side;
-        let lacks_allow = |layer| side.strongest_allow(layer, self.operation, self.after).is_none();
+        let survivor = self.survivor;
+        let lacks_allow = |layer| survivor.strongest_allow(layer, self.operation, self.surviving_request).is_none();
         // Within one account, a key's rule that names the role needs no identity policy, and one that names the caller
         // directly also bypasses the boundary. Across accounts, both must always allow the request.
         let needs_identity =
-            side.actor.needs_identity_policy() && (side.is_cross_account() || named < PrincipalMatch::Role);
-        let needs_boundary = side.actor.has_boundary && (side.is_cross_account() || named < PrincipalMatch::Direct);
+            survivor.actor.needs_identity_policy() && (survivor.is_cross_account() || named < PrincipalMatch::Role);
+        let needs_boundary =
+            survivor.actor.has_boundary && (survivor.is_cross_account() || named < PrincipalMatch::Direct);
 
         let mut layers = Vec::new();
         if needs_identity && lacks_allow(Layer::Identity) {
@@ -105,14 +107,14 @@ impl Denial<'_> {
     /// Returns a diagnosis whose reason is the rule's title, followed by `predicate`.
     fn about(&self, rule: &Rule, predicate: &str, fix: Fix) -> Diagnosis {
         let reason = format!("{} {predicate}.", rule.title);
-        diagnosis(self.side, cause_of(rule.layer), rule.place.clone(), reason, fix)
+        diagnosis(self.survivor, cause_of(rule.layer), rule.place.clone(), reason, fix)
     }
 
     /// Explains a Deny that applies to the request in the surviving Region.
     fn explicit_deny(&self, rule: &Rule) -> Causes {
         // Find the Deny's conditions that are false in the lost Region, and so spare the request there. If one of them
         // reads a tag or alias that differs between the keys, blame that instead of the Deny.
-        let sparing = self.lost.unmet_conditions(rule, self.before);
+        let sparing = self.lost.unmet_conditions(rule, self.lost_request);
         if let Some(causes) =
             sparing.iter().map(|condition| self.key_differences(condition)).find(|causes| !causes.is_empty())
         {
@@ -125,15 +127,15 @@ impl Denial<'_> {
         };
 
         // Propose to extend what exempts the request in the lost Region: a negated condition such as `StringNotEquals`,
-        // or `NotResource`. A statement has the latter if `resources` is `None`.
+        // or `NotResource`.
         let exemption = sparing
             .iter()
             .filter(|condition| condition.operator_has("not"))
             .find_map(|condition| self.value_to_add(condition).map(|value| (condition, value)));
         let (fix, value) = match exemption {
             Some((condition, value)) => (Fix::AddTo(format!("the values of {}", condition.name)), Some(value)),
-            None if rule.resources.is_none() && !self.lost.is_covered_by(rule, self.before) => {
-                (Fix::AddTo("NotResource".to_owned()), Some(self.side.member.arn.clone()))
+            None if rule.has_not_resource() && !self.lost.is_covered_by(rule, self.lost_request) => {
+                (Fix::AddTo("NotResource".to_owned()), Some(self.survivor.member.arn.clone()))
             }
             None => (
                 Fix::Text(format!(
@@ -160,29 +162,30 @@ impl Denial<'_> {
 
     /// Returns the statement of the surviving key's policy that comes closest to doing the work of `model`.
     fn closest_statement(&self, model: &Rule, named: PrincipalMatch) -> Option<&Rule> {
-        let member = self.side.member;
+        let member = self.survivor.member;
 
-        // A *copy* has the model's `effect_id`: the same actions and conditions, but maybe other principals or
+        // A *copy* has the model's `terms_id`: the same actions and conditions, but maybe other principals or
         // resources. Any other statement that the lost key has too is there for another purpose, so leave it alone.
-        let is_copy = |rule: &Rule| rule.effect_id == model.effect_id;
+        let is_copy = |rule: &Rule| rule.terms_id == model.terms_id;
         let has_other_purpose =
-            |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.effect_id == rule.effect_id);
+            |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.terms_id == rule.terms_id);
 
         let candidates = member.rules.iter().map(|rule| &**rule).filter(|rule| {
             !rule.is_deny
                 && rule.statement().is_some()
                 && rule.operations.has(self.operation)
-                && member.principal_match(rule, &self.side.actor) >= named
+                && member.principal_match(rule, &self.survivor.actor) >= named
                 && !has_other_purpose(rule)
         });
         // Prefer a copy (`false` sorts first), and then the fewest unmet conditions.
-        candidates.min_by_key(|rule| (!is_copy(rule), self.side.unmet_conditions(rule, self.after).len()))
+        candidates
+            .min_by_key(|rule| (!is_copy(rule), self.survivor.unmet_conditions(rule, self.surviving_request).len()))
     }
 
     /// Asks for a copy of the statement `model`, with the changes that the surviving Region needs.
     fn missing_statement(&self, model: &Rule, named: PrincipalMatch) -> Diagnosis {
-        let member = self.side.member;
-        let actor = &self.side.actor;
+        let member = self.survivor.member;
+        let actor = &self.survivor.actor;
         let from = self.lost.member.region();
         let to = member.region();
 
@@ -191,23 +194,23 @@ impl Denial<'_> {
         if actor.id != self.lost.actor.id && named > PrincipalMatch::Account {
             changes.push(format!("the principal {}", actor.name));
         }
-        if !self.side.is_covered_by(model, self.after) {
+        if !self.survivor.is_covered_by(model, self.surviving_request) {
             changes.push("the Resource \"*\"".to_owned());
         }
-        for condition in self.side.unmet_conditions(model, self.after) {
+        for condition in self.survivor.unmet_conditions(model, self.surviving_request) {
             changes.push(format!("{} changed for {to}", condition.name));
         }
         let changes = if changes.is_empty() { String::new() } else { format!(", with {}", list(changes)) };
 
         let reason = format!("The key policy in {to} does not allow it, unlike the one in {from}.");
         let fix = Fix::Text(format!("Copy {} to {}{changes}.", model.title, member.title()));
-        diagnosis(self.side, Cause::KeyPolicy, Place::of(&member.arn), reason, fix)
+        diagnosis(self.survivor, Cause::KeyPolicy, Place::of(&member.arn), reason, fix)
     }
 
     /// Asks for a grant like the one of `model`, with the grantee and constraints that the surviving Region needs.
     fn missing_grant(&self, model: &Rule, grant: &Grant) -> Diagnosis {
-        let member = self.side.member;
-        let actor = &self.side.actor;
+        let member = self.survivor.member;
+        let actor = &self.survivor.actor;
         // A stored grant can name its principals by their unique IDs. Turn those back into ARNs.
         let terms = self.lost.member.site.state.unbind_grant(&grant.terms);
         // Keep the grantee if the principal is the same in both Regions. Otherwise, name the surviving Region's.
@@ -223,12 +226,12 @@ impl Denial<'_> {
         for (name, context) in [("Equals", &stored.context_equals), ("Subset", &stored.context_subset)] {
             if let Some(context) = context {
                 let probe = Probe { encryption_context: context.clone(), ..Probe::default() };
-                let context = json!(self.side.equivalent_probe(&probe, self.lost).encryption_context);
+                let context = json!(self.survivor.equivalent_probe(&probe, self.lost).encryption_context);
                 constraints += &format!(", with EncryptionContext{name} {context}");
             }
         }
         if stored.source_arn.is_some()
-            && let Some(arn) = &self.after.source_arn
+            && let Some(arn) = &self.surviving_request.source_arn
         {
             constraints += &format!(", with SourceArn {arn}");
         }
@@ -238,13 +241,13 @@ impl Denial<'_> {
             format!("In {}, {} allows it. No grant on the surviving key does.", self.lost.member.region(), model.title);
         let fix =
             Fix::Text(format!("Create a grant of {operations} for {grantee} on {}{constraints}.", member.title()));
-        diagnosis(self.side, Cause::Grant, Place::of(&member.arn), reason, fix)
+        diagnosis(self.survivor, Cause::Grant, Place::of(&member.arn), reason, fix)
     }
 
     /// Explains why no identity policy, or no statement of the boundary, allows the request.
     fn missing_on_principal(&self, layer: Layer, model: Option<&Rule>) -> Causes {
-        let side = self.side;
-        let actor = &side.actor;
+        let survivor = self.survivor;
+        let actor = &survivor.actor;
 
         // Look for a near miss: the model's own statement, or else an Allow that may cover the key in either Region.
         let allows = || {
@@ -256,7 +259,7 @@ impl Denial<'_> {
         let same = allows().find(|rule| model.is_some_and(|model| model.place == rule.place));
         let similar = || {
             allows().find(|rule| {
-                rule.may_cover(side.member.key.id, &side.member.arn)
+                rule.may_cover(survivor.member.key.id, &survivor.member.arn)
                     || rule.may_cover(self.lost.member.key.id, &self.lost.member.arn)
             })
         };
@@ -266,22 +269,22 @@ impl Denial<'_> {
 
         // There is none, so ask for a new statement.
         let kind = if layer == Layer::Boundary { "the permissions boundary" } else { "the identity policies" };
-        let policy = format!("{kind} of {}", actor.label(side.member.key.account));
+        let policy = format!("{kind} of {}", actor.label(survivor.member.key.account));
         let reason = format!("No statement in {policy} allows it.");
-        let diagnosis = diagnosis(side, cause_of(layer), Place::of(&actor.name), reason, Fix::AllowIn(policy));
-        vec![(diagnosis, Some(side.member.arn.clone()))]
+        let diagnosis = diagnosis(survivor, cause_of(layer), Place::of(&actor.name), reason, Fix::AllowIn(policy));
+        vec![(diagnosis, Some(survivor.member.arn.clone()))]
     }
 
     /// Returns everything that keeps an Allow for the right principal and action from applying.
     fn near_miss(&self, rule: &Rule) -> Causes {
         let mut causes = Causes::new();
-        if !self.side.is_covered_by(rule, self.after) {
+        if !self.survivor.is_covered_by(rule, self.surviving_request) {
             causes.push(self.wrong_resource(rule));
         }
 
-        for condition in self.side.unmet_conditions(rule, self.after) {
+        for condition in self.survivor.unmet_conditions(rule, self.surviving_request) {
             // If the condition held in the lost Region and reads a tag or alias that differs, blame that difference.
-            let holds_before = !self.lost.unmet_conditions(rule, self.before).contains(&condition);
+            let holds_before = !self.lost.unmet_conditions(rule, self.lost_request).contains(&condition);
             let differences = self.key_differences(condition);
             if holds_before && !differences.is_empty() {
                 causes.extend(differences);
@@ -305,7 +308,7 @@ impl Denial<'_> {
     /// Explains an Allow whose `Resource` or `NotResource` leaves out the surviving key.
     fn wrong_resource(&self, rule: &Rule) -> (Diagnosis, Option<String>) {
         let lost = self.lost.member;
-        let member = self.side.member;
+        let member = self.survivor.member;
         // A statement without `Resource` has `NotResource`.
         let Some(resources) = &rule.resources else {
             let fix = Fix::Text("Narrow NotResource so that it does not match that ARN.".to_owned());
@@ -330,13 +333,13 @@ impl Denial<'_> {
         if !condition.operator_has("string") && !condition.operator_has("arn") {
             return None;
         }
-        let value = self.side.value_of(&condition.key, self.after)?;
+        let value = self.survivor.value_of(&condition.key, self.surviving_request)?;
 
         // Prefer one of the condition's own patterns, rewritten for the surviving Region.
         let pattern = condition
             .values
             .iter()
-            .map(|pattern| translate(pattern, self.lost.member.region(), self.side.member.region()))
+            .map(|pattern| translate(pattern, self.lost.member.region(), self.survivor.member.region()))
             .find(|pattern| condition.has_wildcards() && matches_wildcards(pattern, &value));
         // The requests are made up, and `OTHER` stands in them for any text that no rule names. Show it as `*`.
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
@@ -345,7 +348,7 @@ impl Denial<'_> {
     /// Returns the tags and aliases that a condition reads, and that differ between the two members.
     fn key_differences(&self, condition: &Condition) -> Causes {
         let lost = self.lost.member;
-        let member = self.side.member;
+        let member = self.survivor.member;
         if condition.key == "kms:resourcealiases" {
             let is_named = |alias: &str| condition.values.iter().any(|value| matches_wildcards(value, alias));
             let missing = lost.aliases.iter().filter(|alias| is_named(alias) && !member.aliases.contains(alias));
@@ -363,7 +366,7 @@ impl Denial<'_> {
 
     /// Describes the tag that a lowercase condition key refers to, if it differs between the two members.
     fn tag_difference(&self, key: &str) -> Option<Diagnosis> {
-        let member = self.side.member;
+        let member = self.survivor.member;
         let (state, fix) = match (self.lost.member.tag(key), member.tag(key)) {
             (Some((name, value)), None) => (format!("lacks the tag {name}"), format!("Tag it with {name}={value}.")),
             (Some((_, value)), Some((name, other))) if value != other => {
@@ -375,7 +378,7 @@ impl Denial<'_> {
 
         let title = member.title();
         let reason = format!("{title} {state}, which a policy tests.");
-        Some(diagnosis(self.side, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)))
+        Some(diagnosis(self.survivor, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)))
     }
 }
 

@@ -13,7 +13,7 @@ use keyrum_authz::PrincipalMatch;
 use keyrum_types::GrantOperation;
 
 use super::access::diagnosis;
-use crate::derive::Doubt;
+use crate::doubt::Doubt;
 use crate::findings::{Diagnosis, Fix};
 use crate::report::{Cause, Place};
 use crate::rule::{Layer, Rule};

@@ -11,8 +11,8 @@ use keyrum_state::MaterialVersion;
 use keyrum_types::{AliasName, KeyState, Origin, Region};
 
 use crate::findings::{Diagnosis, Fix};
+use crate::member::Member;
 use crate::report::{Cause, Place};
-use crate::side::Member;
 
 /// Describes a key that no surviving Region has. `to` is the Region that must take over, if the user chose one.
 pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {

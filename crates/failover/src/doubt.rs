@@ -1,0 +1,28 @@
+//! Defines the reasons for which the failover check reports a request as unchecked, instead of ok or broken.
+//!
+//! The check tries sample requests, the *probes*, in each Region. `derive` raises a doubt if its probes may miss a request
+//! that matters, and `compare` if a decision depends on something that Keyrum does not know. `diagnose::doubt` explains
+//! it to the user.
+
+use crate::managed_policies::UnevaluatedPolicy;
+
+/// The reason why the check cannot decide whether a request would still succeed after a failover. Each `String` is a
+/// lowercase condition key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// The value depends on where the client runs.
+    Location(String),
+    /// The probes may lack a value that matters.
+    Values(String),
+    /// The conditions have too many combinations to try.
+    Combinations,
+    /// The answer depends on identity policies or a permissions boundary that Keyrum does not have.
+    Principal,
+    /// The principal has an AWS managed policy that Keyrum does not evaluate, and that may allow a denied request.
+    ManagedPolicy(UnevaluatedPolicy),
+    /// The surviving Region allows the request only if it names another AWS resource, such as another bucket. That may
+    /// be the resource that takes over.
+    Resource(String),
+    /// A recorded call had session policies, which the record omits.
+    SessionPolicy,
+}

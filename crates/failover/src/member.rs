@@ -1,0 +1,159 @@
+//! Defines a [`Member`]: one key as one Region has it, with its aliases and *rules*. A rule is a statement of the key
+//! policy or a grant.
+//!
+//! The failover check builds a member for a key in the Region whose loss it assumes, and one for each replica elsewhere.
+//! A member's rules tell it which principals to check. For example, a key policy that names `role/orders`, and tests
+//! `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root user. `side`
+//! then pairs a member with one principal, an [`Actor`].
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use keyrum_authz::{NamedPrincipal, PrincipalMatch, default_policy, match_grant_principal, regional_service_name};
+use keyrum_state::{Caller, GrantPrincipal, Key};
+use keyrum_types::{AccountId, MultiRegionRole, Region, key_arn};
+
+use crate::report::Place;
+use crate::rule::{Body, Layer, Rule};
+use crate::site::{Actor, Policies, Site};
+use crate::values::{OTHER_ACCOUNT, matching_text};
+
+/// A key in one Region: a primary key, a replica or, unlike the glossary's member, a single-Region key.
+pub(crate) struct Member<'s> {
+    /// The state of the member's Region.
+    pub(crate) site: &'s Site<'s>,
+    pub(crate) key: &'s Key,
+    pub(crate) arn: String,
+    /// The names of the aliases that point to the key in this Region.
+    pub(crate) aliases: Vec<String>,
+    /// The rules of the key policy and the grants, including statements about other resources.
+    pub(crate) rules: Vec<Rc<Rule>>,
+    /// A number that is equal for keys of the same Region, account, spec, usage, origin and multi-Region role. It comes
+    /// from the site's *interner*, which gives equal texts equal numbers.
+    pub(crate) kind_id: usize,
+}
+
+impl<'s> Member<'s> {
+    /// Collects a key's rules and aliases. The `None` arguments are page markers, and list from the start.
+    pub(crate) fn new(site: &'s Site<'s>, key: &'s Key) -> Self {
+        let state = site.state;
+        let region = site.region();
+        let arn = key_arn(region, key.account, key.id);
+
+        let policy = key.policy.clone().unwrap_or_else(|| default_policy(region, key.account).into());
+        let title = format!("the key policy in {region}");
+        let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
+        let grants = state.grants_on(key.reference(), None);
+        rules.extend(grants.filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
+
+        let aliases = state.aliases_of(key.reference(), None).map(|(name, _)| name.as_str().to_owned()).collect();
+        let kind = (region, key.account, key.spec, key.usage, key.origin, key.multi_region);
+        Self { site, key, arn, aliases, rules, kind_id: site.interner.id(format!("{kind:?}")) }
+    }
+
+    pub(crate) fn region(&self) -> &'s Region {
+        self.site.region()
+    }
+
+    pub(crate) fn is_primary(&self) -> bool {
+        self.key.multi_region == Some(MultiRegionRole::Primary)
+    }
+
+    /// Returns the member's name in a sentence, such as `the replica in eu-west-1`.
+    pub(crate) fn title(&self) -> String {
+        format!("the {} in {}", self.noun(), self.region())
+    }
+
+    pub(crate) fn noun(&self) -> &'static str {
+        match self.key.multi_region {
+            Some(MultiRegionRole::Primary) => "primary key",
+            Some(MultiRegionRole::Replica) => "replica",
+            None => "key",
+        }
+    }
+
+    /// Returns the name and value of the key's tag for a lowercase condition key such as `aws:resourcetag/team`.
+    pub(crate) fn tag(&self, condition_key: &str) -> Option<(&'s String, &'s String)> {
+        let wanted = condition_key.strip_prefix("aws:resourcetag/")?;
+        self.key.tags.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))
+    }
+
+    /// Returns the principals worth checking, as ARNs or service names: the root user of the key's account, and those
+    /// that the rules for which `is_chosen` holds name or test in a condition.
+    pub(crate) fn principals(&self, is_chosen: impl Fn(&Rule) -> bool) -> BTreeSet<String> {
+        let owner = self.key.account;
+        let can_make_requests = |name: &String| self.site.actor(name, owner).policies != Policies::NoSuchPrincipal;
+
+        let mut names = BTreeSet::from([self.root_arn(owner)]);
+        for rule in self.rules.iter().filter(|rule| is_chosen(rule)) {
+            match &rule.body {
+                Body::Grant(grant) => names.extend(self.grantee_name(&grant.terms.grantee)),
+                Body::Statement(statement) => {
+                    names.extend(statement.named_principals().iter().filter_map(|named| self.principal_name(named)));
+                }
+            }
+            // Leave out a principal that a condition names but that can make no request, such as an unknown user.
+            for condition in &rule.conditions {
+                let tested = condition.values.iter().filter_map(|value| self.tested_principal(&condition.key, value));
+                names.extend(tested.filter(can_make_requests));
+            }
+        }
+        names
+    }
+
+    fn root_arn(&self, account: AccountId) -> String {
+        Caller::root(self.region(), account).arn
+    }
+
+    /// Returns a grantee's ARN, or its service name without the Region. A grant may store a unique ID for the ARN.
+    fn grantee_name(&self, grantee: &GrantPrincipal) -> Option<String> {
+        match grantee {
+            GrantPrincipal::Aws(arn) if arn.starts_with("arn:") => Some(arn.clone()),
+            GrantPrincipal::Aws(id) => self.site.state.principal_arn(id),
+            GrantPrincipal::Service(name) => Some(name.replacen(&format!(".{}.", self.region()), ".", 1)),
+        }
+    }
+
+    /// Returns the ARN or service name for an entry of `Principal`. `*` is represented by another account's root user.
+    fn principal_name(&self, named: &NamedPrincipal) -> Option<String> {
+        match named {
+            NamedPrincipal::Anyone => OTHER_ACCOUNT.parse().ok().map(|account| self.root_arn(account)),
+            NamedPrincipal::Account(account) | NamedPrincipal::Root { account, .. } => Some(self.root_arn(*account)),
+            NamedPrincipal::Arn(name) | NamedPrincipal::Service(name) => Some(name.clone()),
+            NamedPrincipal::UniqueId(id) => self.site.state.principal_arn(id),
+            NamedPrincipal::Federated(_) => None,
+        }
+    }
+
+    /// Returns a principal with which to try one value of a condition, if the lowercase condition key is about the
+    /// caller. For a pattern, [`matching_text`] makes up a name that matches it.
+    fn tested_principal(&self, condition_key: &str, value: &str) -> Option<String> {
+        match condition_key {
+            "kms:calleraccount" | "aws:principalaccount" => value.parse().ok().map(|account| self.root_arn(account)),
+            // Any service will do, so the name is made up.
+            "aws:principalisawsservice" => Some("example.amazonaws.com".to_owned()),
+            "aws:principalarn" | "aws:principalservicename" | "aws:principalservicenameslist" => {
+                Some(matching_text(value, self.region(), &self.key.account.to_string()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns how one of this member's rules names a principal: directly, by its role, by its account or not at all. A
+    /// more direct match compares as greater.
+    pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
+        match &rule.body {
+            Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
+            Body::Grant(grant) => match &grant.terms.grantee {
+                // `true` selects the matching rules of current feature levels, which also compare partitions.
+                GrantPrincipal::Aws(name) => match_grant_principal(name, &actor.requester(), true),
+                GrantPrincipal::Service(name)
+                    if actor.is_service() && *name == regional_service_name(self.region(), &actor.name) =>
+                {
+                    PrincipalMatch::Direct
+                }
+                GrantPrincipal::Service(_) => PrincipalMatch::NoMatch,
+            },
+        }
+    }
+}

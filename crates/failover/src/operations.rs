@@ -1,0 +1,61 @@
+//! Defines the sets of KMS operations with which the failover check works, such as those that one statement allows.
+
+use std::ops::{BitAnd, BitOrAssign, Sub};
+
+use keyrum_types::GrantOperation;
+
+/// A set of policy actions, such as `kms:Decrypt`, with one bit for each. [`GrantOperation`] names the actions for
+/// statements too, because it has all that the check needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Operations(u32);
+
+impl Operations {
+    /// Returns all actions that the check examines: the cryptographic ones, and GetPublicKey.
+    pub(crate) fn all() -> Self {
+        use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
+        Self::from_iter(GrantOperation::ALL.iter().copied()) - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
+    }
+
+    pub(crate) fn has(self, operation: GrantOperation) -> bool {
+        self.0 & (1 << operation as u32) != 0
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = GrantOperation> {
+        GrantOperation::ALL.iter().copied().filter(move |operation| self.has(*operation))
+    }
+
+    /// Returns the first action of a set that is not empty.
+    pub(crate) fn first(self) -> GrantOperation {
+        GrantOperation::ALL[self.0.trailing_zeros() as usize]
+    }
+}
+
+impl FromIterator<GrantOperation> for Operations {
+    fn from_iter<I: IntoIterator<Item = GrantOperation>>(operations: I) -> Self {
+        Self(operations.into_iter().fold(0, |bits, operation| bits | (1 << operation as u32)))
+    }
+}
+
+impl BitAnd for Operations {
+    type Output = Self;
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}
+
+impl BitOrAssign for Operations {
+    fn bitor_assign(&mut self, other: Self) {
+        self.0 |= other.0;
+    }
+}
+
+impl Sub for Operations {
+    type Output = Self;
+    fn sub(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+}

@@ -1,0 +1,103 @@
+//! Classifies IAM condition keys by where their values come from, which decides how the failover check varies them.
+//!
+//! For example, `kms:encryptioncontext:tenant` comes from a pair of the request's encryption context, so the check tries
+//! requests with different pairs. `kms:keyspec` comes from the authorizer, and no request can change it.
+//!
+//! A parameter named `key` is a condition key, and not a KMS key. A [`Field`] is a part of a request that its sender
+//! chooses.
+
+use crate::probe::Field;
+use crate::rule::Condition;
+
+/// What determines the value of a condition key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ValueSource {
+    /// The KMS key, the principal or the clock. The authorizer supplies the value, so the request cannot vary it.
+    Authorizer,
+    /// The alias by which the request names the key.
+    RequestAlias,
+    /// The AWS service through which the principal calls.
+    ViaService,
+    /// The resource for which a service calls.
+    SourceArn,
+    /// The account of that resource.
+    SourceAccount,
+    /// One pair of the encryption context.
+    ContextPair,
+    /// The names of all pairs of the encryption context.
+    ContextPairNames,
+    /// A parameter that only some operations have.
+    OperationParameter,
+    /// The attestation document of a recipient, such as an enclave.
+    Attestation,
+    /// An account's organization, which Keyrum knows only if an identity file declares it.
+    Organization,
+    /// A tag of the principal, which a role's session may override.
+    PrincipalTag,
+    /// The client or its session, which are the same after a failover.
+    ClientSession,
+    /// The place from which the client calls. Every unknown key counts as this.
+    ClientLocation,
+}
+
+/// Classifies a lowercase condition key. Source: `tests/authorization/keys.tsv`.
+pub(crate) fn value_source(key: &str) -> ValueSource {
+    const FIXED_PREFIXES: [&str; 4] = ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"];
+
+    match key {
+        "kms:requestalias" => ValueSource::RequestAlias,
+        "kms:viaservice" | "aws:viaawsservice" | "aws:calledvia" | "aws:calledviafirst" | "aws:calledvialast" => {
+            ValueSource::ViaService
+        }
+        "aws:sourcearn" => ValueSource::SourceArn,
+        "aws:sourceaccount" => ValueSource::SourceAccount,
+        "kms:encryptioncontextkeys" => ValueSource::ContextPairNames,
+        "kms:encryptionalgorithm"
+        | "kms:signingalgorithm"
+        | "kms:macalgorithm"
+        | "kms:keyagreementalgorithm"
+        | "kms:messagetype"
+        | "kms:datakeypairspec"
+        | "kms:reencryptonsamekey" => ValueSource::OperationParameter,
+        "aws:securetransport"
+        | "aws:useragent"
+        | "aws:sourceidentity"
+        | "aws:multifactorauthpresent"
+        | "aws:multifactorauthage" => ValueSource::ClientSession,
+        "aws:principalorgid"
+        | "aws:principalorgpaths"
+        | "aws:resourceorgid"
+        | "aws:resourceorgpaths"
+        | "aws:sourceorgid"
+        | "aws:sourceorgpaths" => ValueSource::Organization,
+        "aws:userid"
+        | "aws:username"
+        | "aws:requestedregion"
+        | "aws:currenttime"
+        | "aws:epochtime"
+        | "aws:tokenissuetime"
+        | "aws:tagkeys" => ValueSource::Authorizer,
+        _ if key.starts_with("kms:encryptioncontext:") => ValueSource::ContextPair,
+        _ if key.starts_with("kms:recipientattestation:") => ValueSource::Attestation,
+        _ if key.starts_with("aws:principaltag/") => ValueSource::PrincipalTag,
+        _ if FIXED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => ValueSource::Authorizer,
+        _ => ValueSource::ClientLocation,
+    }
+}
+
+/// Returns the field that a condition reads, if AWS services name their resource in it: the source ARN, or an
+/// encryption context pair such as `aws:s3:arn` or `SecretARN`.
+pub(crate) fn resource_field(condition: &Condition) -> Option<Field> {
+    match value_source(&condition.key) {
+        ValueSource::SourceArn => Some(Field::SourceArn),
+        ValueSource::ContextPair if condition.key.contains(":aws:") || condition.key.ends_with("arn") => {
+            Some(context_field(condition))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the field that a condition of [`ValueSource::ContextPair`] reads.
+pub(crate) fn context_field(condition: &Condition) -> Field {
+    Field::ContextPair(condition.name["kms:EncryptionContext:".len()..].to_owned())
+}
