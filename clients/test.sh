@@ -60,12 +60,13 @@ test_python() {
     packages=$PWD/../packages tests=$PWD/../tests xtask=$PWD/../xtask
     cd "$tools/python"
     PATH=$PWD/.venv/bin:$PATH
-    for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py"; do
+    for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py" \
+      "$tests/released"; do
       ruff format --config pyproject.toml --check --quiet "$linted"
       ruff check --config pyproject.toml --quiet "$linted"
     done
     mypy
-    mypy "$packages/train.py" "$xtask/managed_policies.py"
+    mypy "$packages/train.py" "$xtask/managed_policies.py" "$tests/released/clients.py"
     pytest --quiet
   )
 }
