@@ -72,8 +72,8 @@ fn stacks_keep_their_keys() {
     assert_eq!(keys(&moved.unwrap()), keys(&first));
 }
 
-/// Catches a template that is rejected, or that silently takes or abandons a stack, if the stack's file is unknown, as in
-/// data of version 1.4.
+/// Catches a template that is rejected, or that silently takes or abandons a stack, if the stack's file is unknown, as
+/// in data of version 1.4.
 #[test]
 fn a_stack_without_a_recorded_file_only_warns() {
     let services = Services::new();

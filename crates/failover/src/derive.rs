@@ -177,8 +177,8 @@ impl Derivation<'_> {
         self.check_coverage(side, condition, &field);
         let values = self.named_values(side, condition, &field);
 
-        // A condition's first value meets it, unless the operator is negated, as in `StringNotEquals`. Witnesses have no
-        // location, because locations are combined separately.
+        // A condition's first value meets it, unless the operator is negated, as in `StringNotEquals`. Witnesses have
+        // no location, because locations are combined separately.
         let helps_witness = !condition.operator_has("not") && !matches!(field, Field::Location(_));
         if helps_witness && let Some(value) = values.first() {
             witness.set(&field, value);
@@ -243,8 +243,8 @@ impl Derivation<'_> {
         values
     }
 
-    /// Remembers a condition's patterns, and records a doubt if some value could be decided differently from all that the
-    /// probes have. That is so with ranges, `?` and partly overlapping patterns, such as `a*` and `*z`.
+    /// Remembers a condition's patterns, and records a doubt if some value could be decided differently from all that
+    /// the probes have. That is so with ranges, `?` and partly overlapping patterns, such as `a*` and `*z`.
     fn check_coverage(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) {
         if is_presence_flag(condition) {
             return;
@@ -304,8 +304,8 @@ impl Derivation<'_> {
                 doubt: self.doubt,
             }
         } else {
-            // The witnesses do not vary the location. If a rule tests it, a witness could be denied only for lack of the
-            // right location, so drop all witnesses.
+            // The witnesses do not vary the location. If a rule tests it, a witness could be denied only for lack of
+            // the right location, so drop all witnesses.
             let witnesses = if location_choices.is_empty() { Vec::from_iter(self.witnesses) } else { Vec::new() };
             // Each witness still needs the fields that a request cannot omit.
             let required =
@@ -323,8 +323,8 @@ fn takes_attestation(operation: GrantOperation) -> bool {
     matches!(operation, Decrypt | DeriveSharedSecret | GenerateDataKey | GenerateDataKeyPair)
 }
 
-/// Returns whether a condition tests a Boolean that is true if a probe has the field, and false otherwise. The probes try
-/// both in any case, so the condition's own values add nothing.
+/// Returns whether a condition tests a Boolean that is true if a probe has the field, and false otherwise. The probes
+/// try both in any case, so the condition's own values add nothing.
 fn is_presence_flag(condition: &Condition) -> bool {
     matches!(condition.key.as_str(), "aws:securetransport" | "aws:viaawsservice")
 }

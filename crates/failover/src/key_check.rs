@@ -318,7 +318,8 @@ impl<'s> KeyCheck<'s> {
         }
     }
 
-    /// Explains why an attempt that no survivor is known to serve may work anyway. Returns `None` if it is certain to fail.
+    /// Explains why an attempt that no survivor is known to serve may work anyway. Returns `None` if it is certain to
+    /// fail.
     fn explain_doubt<'a>(&self, attempt: &Attempt<'a>) -> Option<Explanation<'a>> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
@@ -340,8 +341,8 @@ impl<'s> KeyCheck<'s> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
 
-        // Without a survivor, the cause is the missing replica. Each cause comes with a value for its fix, such as an ARN
-        // to add, or with `None`.
+        // Without a survivor, the cause is the missing replica. Each cause comes with a value for its fix, such as an
+        // ARN to add, or with `None`.
         let lost_request = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
         let first_decision = best.and_then(|best| attempt.decisions(best).next());
         let (Some(best), Some((side, decision))) = (best, first_decision) else {

@@ -1,10 +1,10 @@
 //! Defines a [`Member`]: one key as one Region has it, with its aliases and *rules*. A rule is a statement of the key
 //! policy or a grant.
 //!
-//! The failover check builds a member for a key in the Region whose loss it assumes, and one for each replica elsewhere.
-//! A member's rules tell it which principals to check. For example, a key policy that names `role/orders`, and tests
-//! `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root user. `side`
-//! then pairs a member with one principal, an [`Actor`].
+//! The failover check builds a member for a key in the Region whose loss it assumes, and one for each replica
+//! elsewhere. A member's rules tell it which principals to check. For example, a key policy that names `role/orders`,
+//! and tests `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root
+//! user. `side` then pairs a member with one principal, an [`Actor`].
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -232,8 +232,8 @@ pub(crate) struct LabSim {
     /// --seed nor --seeds
     #[arg(long, conflicts_with_all = ["trace", "history", "report", "faults", "shorten"])]
     pub(crate) until_failure: bool,
-    /// Keep the scenario that --seed draws even if it never exercises a mechanism in --without. By default, the mixed run
-    /// then takes its place
+    /// Keep the scenario that --seed draws even if it never exercises a mechanism in --without. By default, the mixed
+    /// run then takes its place
     #[arg(long)]
     pub(crate) swarm: bool,
     /// Print the scenario that the seed draws instead of running it

@@ -17,9 +17,9 @@
 //! | Install | `install` | The identities and key policies in the running cluster |
 //!
 //! Evaluation relies on `functions` and `interpolation` for intrinsic functions, and on `references`, `parameters` and
-//! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values of
-//! `--seed-parameter`. `missing` lists the values that stay unknown. `report` collects a summary for the user, and the
-//! `catalog`, which describes the loaded stacks to other code.
+//! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values
+//! of `--seed-parameter`. `missing` lists the values that stay unknown. `report` collects a summary for the user, and
+//! the `catalog`, which describes the loaded stacks to other code.
 //!
 //! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
 //! the resources of the first.

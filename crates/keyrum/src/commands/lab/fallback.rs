@@ -1,8 +1,8 @@
 //! Chooses the run for `keyrum lab sim --seed N --without MECHANISM`.
 //!
 //! The scenario that one seed draws is short, and may give the mechanism no occasion to act. Such a run says nothing
-//! about the mechanism, so the seed's mixed run takes its place. A series keeps its drawn scenarios, because other seeds
-//! exercise what one misses.
+//! about the mechanism, so the seed's mixed run takes its place. A series keeps its drawn scenarios, because other
+//! seeds exercise what one misses.
 //!
 //! Only a simulation can show whether a mechanism acts. That trial runs in a child process, because a process is
 //! deterministic only in its first simulation, and because it must leave no trace or report.

@@ -39,7 +39,8 @@ impl Catalog {
     }
 }
 
-/// The name, Region and account of a *root stack*, which is CloudFormation's term for one that is not nested in another.
+/// The name, Region and account of a *root stack*, which is CloudFormation's term for one that is not nested in
+/// another.
 pub(super) type RootStack = (String, Region, AccountId);
 
 /// A stack, with the resources that Keyrum loads.

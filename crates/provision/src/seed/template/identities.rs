@@ -160,8 +160,9 @@ impl Translation<'_> {
         }
     }
 
-    /// Makes a managed policy that `item` refers to available, and returns its ARN. It must be an AWS managed policy, one
-    /// that a template defines, or one whose document the user supplies with `--seed-parameter`, which is then added.
+    /// Makes a managed policy that `item` refers to available, and returns its ARN. It must be an AWS managed policy,
+    /// one that a template defines, or one whose document the user supplies with `--seed-parameter`, which is then
+    /// added.
     fn use_managed_policy(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
         let target = &item.scope.stack.target;
         let arn = node.text()?.to_owned();
@@ -328,7 +329,8 @@ impl Translation<'_> {
             let of_group = &self.holders[group];
             all.iam.attached.extend(of_group.iam.attached.iter().cloned());
             for (name, document) in &of_group.inline {
-                // Count each copy toward the size limit. Cut its name, because IAM limits the length of a policy's name.
+                // Count each copy toward the size limit. Cut its name, because IAM limits the length of a policy's
+                // name.
                 item.scope.charge(&item.properties.at, document.policy.text().len())?;
                 all.inline.insert(format!("{}@{name:.63}", group.name), document.clone());
             }

@@ -445,8 +445,8 @@ impl<'a> Installation<'a> {
 
         self.report_created_resources();
 
-        // The entries from `begin` also list the tags and policies of earlier templates. An update has removed those, so
-        // replace the entries with those of today's templates.
+        // The entries from `begin` also list the tags and policies of earlier templates. An update has removed those,
+        // so replace the entries with those of today's templates.
         if self.update {
             for resource in self.wanted.iter() {
                 self.recorded.insert(resource.clone());

@@ -6,10 +6,11 @@
 //! 2. The one that the user has *supplied* with `--seed-parameter`.
 //! 3. Its `Default`.
 //!
-//! For a Parameter Store type, such as `AWS::SSM::Parameter::Value<String>`, the parent or the default gives only a path.
-//! A supplied value comes first, and then the one that a loaded stack stores under that path.
+//! For a Parameter Store type, such as `AWS::SSM::Parameter::Value<String>`, the parent or the default gives only a
+//! path. A supplied value comes first, and then the one that a loaded stack stores under that path.
 //!
-//! A [`Scope`] is the evaluator of one stack. A [`Node`] is a value in a template, and `at` is the line of the reference.
+//! A [`Scope`] is the evaluator of one stack. A [`Node`] is a value in a template, and `at` is the line of the
+//! reference.
 
 use super::functions::Scope;
 use super::node::{Node, Position, Result, Value};

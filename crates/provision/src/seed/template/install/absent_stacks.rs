@@ -5,8 +5,9 @@
 //! policy seems to have been removed, and `--update-stacks` would delete it. `install` calls [`protect`], which rejects
 //! that update.
 //!
-//! The record shows this through a role's `Provenance`: its *parts*, such as `inline policy audit`, and its *companions*,
-//! the stacks that were loaded with it. An update removes none of its policies while a companion is absent.
+//! The record shows this through a role's `Provenance`: its *parts*, such as `inline policy audit`, and its
+//! *companions*, the stacks that were loaded with it. An update removes none of its policies while a companion is
+//! absent.
 
 use keyrum_state::{StackResource, Stacks};
 

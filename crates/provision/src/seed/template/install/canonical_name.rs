@@ -1,8 +1,8 @@
 //! Recognizes a template's resource in the cluster, although its ARN may have changed.
 //!
-//! An *identity*, which here is a role, user or managed policy, stays the same if its partition, its path or the case of
-//! its name changes. Its *canonical name* omits these: `arn:aws:iam::111122223333:role/team/App` has the canonical name
-//! `111122223333:role/app`. The canonical name of a key or an alias is its ARN.
+//! An *identity*, which here is a role, user or managed policy, stays the same if its partition, its path or the case
+//! of its name changes. Its *canonical name* omits these: `arn:aws:iam::111122223333:role/team/App` has the canonical
+//! name `111122223333:role/app`. The canonical name of a key or an alias is its ARN.
 
 use keyrum_state::Identity;
 

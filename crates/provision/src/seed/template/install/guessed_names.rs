@@ -1,8 +1,8 @@
 //! Keeps a CloudFormation template from silently getting the wrong keys when Keyrum has to guess the name of its stack.
 //!
 //! A key's ID is a hash of its stack's name and its logical ID, so the name decides which keys a template gets. If
-//! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path. If
-//! that stack exists, the file *takes it over*. `install` calls [`check`] for each guess before it changes anything.
+//! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path.
+//! If that stack exists, the file *takes it over*. `install` calls [`check`] for each guess before it changes anything.
 //!
 //! The rule: a takeover causes a warning. It is rejected only if the stack's earlier file is recorded, and the contents
 //! show that the new file belongs to another service, which would then share a key.
@@ -11,8 +11,8 @@
 //! `builds/42/template.yaml` with the same alias takes over the key. A `billing/template.yaml` that has `Key` with
 //! `alias/billing` instead is rejected.
 //!
-//! A warning suffices because a takeover removes nothing. `--update-stacks` would, so it needs the stack's name from the
-//! user before it removes a resource.
+//! A warning suffices because a takeover removes nothing. `--update-stacks` would, so it needs the stack's name from
+//! the user before it removes a resource.
 
 use std::collections::{BTreeMap, BTreeSet};
 

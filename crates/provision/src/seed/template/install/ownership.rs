@@ -1,8 +1,8 @@
 //! Works out which resources belong to which *stack*, that is, to which loaded CloudFormation template.
 //!
 //! The inputs are today's templates and the *record* that an earlier launch stored in every Region. The result is the
-//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy. An entry includes
-//! the resource's [`Provenance`], such as its *parts*: the tags and policies that a template has set.
+//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy. An entry
+//! includes the resource's [`Provenance`], such as its *parts*: the tags and policies that a template has set.
 //!
 //! Suppose that an edit removes a key's tag `team`, and a role. [`template_entries`] then has neither. [`new_record`]
 //! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update*

@@ -6,8 +6,8 @@
 //! exists. `install` therefore calls [`check`] before an update changes anything. A *holder* of a policy is an identity
 //! that has it attached, or as its permissions boundary.
 //!
-//! `recorded` has an *entry* for each resource that a template has created. An entry `is_leftover` if no template defines
-//! the resource any more.
+//! `recorded` has an *entry* for each resource that a template has created. An entry `is_leftover` if no template
+//! defines the resource any more.
 
 use keyrum_state::{IamSettings, Identity, Stacks};
 

@@ -1,10 +1,12 @@
 //! Remembers what templates have set on a resource, so that `--update-stacks` removes nothing else.
 //!
-//! A resource's *parts* are its tags and policies, with names such as `tag team` and `inline policy audit`. If a template
-//! once set the tag `team` and no longer does, an update removes it. A tag that was added through the API stays.
+//! A resource's *parts* are its tags and policies, with names such as `tag team` and `inline policy audit`. If a
+//! template once set the tag `team` and no longer does, an update removes it. A tag that was added through the API
+//! stays.
 //!
-//! Any stack of an account can give a policy to one of its roles or users. Their *companions* are therefore recorded too:
-//! the stacks that were loaded with them. `absent_stacks` lets no update remove a policy while a companion is absent.
+//! Any stack of an account can give a policy to one of its roles or users. Their *companions* are therefore recorded
+//! too: the stacks that were loaded with them. `absent_stacks` lets no update remove a policy while a companion is
+//! absent.
 
 use std::collections::BTreeSet;
 
