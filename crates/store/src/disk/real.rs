@@ -1,5 +1,7 @@
 //! Implements the disk interface on the host's file system.
 
+mod background_close;
+
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -13,6 +15,7 @@ use crate::error::IoContext;
 use crate::journal::{HISTORY, LOG};
 use crate::sled_db::SledDatabase;
 use crate::{StoreError, snapshot};
+use background_close::BackgroundClose;
 
 const LOCK: &str = "lock";
 /// The directory of the sled database in which older releases kept their data (directory format 2).
@@ -153,7 +156,10 @@ impl StoreDir for RealDir {
             .create(if_missing == IfMissing::Create)
             .truncate(false)
             .open(self.path.join(name))?;
-        Ok(Box::new(RealFile { file, dir: self.path.clone(), identity: OnceLock::new() }))
+
+        let is_snapshot_reader = if_missing == IfMissing::Fail && name.starts_with(snapshot::SUBDIR);
+        let _background_close = is_snapshot_reader.then(|| BackgroundClose::of(&file));
+        Ok(Box::new(RealFile { file, _background_close, dir: self.path.clone(), identity: OnceLock::new() }))
     }
 
     fn exists(&self, name: &str) -> io::Result<bool> {
@@ -224,6 +230,8 @@ fn read_identity(path: &Path) -> io::Result<Identity> {
 
 struct RealFile {
     file: File,
+    /// Declared after `file`, so that it is dropped later.
+    _background_close: Option<BackgroundClose>,
     /// The store's directory.
     dir: Arc<Path>,
     /// Set on first use, because some network file systems change it when the file gets its final name.
