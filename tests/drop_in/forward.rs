@@ -72,6 +72,17 @@ async fn other_services_are_streamed_unchanged() {
     assert_eq!(health.unwrap().json()["services"], services);
 }
 
+/// Catches the path of a role URL that reaches the upstream, which would take it for a bucket's name.
+#[tokio::test]
+async fn the_upstream_does_not_see_a_role_url() {
+    let (dev, mut listener) = start_with_upstream().await;
+    let mut client = connect(&dev).await;
+    let rest = "/bucket/object?a=b HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    send(&mut client, &format!("GET /_keyrum/role/000000000000.app.keyrum{rest}")).await;
+    let (mut upstream, _) = listener.accept().await.unwrap();
+    assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, format!("GET {rest}"));
+}
+
 /// Catches a connection to the upstream that outlives its client, before or during the response.
 #[tokio::test]
 async fn an_abandoned_request_is_closed_upstream() {

@@ -239,7 +239,99 @@ async fn only_a_lasting_session_survives_a_reset() {
     assert_eq!(create_key(&lasting).await, "ok");
 }
 
-/// Catches a token or a header that gives access where strangers are kept out, at the endpoint or at a node's own port.
+/// The path of the URL at which the root user is the role `function`.
+const ROLE_PATH: &str = "/_keyrum/role/000000000000.function.keyrum";
+
+/// Returns the last part of the caller's ARN at a path of an endpoint, or the error.
+async fn caller_at(url: &str, path: &str, credentials: Option<&Credentials>) -> String {
+    let mut request = RawRequest { path: path.to_owned(), ..RawRequest::sts("Action=GetCallerIdentity") };
+    if let Some(credentials) = credentials {
+        request = request.signed_with(credentials, (url, DEFAULT_REGION, "sts"));
+    }
+    let response = request.send(url).await.unwrap();
+    match elements(&response.text(), "Arn")[..] {
+        [arn] => arn.rsplit(':').next().unwrap().to_owned(),
+        _ => outcome(&response),
+    }
+}
+
+/// Catches a caller that stays root at a role URL, a user or session that loses its identity there, a selection that
+/// reaches the plain endpoint, and a call record that hides it. `keyrum dev` and `keyrum cluster up` have different
+/// endpoints.
+#[tokio::test]
+async fn a_role_url_replaces_only_the_root_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let extra_config = format!("identities = {:?}", write_file(&dir, "identities.toml", IDENTITIES));
+    let cluster = Cluster::up(&ClusterSpec { test_clock: true, extra_config, ..ClusterSpec::one_region(1) }).await;
+    let dev = cluster_with_roles().await;
+    let function = "assumed-role/function/keyrum";
+    let made_up = Credentials::new("test", "test", None, None, "tests");
+    let other_account = Credentials::new("111122223333", "test", None, None, "tests");
+
+    for url in [&dev.ready.endpoint, cluster.endpoint()] {
+        let start = async |form: &str| credentials_in(&RawRequest::sts(form).send(url).await.unwrap().text());
+        let session = start("Action=KeyrumCreateSession&Role=function&RoleSessionName=own").await;
+        let root_session = start("Action=GetSessionToken").await;
+        for (path, credentials, expected) in [
+            (ROLE_PATH, None, function),
+            (ROLE_PATH, Some(&made_up), function),
+            (&format!("{ROLE_PATH}/"), Some(&other_account), function),
+            (ROLE_PATH, Some(&ada()), "user/ada"),
+            (ROLE_PATH, Some(&session), "assumed-role/function/own"),
+            (ROLE_PATH, Some(&root_session), "root"),
+            ("/", Some(&made_up), "root"),
+            (&ROLE_PATH.replace("function", "typo"), Some(&made_up), "InvalidClientTokenId"),
+            (&ROLE_PATH.replace("function", "pipeline"), Some(&made_up), "InvalidClientTokenId"),
+            ("/_keyrum/role/function", Some(&made_up), "ValidationError"),
+        ] {
+            assert_eq!(caller_at(url, path, credentials).await, expected, "{url}{path} {credentials:?}");
+        }
+
+        for (request, expected) in [
+            (RawRequest::kms("CreateKey", "{}"), "AccessDeniedException"),
+            (RawRequest::sts("Version=2010-05-08&Action=ListRoles"), "AccessDenied"),
+            (RawRequest::sts(format!("Action={}", web_identity_form(json!({})))), "ok"),
+        ] {
+            let request = RawRequest { path: ROLE_PATH.to_owned(), ..request };
+            assert_eq!(outcome(&request.send(url).await.unwrap()), expected, "{url} {request:?}");
+        }
+
+        // The control API is served below the role's path too.
+        let calls = RawRequest { path: format!("{ROLE_PATH}/_keyrum/calls"), ..RawRequest::keyrum_route("GET", "") };
+        let decision = &calls.send(url).await.unwrap().json()["calls"][0]["decision"];
+        assert!(decision["principal"].as_str().unwrap().ends_with(function), "{decision}");
+        assert_eq!(decision["role_from_url"], true);
+    }
+}
+
+/// Catches a role URL that falls back to the root user after a reset, that stays broken once the role is back, or that
+/// loses the source ARN or the Region for which the trust policy is evaluated.
+#[tokio::test]
+async fn a_role_url_follows_its_role_across_resets() {
+    let dev = small_cluster(&[]).await;
+    let source = "arn:aws:lambda:us-east-1:000000000000:function:a_b";
+    let condition = json!({ "StringEquals": { "aws:SourceArn": source, "aws:RequestedRegion": DEFAULT_REGION } });
+    let trust = json!({ "Statement": { "Effect": "Allow", "Principal": { "Service": "lambda.amazonaws.com" },
+        "Action": "sts:AssumeRole", "Condition": condition } });
+    let create_role = format!("CreateRole&RoleName=a.b@c&Path=/apps/&AssumeRolePolicyDocument={trust}");
+    iam(&dev, &create_role).await;
+
+    let url = &dev.ready.endpoint;
+    let (_, printed) =
+        run_keyrum(&["identity", "create-session", "a.b@c", "--json", "--source-arn", source, "--endpoint", url]);
+    let path = serde_json::from_str::<Value>(&printed).unwrap()["EndpointPath"].as_str().unwrap().to_owned();
+    // The role has no permissions, unlike the root user. The Region starts on first use.
+    let request = RawRequest { path, ..RawRequest::kms("CreateKey", "{}") }.with_dummy_signature("test", "eu-west-3");
+    let create_key = async || outcome(&request.send(url).await.unwrap());
+
+    assert_eq!(create_key().await, "AccessDeniedException");
+    control(&dev, "POST", "reset", json!({})).await;
+    assert_eq!(create_key().await, "UnrecognizedClientException");
+    iam(&dev, &create_role).await;
+    assert_eq!(create_key().await, "AccessDeniedException");
+}
+
+/// Catches a token, a header or a role URL that gives access where strangers are kept out, at the endpoint or at a node's own port.
 #[tokio::test]
 async fn declared_credentials_turn_the_test_facilities_off() {
     let dir = tempfile::tempdir().unwrap();
@@ -257,6 +349,7 @@ async fn declared_credentials_turn_the_test_facilities_off() {
             ("kms", kms("x-keyrum-via-service", "s3"), "ValidationException"),
             ("kms", kms("x-keyrum-service-principal", "sns.amazonaws.com"), "ValidationException"),
             ("kms", kms("x-keyrum-source-arn", "arn:aws:s3:::bucket"), "ValidationException"),
+            ("kms", RawRequest { path: ROLE_PATH.to_owned(), ..kms("x-other", "s3") }, "ValidationException"),
             ("sts", sts("KeyrumCreateSession&Role=function"), "ValidationError"),
             ("sts", sts(&web_identity_form(json!({}))), "InvalidIdentityToken"),
         ] {

@@ -6,6 +6,7 @@ use hyper::Method;
 use hyper::body::Bytes;
 use keyrum_server::sigv4::iso_date;
 use keyrum_server::sts::{CREATE_SESSION, percent_encode};
+use keyrum_server::{SelectedRole, role_url};
 use serde_json::{Value, json};
 
 use crate::api_client::EndpointUrl;
@@ -40,6 +41,8 @@ pub struct RoleSession {
     pub token: String,
     /// When the session expires, in ISO 8601 format.
     pub expires: String,
+    /// The path that makes an endpoint's URL the role URL for this role.
+    pub endpoint_path: String,
 }
 
 impl SessionRequest {
@@ -67,7 +70,8 @@ impl SessionRequest {
         let response = response.map_err(|error| failed(&error.to_string()))?;
 
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        RoleSession::from_result(&body["AssumeRoleResponse"]["AssumeRoleResult"]).ok_or_else(|| {
+        let result = &body["AssumeRoleResponse"]["AssumeRoleResult"];
+        RoleSession::from_result(result, self.source_arn.clone()).ok_or_else(|| {
             match (body["Error"]["Code"].as_str(), body["Error"]["Message"].as_str()) {
                 (Some("MissingAuthenticationToken"), _) => failed(
                     "the cluster requires declared credentials; call AssumeRole as a principal that the role trusts",
@@ -83,11 +87,19 @@ impl SessionRequest {
 }
 
 impl RoleSession {
-    fn from_result(result: &Value) -> Option<Self> {
+    fn from_result(result: &Value, source_arn: Option<String>) -> Option<Self> {
         let credentials = &result["Credentials"];
         let text = |value: &Value| value.as_str().map(str::to_owned);
+
+        // The ARN is `arn:PARTITION:sts::ACCOUNT:assumed-role/NAME/SESSION`.
+        let arn = text(&result["AssumedRoleUser"]["Arn"])?;
+        let mut names = arn.rsplit('/').map(str::to_owned);
+        let (session_name, name) = (names.next()?, names.next()?);
+        let role = SelectedRole { account: arn.split(':').nth(4)?.parse().ok()?, name, session_name, source_arn };
+
         Some(Self {
-            arn: text(&result["AssumedRoleUser"]["Arn"])?,
+            arn,
+            endpoint_path: role_url::path_of(&role),
             access_key: text(&credentials["AccessKeyId"])?,
             secret: text(&credentials["SecretAccessKey"])?,
             token: text(&credentials["SessionToken"])?,
@@ -95,7 +107,7 @@ impl RoleSession {
         })
     }
 
-    /// Returns the session as the AWS CLI prints the response of AssumeRole.
+    /// Returns the session as the AWS CLI prints the response of AssumeRole, with the path of the role URL.
     pub fn to_json(&self) -> Value {
         let credentials = json!({
             "AccessKeyId": self.access_key,
@@ -103,6 +115,6 @@ impl RoleSession {
             "SessionToken": self.token,
             "Expiration": self.expires,
         });
-        json!({ "Credentials": credentials, "AssumedRoleUser": { "Arn": self.arn } })
+        json!({ "Credentials": credentials, "AssumedRoleUser": { "Arn": self.arn }, "EndpointPath": self.endpoint_path })
     }
 }

@@ -9,6 +9,7 @@ use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::{EventStream, IncomingRequest, error_response};
 use keyrum_server::metrics::{self, RequestTimer};
 use keyrum_server::paths::LOCALSTACK_RESET;
+use keyrum_server::role_url::route_path;
 
 use crate::api_faults::ApiFaults;
 use crate::console::{self, ConsoleHandler, ConsoleOutcome};
@@ -74,7 +75,7 @@ impl<B: Executor> FrontEnd<B> {
     }
 
     async fn respond_to_control(&self, path: String, request: IncomingRequest) -> HttpResponse {
-        let is_localstack_reset = request.parts.uri.path() == LOCALSTACK_RESET;
+        let is_localstack_reset = route_path(&request.parts.uri) == LOCALSTACK_RESET;
         let response = hooks::control(self.control.as_ref(), path, request).await;
         if is_localstack_reset {
             return self.executor.follow_localstack_reset(response).await;

@@ -12,6 +12,7 @@ use keyrum_runtime::BoxFuture;
 use keyrum_server::ApiError;
 use keyrum_server::http::{IncomingRequest, build_response, error_response};
 use keyrum_server::paths::LOCALSTACK_RESET;
+use keyrum_server::role_url::route_path;
 use serde::Serialize as _;
 use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
@@ -83,7 +84,7 @@ pub(crate) async fn control(
     let Some(api) = api.cloned() else {
         return error_response(&not_served_on_this_port());
     };
-    let is_localstack = request.parts.uri.path() == LOCALSTACK_RESET;
+    let is_localstack = route_path(&request.parts.uri) == LOCALSTACK_RESET;
     let path = match request.parts.uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path,

@@ -20,7 +20,8 @@ use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use keyrum_server::protocol::validate;
 use keyrum_server::service_call::{self, ServiceCall};
 use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim, Verifier};
-use keyrum_server::{ApiError, ApiRequest, ApiService, RequestFeed};
+use keyrum_server::sts::StsAction;
+use keyrum_server::{ApiAction, ApiError, ApiRequest, ApiService, RequestFeed, role_url};
 use keyrum_service::{AuditTrace, RequestContext};
 use keyrum_state::Caller;
 use keyrum_types::{AccountId, Region};
@@ -113,6 +114,13 @@ impl Endpoint {
     }
 }
 
+/// The result of authenticating a request.
+struct Authenticated {
+    context: RequestContext,
+    /// Whether a role URL has replaced the root user with its role.
+    role_from_url: bool,
+}
+
 impl LocalNodes {
     /// Authenticates and validates a request without executing it, and returns the names of its keys and caller.
     async fn resolve_names(&self, request: &ApiRequest<'_>) -> Result<KeyAndCallerNames, ApiError> {
@@ -121,7 +129,7 @@ impl LocalNodes {
             ApiService::Kms | ApiService::Sts => self.choose_node(request, any_node).await?,
             ApiService::Iam => self.first_region_node().await?,
         };
-        let context = self.authenticate(request, &chosen, ReadMode::Local).await?;
+        let context = self.authenticate(request, &chosen, ReadMode::Local).await?.context;
         let Some(operation) = request.kms_operation() else {
             return Ok(KeyAndCallerNames::of_caller(&context.caller));
         };
@@ -161,8 +169,10 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
         chosen: &ChosenNode,
         mode: ReadMode,
-    ) -> Result<RequestContext, ApiError> {
+    ) -> Result<Authenticated, ApiError> {
         let claim = request.checked_claim()?;
+        // The holder of a web identity token presents no credentials that a role could replace.
+        let has_caller = request.action != Some(ApiAction::Sts(StsAction::AssumeRoleWithWebIdentity));
         let request = request.http;
         let headers = &request.parts.headers;
 
@@ -172,6 +182,11 @@ impl LocalNodes {
         }
 
         let accepted = self.settings.credentials;
+        let selection = role_url::selection(&request.parts.uri);
+        if selection.is_some() && accepted == AcceptedCredentials::Declared {
+            return Err(role_url::not_allowed());
+        }
+
         let signer = self.verifier.identify(request, claim, accepted, chosen.node.credentials());
         let mut caller = match signer.await? {
             Some(signer) => signer,
@@ -196,6 +211,12 @@ impl LocalNodes {
         };
 
         add_request_details(&mut caller, request, claim);
+        let selection = selection.filter(|_| has_caller && role_url::replaces(&caller));
+        if let Some(selection) = selection {
+            caller = Box::pin(role_url::caller(selection, &caller, chosen.node.credentials())).await?;
+            add_request_details(&mut caller, request, claim);
+        }
+
         if let Some(call) = ServiceCall::from_headers(headers) {
             caller = match accepted {
                 AcceptedCredentials::Any => call.apply_to(caller, &chosen.region).map_err(ApiError::validation)?,
@@ -206,13 +227,14 @@ impl LocalNodes {
         // An injected lag makes the node serve stale reads, unless the client chose the read mode itself.
         let is_lagging = chosen.node.is_lagging()
             && (!headers.contains_key(CONSISTENCY_HEADER) || headers.contains_key(CONSISTENCY_IS_DEFAULT_HEADER));
-        Ok(RequestContext {
+        let context = RequestContext {
             caller,
             mode: if is_lagging { ReadMode::Eventual } else { mode },
             request_id: request.id.bytes(),
             trace: AuditTrace::default(),
             dry_run: false,
-        })
+        };
+        Ok(Authenticated { context, role_from_url: selection.is_some() })
     }
 }
 

@@ -1,12 +1,14 @@
 //! Determines a request's route from its method, path and headers, without reading the body.
 //!
-//! A KMS request may have any path, which matters only for its signature.
+//! A KMS request may have any path, which matters only for its signature. Below a [role URL](keyrum_server::role_url),
+//! the rest of the path determines the route.
 
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, header};
 use keyrum_server::http::IncomingRequest;
 use keyrum_server::paths::{LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH, READINESS_PATH};
+use keyrum_server::role_url::route_path;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiError, ApiRequest, iam};
 use keyrum_types::Operation;
@@ -73,7 +75,7 @@ impl LocalStackRoute {
 impl Route {
     /// Returns a request's route, or the error for a request that matches none.
     pub(crate) fn from_request(parts: &Parts) -> Result<Self, ApiError> {
-        match (parts.uri.path(), &parts.method) {
+        match (route_path(&parts.uri), &parts.method) {
             (READINESS_PATH, &Method::GET) => return Ok(Self::Health),
             (LIVENESS_PATH, &Method::GET) => return Ok(Self::Liveness),
             (METRICS_PATH, &Method::GET | &Method::HEAD) => return Ok(Self::Metrics),

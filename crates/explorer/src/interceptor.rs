@@ -31,6 +31,7 @@ use keyrum_server::decision::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
 use keyrum_server::http::client::exchange;
 use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, cancellable};
 use keyrum_server::metrics::error_of;
+use keyrum_server::role_url::route_path;
 use keyrum_server::{ApiAction, ApiRequest, ApiService, sts};
 use keyrum_types::Operation;
 use ring::digest::{SHA256, digest};
@@ -482,7 +483,7 @@ impl Interceptor {
     /// Handles any request that cannot get a fault, such as one under `/_keyrum/`. Unless its match arm returns, the
     /// request is then forwarded to the cluster.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
-        let path = request.parts.uri.path();
+        let path = route_path(&request.parts.uri);
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
         match (request.parts.method.as_str(), path) {
             // The command reads the call log, for example to count its calls.

@@ -42,6 +42,7 @@ use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::ApiAction;
 use keyrum_server::http::{Handler, IncomingRequest, Options, Server};
 use keyrum_server::paths::LOCALSTACK_RESET;
+use keyrum_server::role_url::route_path;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -174,7 +175,7 @@ struct CurrentRun {
 impl Handler for CurrentRun {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         let run = lock(&self.handler).clone();
-        let is_reset = request.parts.uri.path() == LOCALSTACK_RESET;
+        let is_reset = route_path(&request.parts.uri) == LOCALSTACK_RESET;
         Box::pin(async move {
             match run {
                 // The cluster would pass a reset on to the upstream emulator, but never sees this one: `wait` restores

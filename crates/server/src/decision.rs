@@ -46,6 +46,9 @@ pub struct CallDecision {
     /// Whether session policies limited the caller.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_session_policy: bool,
+    /// Whether the credentials were a root user's, and a [role URL](crate::role_url) made the caller its role.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub role_from_url: bool,
     /// Why access was denied.
     pub denial: Option<Denial>,
     /// The record as lines of text, so that every tool words it alike. Only the call log fills it.
@@ -80,6 +83,8 @@ pub struct CallFacts {
     pub key: Option<KeyRef>,
     pub(crate) destination_key: Option<KeyRef>,
     view: Option<UsedView>,
+    /// Whether a role URL has determined the caller.
+    pub role_from_url: bool,
 }
 
 impl CallFacts {
@@ -96,7 +101,7 @@ impl CallFacts {
             let named = || resolve(&key_identifier(body).filter(|name| !name.contains("alias/"))?);
             key = trace.written_key().or_else(named).or(key);
         }
-        Self { key, destination_key: trace.authorization.destination_key, view }
+        Self { key, destination_key: trace.authorization.destination_key, view, role_from_url: false }
     }
 
     pub(crate) fn read_mode(&self) -> Option<ReadMode> {
@@ -123,6 +128,7 @@ impl CallFacts {
             read_mode: self.read_mode(),
             lag: self.is_lagging(),
             has_session_policy: !caller.details.session_policies.is_empty(),
+            role_from_url: self.role_from_url,
             denial,
             summary: Vec::new(),
         }
@@ -134,6 +140,9 @@ impl CallDecision {
     pub fn with_summary(mut self) -> Self {
         let id = |arn: &String| arn.rsplit('/').next().unwrap_or_default().to_owned();
         let mut line = format!("as {}", self.principal);
+        if self.role_from_url {
+            line += " (selected by the endpoint URL)";
+        }
         line.extend(self.via_service.iter().map(|name| format!(" through {name}")));
         line.extend(self.source_arn.iter().map(|arn| format!(" for {arn}")));
         line.extend(self.key_arn.iter().map(|arn| format!(", key {}", id(arn))));

@@ -20,6 +20,7 @@ mod operations;
 pub mod paths;
 pub mod protocol;
 mod request_feed;
+pub mod role_url;
 pub mod service_call;
 pub mod sigv4;
 pub mod sts;
@@ -31,6 +32,7 @@ pub use admin::{
 pub use api_request::{ApiAction, ApiRequest, ApiService};
 pub use backend::Backend;
 pub use http::secret_token::SecretToken;
+pub use keyrum_service::SelectedRole;
 pub use metrics::{DiskMetrics, NodeMetrics, NodeMetricsSource, RequestMetrics, RequestTotals, SyncHistogram};
 pub use operations::write_metadata as write_key_metadata;
 pub use protocol::error::{ApiError, kms_error_names};

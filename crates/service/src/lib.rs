@@ -87,7 +87,7 @@ pub use operations::rotation::{
 };
 pub use operations::signing::{SignInput, SignOutput, VerifyInput, VerifyOutput};
 pub use operations::sts::{
-    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
+    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, SelectedRole, StsError, TemporaryCredentials,
     WebIdentityClaims, is_unverified_token,
 };
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};

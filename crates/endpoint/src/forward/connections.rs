@@ -19,6 +19,7 @@ use hyper::{Request, Response, StatusCode, Version};
 use keyrum_runtime::{BoxFuture, IdleConnections, Network, descriptors, spawn};
 use keyrum_server::http::client::{self, ClientError};
 use keyrum_server::http::{RelayedBody, RequestBody};
+use keyrum_server::role_url;
 use keyrum_server::sigv4::SignatureClaim;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -184,7 +185,8 @@ impl Connections {
     }
 }
 
-/// Returns a request's head for an HTTP/1.1 connection. Everything that its signature may cover stays.
+/// Returns a request's head for an HTTP/1.1 connection. Everything that its signature may cover stays, except for the
+/// path of a role URL, which means nothing to the upstream.
 fn for_http1(mut parts: Parts) -> Parts {
     let mut headers = parts.headers.clone();
     let claim = SignatureClaim::parse(&parts).ok().flatten();
@@ -194,7 +196,9 @@ fn for_http1(mut parts: Parts) -> Parts {
     if let Some(Ok(host)) = parts.uri.authority().map(|host| host.as_str().parse()) {
         headers.entry(header::HOST).or_insert(host);
     }
-    if let Some(target) = parts.uri.path_and_query() {
+    if let Some(target) = role_url::plain_target(&parts.uri) {
+        parts.uri = target;
+    } else if let Some(target) = parts.uri.path_and_query() {
         parts.uri = target.clone().into();
     }
     (parts.headers, parts.version) = (headers, Version::HTTP_11);

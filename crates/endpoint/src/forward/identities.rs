@@ -22,8 +22,7 @@ use keyrum_server::http::IncomingRequest;
 use keyrum_server::iam::UpstreamWrite;
 use keyrum_server::protocol::form::form_pairs;
 use keyrum_server::protocol::query_response::{account_in, member};
-use keyrum_server::sts;
-use keyrum_server::{ApiError, iam};
+use keyrum_server::{ApiError, iam, role_url, sts};
 use keyrum_types::AccountId;
 
 use super::Upstream;
@@ -190,9 +189,10 @@ impl Upstream {
         request: &IncomingRequest,
         error: &ApiError,
     ) -> Option<Response<Full<Bytes>>> {
-        // The only other callers that GetSessionToken denies have a session already.
+        // The only other callers that GetSessionToken denies have a session already, or are at a role URL.
         let is_undeclared_root = error.code == "AccessDenied"
             && !request.parts.headers.contains_key("x-amz-security-token")
+            && role_url::selection(&request.parts.uri).is_none()
             && matches!(sts::parse(&request.parts, &request.body), Ok(sts::Request::GetSessionToken(_)));
         if !is_undeclared_root {
             return None;

@@ -75,7 +75,7 @@ impl LocalNodes {
         chosen.cross_link_to_node(request.http).await?;
 
         // IAM reads the latest state. The read mode only decides whether a new caller is visible yet.
-        let context = self.authenticate(request, chosen, self.settings.consistency).await?;
+        let context = self.authenticate(request, chosen, self.settings.consistency).await?.context;
         let result = chosen.node.iam(&context, parsed).await;
 
         if let Some(audit) = &chosen.audit {

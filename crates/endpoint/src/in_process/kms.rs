@@ -16,11 +16,11 @@ use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
 use keyrum_server::{AcceptedCredentials, ApiError, ApiRequest, FeedRecorder};
-use keyrum_service::{CallTrace, RequestContext};
+use keyrum_service::CallTrace;
 use keyrum_types::{Operation, Region};
 use tokio::time::Instant;
 
-use super::{EndpointSettings, LocalNodes};
+use super::{Authenticated, EndpointSettings, LocalNodes};
 use crate::console;
 use crate::executor::{HttpResponse, Monitors};
 use crate::failover::Attempt;
@@ -45,7 +45,7 @@ impl KmsCall<'_> {
     async fn report(
         &mut self,
         chosen: &ChosenNode,
-        context: RequestContext,
+        Authenticated { context, role_from_url }: Authenticated,
         trace: CallTrace,
         error: Option<&ApiError>,
         deadline: Option<Instant>,
@@ -54,6 +54,7 @@ impl KmsCall<'_> {
         let request = self.request.http;
         let resolve = |name: &str| chosen.node.resolve_key(&context, name);
         let mut facts = CallFacts::new(operation, &request.body, &trace, resolve);
+        facts.role_from_url = role_from_url;
 
         let denied = error.filter(|error| error.code == "AccessDeniedException");
         let mut explanation = denied.map(|error| {
@@ -170,7 +171,7 @@ impl LocalNodes {
         chosen.cross_link_to_node(request).await?;
 
         // Authenticate the caller, start the audit record, and validate the input.
-        let mut context = self.authenticate(call.request, chosen, mode).await?;
+        let Authenticated { mut context, role_from_url } = self.authenticate(call.request, chosen, mode).await?;
         let client_time_left = time_left(&request.parts.headers)?;
         let audit = chosen.audit.as_ref();
         let mut audit_record = audit.map(|audit| audit.begin(operation, request)).transpose()?;
@@ -213,7 +214,8 @@ impl LocalNodes {
             None => result,
         };
         if let Some(trace) = trace {
-            call.report(chosen, context, trace, result.as_ref().err(), deadline).await;
+            let authenticated = Authenticated { context, role_from_url };
+            call.report(chosen, authenticated, trace, result.as_ref().err(), deadline).await;
         }
 
         let length = result.as_ref().map_or(0, Vec::len);

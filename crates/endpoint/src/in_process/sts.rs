@@ -92,7 +92,7 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
     ) -> Result<sts::StsResponse, ApiError> {
         chosen.cross_link_to_node(request.http).await?;
-        let mut context = self.authenticate(request, chosen, self.settings.consistency).await?;
+        let mut context = self.authenticate(request, chosen, self.settings.consistency).await?.context;
         // Creating a session is part of a test's set-up, which no lag or propagation delay may fail.
         if let Request::AssumeRole(AssumeRoleInput { applicant: Applicant::TrustedService(_), .. }) = action {
             context.mode = ReadMode::Linearizable;

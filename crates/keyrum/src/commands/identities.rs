@@ -73,7 +73,7 @@ async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
         survives_reset: args.survive_reset,
     };
     let session = request.send(&endpoint).await?;
-    let RoleSession { arn, access_key, secret, token, expires } = &session;
+    let RoleSession { arn, access_key, secret, token, expires, .. } = &session;
     let text = format!(
         "session     {arn}\naccess key  {access_key}\nsecret      {secret}\ntoken       {token}\nexpires     {expires}\n"
     );

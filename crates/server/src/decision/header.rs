@@ -69,6 +69,7 @@ impl CallFacts {
     fn short_form(&self, region: &Region, caller: &Caller) -> Option<HeaderValue> {
         let has = |key| caller.conditions.contains_key(key);
         if self.is_lagging()
+            || self.role_from_url
             || self.destination_key.is_some()
             || caller.undeclared_role().is_some()
             || !caller.details.session_policies.is_empty()
@@ -131,13 +132,14 @@ mod tests {
         callers[3].arn += "/a \u{e9}";
         callers[4].arn += "\r\n\x7f";
         for caller in &callers {
-            for (key, destination_key, view) in [
-                (None, None, None),
-                (key, None, Some(UsedView::Read(ReadMode::Lease))),
-                (key, None, Some(UsedView::Lag)),
-                (key, key, None),
+            for (key, destination_key, view, role_from_url) in [
+                (None, None, None, false),
+                (None, None, None, true),
+                (key, None, Some(UsedView::Read(ReadMode::Lease)), false),
+                (key, None, Some(UsedView::Lag), false),
+                (key, key, None, false),
             ] {
-                let facts = CallFacts { key, destination_key, view };
+                let facts = CallFacts { key, destination_key, view, role_from_url };
                 let decoded = CallDecision::decode(facts.encode(&region, caller, None).as_bytes());
                 assert_eq!(decoded, Some(facts.decision(&region, caller, None)));
             }

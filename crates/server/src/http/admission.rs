@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use crate::paths::{METRICS_PATH, is_console_path};
 use crate::protocol::error::ApiError;
+use crate::role_url::route_path;
 
 /// The maximum number of reserve slots.
 const RESERVE_MAX: usize = 32;
@@ -129,7 +130,7 @@ impl Admission {
 /// Returns whether a reserve slot serves this request. The console is excluded, because its event streams would hold a
 /// slot forever.
 pub(super) fn is_for_operators(parts: &Parts) -> bool {
-    let path = parts.uri.path();
+    let path = route_path(&parts.uri);
     let is_operator_path = path.starts_with("/_keyrum/") || path.starts_with("/_localstack/") || path == METRICS_PATH;
     is_operator_path && !is_console_path(parts)
 }

@@ -31,6 +31,7 @@ use hyper::{Method, Response, StatusCode, Uri};
 
 use crate::paths::{self, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH};
 use crate::protocol::error::ApiError;
+use crate::role_url::route_path;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -121,9 +122,10 @@ impl BrowserPolicy {
         }
 
         // The routes for operators reject all web pages. As in LocalStack, a POST to the health endpoint is a restart.
+        let path = route_path(&parts.uri);
         let mut operator_paths = OPERATOR_PATHS.into_iter();
-        let is_restart = parts.uri.path() == LOCALSTACK_HEALTH && parts.method == Method::POST;
-        if self.for_operators || is_restart || operator_paths.any(|prefix| parts.uri.path().starts_with(prefix)) {
+        let is_restart = path == LOCALSTACK_HEALTH && parts.method == Method::POST;
+        if self.for_operators || is_restart || operator_paths.any(|prefix| path.starts_with(prefix)) {
             // `none` means that the user typed the address.
             if origin.is_some() || site.is_some_and(|site| site != b"none") {
                 return Err(forbidden(format!(
@@ -134,7 +136,7 @@ impl BrowserPolicy {
 
             // Remote scrapers may use any name for this host, and can reach the port anyway. Only a page in a local
             // browser would gain access through DNS rebinding.
-            let allows_any_host = !is_loopback && parts.uri.path() == METRICS_PATH && !self.for_operators;
+            let allows_any_host = !is_loopback && path == METRICS_PATH && !self.for_operators;
             return match untrusted_host(parts) {
                 _ if allows_any_host => Ok(None),
                 None => Ok(None),

@@ -48,6 +48,7 @@ use super::{
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use crate::protocol::error::ApiError;
+use crate::role_url::route_path;
 
 /// The response header that contains the request id.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
@@ -399,7 +400,7 @@ impl Triage {
         // this server responds to it if it allows the page.
         let is_for_upstream = matches!(destination, Destination::Upstream | Destination::Application);
         let may_be_own_preflight =
-            destination == Destination::Upstream && browser::is_preflight(parts) && parts.uri.path() == "/";
+            destination == Destination::Upstream && browser::is_preflight(parts) && route_path(&parts.uri) == "/";
         // A trusted proxy has already checked the request's web origin.
         let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
             Ok(None)

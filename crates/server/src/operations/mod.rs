@@ -70,6 +70,14 @@ impl CredentialSource for Service {
     ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
         Box::pin(async move { Ok(Service::unverified_session(self, client, token).await?) })
     }
+
+    fn selected_session<'a>(
+        &'a self,
+        client: &'a Caller,
+        role: &'a keyrum_service::SelectedRole,
+    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
+        Box::pin(async move { Ok(Service::selected_session(self, client, role).await?) })
+    }
 }
 
 impl From<keyrum_service::Credentials> for ResolvedAccessKey {

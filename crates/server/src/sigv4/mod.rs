@@ -49,7 +49,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{Secret, is_unverified_token, undeclared_role_of};
+use keyrum_service::{Secret, SelectedRole, is_unverified_token, undeclared_role_of};
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
     CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign, unhex,
@@ -113,6 +113,15 @@ pub trait CredentialSource: Send + Sync {
         &'a self,
         _client: &'a Caller,
         _token: &'a str,
+    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
+        Box::pin(std::future::ready(Err(CredentialError::Unknown)))
+    }
+
+    /// Returns the session that takes the place of `client` at a [role URL](crate::role_url).
+    fn selected_session<'a>(
+        &'a self,
+        _client: &'a Caller,
+        _role: &'a SelectedRole,
     ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
         Box::pin(std::future::ready(Err(CredentialError::Unknown)))
     }

@@ -28,7 +28,7 @@ mod lasting;
 mod options;
 mod trust;
 
-pub use lasting::is_unverified_token;
+pub use lasting::{SelectedRole, is_unverified_token};
 pub use trust::{Applicant, WebIdentityClaims};
 
 /// The minimum session duration, in seconds.

@@ -4,12 +4,14 @@
 //! parameters of `KeyrumCreateSession`, and each request finds the role by its ARN and evaluates the trust policy
 //! again. The token needs no protection: only an endpoint that lets anyone call that action accepts it. Without the
 //! role, a request is rejected, and never falls back to the root user.
+//!
+//! A [`SelectedRole`] is such a session without a token: each request names the role in its URL.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, State};
-use keyrum_types::{Region, UnixMillis, record};
+use keyrum_types::{AccountId, Region, UnixMillis, record};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -18,6 +20,19 @@ use crate::identities::{CredentialError, Session, SessionOptions, caller_of_sess
 use crate::{Service, ServiceError};
 
 const PREFIX: &str = "Lasting";
+
+/// The role that an endpoint URL selects, with the parameters of `KeyrumCreateSession`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SelectedRole {
+    /// The role's account.
+    pub account: AccountId,
+    /// The role's name, without its path.
+    pub name: String,
+    /// The session's name.
+    pub session_name: String,
+    /// The resource that runs as the role, for a trust policy that tests `aws:SourceArn`.
+    pub source_arn: Option<String>,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Token {
@@ -92,7 +107,37 @@ impl Service {
         if self.inner.world.clock.now() >= token.expires {
             return Err(CredentialError::Expired);
         }
+        self.lasting_session(client, &token).await
+    }
 
+    /// Returns the session of a selected role that takes the place of `client` for one request.
+    pub async fn selected_session(&self, client: &Caller, role: &SelectedRole) -> Result<Caller, CredentialError> {
+        // Only the role itself has its path. It may have just been created.
+        let arn_in = |state: &State| Some(state.role(role.account, &role.name)?.arn(self.region().partition()));
+        let known = arn_in(&self.inner.group.state());
+        let role_arn = match known {
+            Some(arn) => arn,
+            None => {
+                let latest = self.inner.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+                arn_in(&latest).ok_or(CredentialError::Unknown)?
+            }
+        };
+
+        let now = self.inner.world.clock.now();
+        let token = Token {
+            access_key: client.details.access_key.clone(),
+            role_arn,
+            source_arn: role.source_arn.clone(),
+            session_name: Some(role.session_name.clone()),
+            issued: now,
+            expires: now,
+            // The test packages request their sessions there, so the trust policy gives the same result for both.
+            region: self.identities().identity_home(),
+        };
+        self.lasting_session(client, &token).await
+    }
+
+    async fn lasting_session(&self, client: &Caller, token: &Token) -> Result<Caller, CredentialError> {
         // Like any other session, this one is valid in all Regions of the cluster, whatever their partition.
         let (from, to) = (token.region.partition(), self.region().partition());
         let input = AssumeRoleInput {
