@@ -77,7 +77,7 @@ export class Cluster {
      */
     createSession(role: string, sourceArn?: string): Promise<Session>;
     /**
-     * Returns `environment` with the credentials of a new session of a role. See `createSession`.
+     * Returns `environment` with a new session of a role, and with that role's URL. See `createSession`.
      * @param {string} role
      * @param {string} [sourceArn]
      * @returns {Promise<Record<string, string>>}

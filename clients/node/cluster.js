@@ -14,10 +14,11 @@ const { assertFailover } = require('./failover.js');
 const { auditDirectory, extractRole } = require('./flags.js');
 const { findProgram } = require('./program.js');
 const { report } = require('./report.js');
+const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
 const { RunningTests } = require('./running-tests.js');
 const { createScope, runScope } = require('./scope.js');
-const { addHeaders, patchSdk } = require('./sdk.js');
+const { addHeaders, patchSdk, preloadSdk } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
 const { PendingWarnings } = require('./warnings.js');
 
@@ -84,7 +85,7 @@ class Cluster {
     if (unknown) throw new KeyrumError(`a cluster has no option ${unknown}: use one of ${OPTIONS.join(', ')}`);
     this.#options = options;
     const { role, sourceArn } = extractRole(options.flags ?? []);
-    this.#roles = new Roles((name, arn) => this.#createSession(name, arn, ['--survive-reset']), { role, sourceArn });
+    this.#roles = new Roles((name, arn) => this.#issue(name, arn, ['--survive-reset']), { role, sourceArn });
     fixtureParts.set(this, { roles: this.#roles, tests: this.#tests });
   }
 
@@ -189,13 +190,14 @@ class Cluster {
     const region = this.regions[0];
     // A node's directory is DATA/REGION/node-ID.
     const data = path.dirname(path.dirname(Object.values(this.facts.regions)[0].nodes[0].data));
+    const endpoints = endpointVariables(this.endpoint);
     return {
-      ...endpointVariables(this.endpoint),
+      ...endpoints,
       AWS_REGION: region,
       AWS_DEFAULT_REGION: region,
       AWS_ACCESS_KEY_ID: 'test',
       AWS_SECRET_ACCESS_KEY: 'test',
-      ...this.#roles.variables,
+      ...this.#roles.variables(endpoints),
       KEYRUM_DATA: data,
     };
   }
@@ -230,7 +232,12 @@ class Cluster {
     await this.#roles.select(selection);
     // A client that assumes a further role must do so again, as the new caller.
     expireSessions();
-    const end = () => this.#roles.remove((other) => other === selection).then(expireSessions);
+    const end = async () => {
+      await this.#roles.remove((other) => other === selection);
+      expireSessions();
+      // A copy of the SDK that was loaded in the scope has read the role's URL.
+      patchSdk();
+    };
     return runScope(createScope(end), callback);
   }
 
@@ -241,36 +248,61 @@ class Cluster {
    * @returns {Promise<Session>}
    */
   async createSession(role, sourceArn) {
-    return this.#createSession(role, sourceArn, []);
+    return (await this.#createSession(role, sourceArn, [])).session;
   }
 
   /**
    * @param {string} role
    * @param {string | undefined} sourceArn
    * @param {string[]} otherFlags
-   * @returns {Promise<Session>}
+   * @returns {Promise<{ session: Session, path: string | undefined }>}
    */
   async #createSession(role, sourceArn, otherFlags) {
     // The test may have been the first to load the SDK.
     patchSdk();
     const flags = sourceArn === undefined ? otherFlags : [...otherFlags, `--source-arn=${sourceArn}`];
-    const { Credentials } = JSON.parse(await this.command('identity', 'create-session', '--json', ...flags, '--', role));
-    return {
+    const printed = await this.command('identity', 'create-session', '--json', ...flags, '--', role);
+    const { Credentials, EndpointPath } = JSON.parse(printed);
+    const session = {
       accessKeyId: Credentials.AccessKeyId,
       secretAccessKey: Credentials.SecretAccessKey,
       sessionToken: Credentials.SessionToken,
       expiration: new Date(Credentials.Expiration),
     };
+    return { session, path: EndpointPath };
   }
 
   /**
-   * Returns `environment` with the credentials of a new session of a role. See `createSession`.
+   * Returns a new session of a role, and the path of the role's URL.
+   * @param {string} role
+   * @param {string | undefined} sourceArn
+   * @param {string[]} otherFlags
+   */
+  async #issue(role, sourceArn, otherFlags) {
+    const { session, path: rolePath } = await this.#createSession(role, sourceArn, otherFlags);
+    if (!rolePath) {
+      throw new KeyrumError(
+        'the `keyrum` binary is older than this package, and cannot make a child process run as a role: ' +
+          'upgrade it, or correct KEYRUM_BIN',
+      );
+    }
+
+    issuedPaths.add(rolePath);
+    // A client whose endpoint is in its options never reads the role's URL.
+    preloadSdk();
+    return { session, path: rolePath };
+  }
+
+  /**
+   * Returns `environment` with a new session of a role, and with that role's URL. See `createSession`.
    * @param {string} role
    * @param {string} [sourceArn]
    * @returns {Promise<Record<string, string>>}
    */
   async environmentOf(role, sourceArn) {
-    return { ...this.environment, ...sessionVariables(await this.createSession(role, sourceArn)) };
+    const issued = await this.#issue(role, sourceArn, []);
+    const { environment } = this;
+    return { ...environment, ...this.#roles.urls(environment, issued.path), ...sessionVariables(issued.session) };
   }
 
   /**
@@ -295,7 +327,7 @@ class Cluster {
       useDualstackEndpoint: false,
       ...own,
     };
-    if (this.#roles.variables) patchSdk();
+    if (this.#roles.isActive) patchSdk();
     const client = new Client(/** @type {S} */ (/** @type {unknown} */ (settings)));
     addHeaders(client, {
       'x-keyrum-via-service': viaService,

@@ -11,3 +11,8 @@ export function adjustCredentials(config: any, destination: () => Promise<{
 }>): void;
 /** Makes the clients that have assumed a role assume it again before their next request. */
 export function expireSessions(): void;
+/**
+ * Sets whether a client keeps the credentials of its first request, instead of following `process.env`.
+ * @param {boolean} keeps
+ */
+export function keepClientIdentity(keeps: boolean): void;

@@ -2,12 +2,22 @@
 'use strict';
 
 const { selectedIdentity, selectedProvider } = require('./identity.js');
-const { Roles } = require('./roles.js');
+const { Roles, selectedCredentials } = require('./roles.js');
 
 /** @typedef {(options?: object) => Promise<any>} Provider */
 
 /** Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued. */
 let generation = 0;
+
+let keepsIdentity = false;
+
+/**
+ * Sets whether a client keeps the credentials of its first request, instead of following `process.env`.
+ * @param {boolean} keeps
+ */
+function keepClientIdentity(keeps) {
+  keepsIdentity = keeps;
+}
 
 /** Makes the clients that have assumed a role assume it again before their next request. */
 function expireSessions() {
@@ -45,6 +55,11 @@ function adjustCredentials(config, destination) {
       return supplied?.accessKeyId.startsWith('ASIA') && !isConfigured ? supplied : { ...(await roles.session()) };
     }
     if (config.profile || (supplied && !isFromVariables)) return supplied ?? own(options);
+    if (keepsIdentity) {
+      const first = await own(options);
+      // A session of `asRole` still ends with its scope.
+      if (!selectedCredentials.has(first.accessKeyId)) return first;
+    }
     const identity = selectedIdentity();
     if (selected?.identity !== identity) selected = { identity, provider: renewing(selectedProvider(config)) };
     return selected.provider(options);
@@ -81,4 +96,4 @@ function renewing(provider) {
   };
 }
 
-module.exports = { adjustCredentials, expireSessions };
+module.exports = { adjustCredentials, expireSessions, keepClientIdentity };

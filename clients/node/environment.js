@@ -3,6 +3,7 @@
 
 const { configuredEndpoints, missingSettings, profileSettings } = require('./aws-config.js');
 const { followSelectedIdentity } = require('./identity.js');
+const { plainUrl } = require('./role-url.js');
 const { redirectClients } = require('./sdk.js');
 const { Override } = require('./variables.js');
 
@@ -38,7 +39,7 @@ const ownEndpoints = new Set();
  * @param {import('./index.js').Cluster} cluster
  */
 function setEnvironment(cluster) {
-  if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(url));
+  if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(plainUrl(url)));
   stopFollowingIdentity ??= followSelectedIdentity();
   replacedEndpoints.add(cluster.endpoint);
   endpoints.delete(cluster);
@@ -87,7 +88,7 @@ function endpointVariables(endpoint) {
   ownEndpoints.add(endpoint);
   const profile = profileSettings(process.env);
   const iam = process.env.AWS_ENDPOINT_URL_IAM || process.env.AWS_ENDPOINT_URL;
-  const isElsewhere = iam ? !ownEndpoints.has(iam) : profile.has('endpoint_url') || profile.has('services');
+  const isElsewhere = iam ? !ownEndpoints.has(plainUrl(iam)) : profile.has('endpoint_url') || profile.has('services');
   const services = isElsewhere ? ['KMS', 'STS'] : ['KMS', 'STS', 'IAM'];
   // Unlike an unset variable, `false` also overrides the setting in a profile.
   const variable = (/** @type {string} */ setting) => `AWS_${setting.toUpperCase()}`;

@@ -2,6 +2,7 @@
 'use strict';
 
 const { Cluster, fixtureParts } = require('./cluster.js');
+const { keepClientIdentity } = require('./credentials.js');
 const { restoreEnvironment, setEnvironment } = require('./environment.js');
 const { KeyrumError } = require('./errors.js');
 const { startsWithUnseededKeys, withOwnAuditDirectory } = require('./flags.js');
@@ -27,7 +28,13 @@ const CONCURRENT =
  */
 function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '' })) {
   const { beforeAll, beforeEach, afterAll } = hooks;
-  const { environment = true, reset = 'initial', resetSubtests = subtestDefault(), ...others } = options ?? {};
+  const {
+    environment = true,
+    reset = 'initial',
+    resetSubtests = isOn('KEYRUM_RESET_SUBTESTS'),
+    keepClientIdentity: keepsIdentity = isOn('KEYRUM_KEEP_CLIENT_IDENTITY'),
+    ...others
+  } = options ?? {};
   const { flags = [] } = others;
   if (!RESET_MODES.includes(reset)) {
     throw new KeyrumError(`the reset option is ${reset}, but must be one of: ${RESET_MODES.join(', ')}`);
@@ -44,6 +51,7 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
     // The role's variables go on top of the others.
     roles.withdraw();
     if (environment) setEnvironment(cluster);
+    keepClientIdentity(keepsIdentity);
     if (process.env.KEYRUM_EXPLORE_READY_FILE) preloadSdk();
     roles.export();
   };
@@ -92,12 +100,15 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   return { cluster, endTest, printReport };
 }
 
-/** Returns the value of KEYRUM_RESET_SUBTESTS. */
-function subtestDefault() {
-  const value = process.env.KEYRUM_RESET_SUBTESTS ?? '';
+/**
+ * Returns the value of an on/off variable.
+ * @param {string} variable
+ */
+function isOn(variable) {
+  const value = process.env[variable] ?? '';
   if (['1', 'true', 'yes', 'on'].includes(value)) return true;
   if (['', '0', 'false', 'no', 'off'].includes(value)) return false;
-  throw new KeyrumError(`KEYRUM_RESET_SUBTESTS is ${value}: set it to 1 or 0`);
+  throw new KeyrumError(`${variable} is ${value}: set it to 1 or 0`);
 }
 
 module.exports = { fixture };

@@ -9,6 +9,7 @@
 const { SOURCE_VARIABLES, profileSettings, selectsIdentity } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
+const { ENDPOINT_VARIABLES, kmsEndpoint } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 const { realProcess } = require('./variables.js');
 
@@ -76,11 +77,11 @@ function childVariables(pairs) {
   const env = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
   // Under Jest, a child would not inherit the test's changes.
   if (realProcess !== process && Object.entries(realProcess.env).every(([name, value]) => env[name] === value)) {
-    for (const name of [...KEYS, ...SELECTORS]) if (env[name] === realProcess.env[name]) env[name] = process.env[name];
+    for (const name of [...KEYS, ...SELECTORS, ...ENDPOINT_VARIABLES]) {
+      if (env[name] === realProcess.env[name]) env[name] = process.env[name];
+    }
   }
-  // The environment may have been copied before the test selected its role.
-  const roles = Roles.at(env.AWS_ENDPOINT_URL_KMS || env.AWS_ENDPOINT_URL);
-  if (env.AWS_ACCESS_KEY_ID === 'test') Object.assign(env, roles?.variables);
+  Object.assign(env, Roles.at(kmsEndpoint(env))?.childVariables(env));
   const entries = Object.entries(preferSelected(env));
   return entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
 }

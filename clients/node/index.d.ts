@@ -181,11 +181,15 @@ export type FailoverOptions = {
  * `beforeAll` hooks, or `never` for the state that the other tests left. Concurrent tests require `never`.
  *
  * With `resetSubtests`, or KEYRUM_RESET_SUBTESTS=1, the subtests of node:test get a reset too.
+ *
+ * With `keepClientIdentity`, or KEYRUM_KEEP_CLIENT_IDENTITY=1, a client that has sent a request ignores a session or
+ * profile that a test later puts into `process.env`.
  */
 export type FixtureOptions = Options & {
     environment?: boolean;
     reset?: "initial" | "snapshot" | "never";
     resetSubtests?: boolean;
+    keepClientIdentity?: boolean;
 };
 /**
  * How a Region fails in an outage: with HTTP status 503, with a connection reset, or with no response.
@@ -272,6 +276,10 @@ export type Decision = {
      * Whether the call saw the old state of a lag.
      */
     lag: boolean;
+    /**
+     * Present if the URL of a selected role has replaced the root user.
+     */
+    roleFromUrl?: boolean | undefined;
     denial: Denial | null;
     /**
      * The record as lines of text.

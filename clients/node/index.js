@@ -87,8 +87,12 @@ const { findProgram } = require('./program.js');
  * `beforeAll` hooks, or `never` for the state that the other tests left. Concurrent tests require `never`.
  *
  * With `resetSubtests`, or KEYRUM_RESET_SUBTESTS=1, the subtests of node:test get a reset too.
+ *
+ * With `keepClientIdentity`, or KEYRUM_KEEP_CLIENT_IDENTITY=1, a client that has sent a request ignores a session or
+ * profile that a test later puts into `process.env`.
  * @typedef {Options & {
- *   environment?: boolean, reset?: 'initial' | 'snapshot' | 'never', resetSubtests?: boolean
+ *   environment?: boolean, reset?: 'initial' | 'snapshot' | 'never', resetSubtests?: boolean,
+ *   keepClientIdentity?: boolean
  * }} FixtureOptions
  */
 
@@ -136,6 +140,7 @@ const { findProgram } = require('./program.js');
  * @property {string | null} destinationKeyArn The destination key of ReEncrypt.
  * @property {string | null} readMode
  * @property {boolean} lag Whether the call saw the old state of a lag.
+ * @property {boolean} [roleFromUrl] Present if the URL of a selected role has replaced the root user.
  * @property {Denial | null} denial
  * @property {string[]} summary The record as lines of text.
  */

@@ -1,11 +1,19 @@
+export type Environment = Record<string, string | undefined>;
 /**
- * One choice of a role, or of none. A stale `session` is kept, so that a child is rejected instead of being root.
+ * A session of a role, and the path of the role's URL.
+ */
+export type Issued = {
+    session: Session;
+    path: string;
+};
+/**
+ * One choice of a role, or of none. A stale session is kept, so that a child is rejected instead of being root.
  */
 export type Selection = {
     role?: string | null;
     sourceArn?: string;
-    session?: Session;
-    valid?: Promise<Session>;
+    latest?: Issued;
+    valid?: Promise<Issued>;
 };
 /** The roles that are selected for one cluster. The latest selection is in effect. */
 export class Roles {
@@ -15,10 +23,15 @@ export class Roles {
      */
     static at(endpoint: string | undefined): Roles | undefined;
     /**
-     * @param {(role: string, sourceArn?: string) => Promise<Session>} createSession
+     * Returns the URL at which a client of this process must call an endpoint now.
+     * @param {string} endpoint
+     */
+    static currentUrl(endpoint: string): string;
+    /**
+     * @param {(role: string, sourceArn?: string) => Promise<Issued>} createSession
      * @param {Selection} initial
      */
-    constructor(createSession: (role: string, sourceArn?: string) => Promise<Session>, initial: Selection);
+    constructor(createSession: (role: string, sourceArn?: string) => Promise<Issued>, initial: Selection);
     selections: Selection[];
     /**
      * Puts a role into effect, or fails without a change.
@@ -34,18 +47,38 @@ export class Roles {
     expire(endpoint: string | undefined): Promise<void>;
     /** Returns a valid session of the role that is in effect. */
     session(): Promise<Session | undefined>;
-    /** The environment variables with the latest session. */
-    get variables(): {
-        AWS_ACCESS_KEY_ID: string;
-        AWS_SECRET_ACCESS_KEY: string;
-        AWS_SESSION_TOKEN: string;
-    } | undefined;
-    /** Puts the session into this process's environment, if that points at the cluster. */
+    /** Whether a role is in effect. */
+    get isActive(): boolean;
+    /**
+     * Returns the variables of an environment that point at the cluster, each with a role's path.
+     * @param {Environment} env
+     * @param {string} path
+     * @returns {Record<string, string>}
+     */
+    urls(env: Environment, path: string): Record<string, string>;
+    /**
+     * Returns the variables that give an environment the URL and the latest session of the role in effect.
+     * @param {Environment} env
+     * @returns {Record<string, string>}
+     */
+    variables(env: Environment): Record<string, string>;
+    /**
+     * Returns the changes to a child's environment, which may be older than the selection or have been edited.
+     * @param {Environment} env
+     * @returns {Environment}
+     */
+    childVariables(env: Environment): Environment;
+    /** Puts the URL and the session into this process's environment, if that points at the cluster. */
     export(): void;
-    /** Removes the session from this process's environment. */
+    /** Removes the URL and the session from this process's environment. */
     withdraw(): void;
     #private;
 }
+/**
+ * The access keys and tokens of all selections. A client may have read one from the environment.
+ * @type {Set<string | undefined>}
+ */
+export const selectedCredentials: Set<string | undefined>;
 /** @param {Session} session */
 export function sessionVariables({ accessKeyId, secretAccessKey, sessionToken }: Session): {
     AWS_ACCESS_KEY_ID: string;

@@ -1,14 +1,29 @@
-/** The roles that `asRole` selects. SDK clients read the session here, and child processes from the environment. */
+/**
+ * The roles that `asRole` selects.
+ *
+ * Each selection has a session and a role URL, at which the cluster itself replaces the root user. Child processes and
+ * unpatched copies of the SDK get both through the environment, so they run as the role even with made-up keys. A
+ * patched client reads them here for each request, because it may be older than the selection, or have a user's keys or
+ * a profile, which the cluster does not replace.
+ */
 'use strict';
 
 const { profileSettings } = require('./aws-config.js');
+const { ENDPOINT_VARIABLES, kmsEndpoint, plainUrl, withPath } = require('./role-url.js');
 const { Override } = require('./variables.js');
 
 /** @import { Session } from './index.js' */
 
+/** @typedef {Record<string, string | undefined>} Environment */
+
 /**
- * One choice of a role, or of none. A stale `session` is kept, so that a child is rejected instead of being root.
- * @typedef {{ role?: string | null, sourceArn?: string, session?: Session, valid?: Promise<Session> }} Selection
+ * A session of a role, and the path of the role's URL.
+ * @typedef {{ session: Session, path: string }} Issued
+ */
+
+/**
+ * One choice of a role, or of none. A stale session is kept, so that a child is rejected instead of being root.
+ * @typedef {{ role?: string | null, sourceArn?: string, latest?: Issued, valid?: Promise<Issued> }} Selection
  */
 
 /**
@@ -16,6 +31,12 @@ const { Override } = require('./variables.js');
  * @type {Set<Roles>}
  */
 const running = new Set();
+
+/**
+ * The access keys and tokens of all selections. A client may have read one from the environment.
+ * @type {Set<string | undefined>}
+ */
+const selectedCredentials = new Set();
 
 /** The roles that are selected for one cluster. The latest selection is in effect. */
 class Roles {
@@ -25,7 +46,7 @@ class Roles {
   #endpoint;
 
   /**
-   * @param {(role: string, sourceArn?: string) => Promise<Session>} createSession
+   * @param {(role: string, sourceArn?: string) => Promise<Issued>} createSession
    * @param {Selection} initial
    */
   constructor(createSession, initial) {
@@ -38,8 +59,23 @@ class Roles {
    * @param {string | undefined} endpoint
    */
   static at(endpoint) {
-    const names = [endpoint, endpoint?.replace('//localhost:', '//127.0.0.1:')];
-    return [...running].find((roles) => names.includes(roles.#endpoint) && roles.#current.role != null);
+    return [...running].find((roles) => roles.#serves(endpoint) && roles.#current.role != null);
+  }
+
+  /**
+   * Returns the URL at which a client of this process must call an endpoint now.
+   * @param {string} endpoint
+   */
+  static currentUrl(endpoint) {
+    const roles = Roles.at(endpoint);
+    const path = roles && roles.#current.latest?.path;
+    return path ? withPath(endpoint, path) : plainUrl(endpoint);
+  }
+
+  /** @param {string | undefined} url */
+  #serves(url) {
+    const plain = url && withPath(url, '').replace(/\/$/, '');
+    return Boolean(plain) && [plain, plain?.replace('//localhost:', '//127.0.0.1:')].includes(this.#endpoint);
   }
 
   get #current() {
@@ -83,25 +119,61 @@ class Roles {
     return session;
   }
 
-  /** The environment variables with the latest session. */
-  get variables() {
-    return this.#current.session && sessionVariables(this.#current.session);
+  /** Whether a role is in effect. */
+  get isActive() {
+    return this.#current.latest !== undefined;
   }
 
-  /** Puts the session into this process's environment, if that points at the cluster. */
+  /**
+   * Returns the variables of an environment that point at the cluster, each with a role's path.
+   * @param {Environment} env
+   * @param {string} path
+   * @returns {Record<string, string>}
+   */
+  urls(env, path) {
+    const names = ENDPOINT_VARIABLES.filter((name) => this.#serves(env[name]));
+    return Object.fromEntries(names.map((name) => [name, withPath(env[name] ?? '', path)]));
+  }
+
+  /**
+   * Returns the variables that give an environment the URL and the latest session of the role in effect.
+   * @param {Environment} env
+   * @returns {Record<string, string>}
+   */
+  variables(env) {
+    const { latest } = this.#current;
+    return latest ? { ...this.urls(env, latest.path), ...sessionVariables(latest.session) } : {};
+  }
+
+  /**
+   * Returns the changes to a child's environment, which may be older than the selection or have been edited.
+   * @param {Environment} env
+   * @returns {Environment}
+   */
+  childVariables(env) {
+    const { AWS_ACCESS_KEY_ID: key, AWS_SESSION_TOKEN: token } = env;
+    if (key === 'test' || selectedCredentials.has(key) || selectedCredentials.has(token)) {
+      return { ...this.variables(env), AWS_SECURITY_TOKEN: undefined };
+    }
+    // `environmentOf` provides a session together with its own URL.
+    const hasOwnRole = key?.startsWith('ASIA') && kmsEndpoint(env) !== plainUrl(kmsEndpoint(env));
+    const { latest } = this.#current;
+    return latest && !hasOwnRole ? this.urls(env, latest.path) : {};
+  }
+
+  /** Puts the URL and the session into this process's environment, if that points at the cluster. */
   export() {
     this.withdraw();
     const { env } = process;
-    const endpoint = env.AWS_ENDPOINT_URL_KMS || env.AWS_ENDPOINT_URL;
-    if (!this.variables || !endpoint || endpoint !== this.#endpoint) return;
+    if (!this.isActive || !this.#serves(kmsEndpoint(env))) return;
     const region = profileSettings(env).get('region');
     const regions = { AWS_REGION: env.AWS_REGION || region, AWS_DEFAULT_REGION: env.AWS_DEFAULT_REGION || region };
     // Some SDKs prefer the last two variables to the session's.
     const unset = { AWS_PROFILE: undefined, AWS_SECURITY_TOKEN: undefined };
-    this.#override.set({ ...this.variables, ...(region && regions), ...unset });
+    this.#override.set({ ...this.variables(env), ...(region && regions), ...unset });
   }
 
-  /** Removes the session from this process's environment. */
+  /** Removes the URL and the session from this process's environment. */
   withdraw() {
     this.#override.undo();
   }
@@ -116,7 +188,10 @@ class Roles {
   async #renew(selection) {
     if (selection.role == null) return undefined;
     try {
-      return (selection.session = await (selection.valid ??= this.#createSession(selection.role, selection.sourceArn)));
+      selection.latest = await (selection.valid ??= this.#createSession(selection.role, selection.sourceArn));
+      const { session } = selection.latest;
+      selectedCredentials.add(session.accessKeyId).add(session.sessionToken);
+      return session;
     } catch (error) {
       selection.valid = undefined;
       throw error;
@@ -129,4 +204,4 @@ function sessionVariables({ accessKeyId, secretAccessKey, sessionToken }) {
   return { AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey, AWS_SESSION_TOKEN: sessionToken };
 }
 
-module.exports = { Roles, sessionVariables };
+module.exports = { Roles, selectedCredentials, sessionVariables };

@@ -11,7 +11,7 @@ export type Redirect = (service: string, url: string | undefined, isExplicit: bo
 export function addHeaders(client: any, headers: Record<string, string | undefined>): void;
 /** Patches the copies of the SDK that have been loaded since the last call. */
 export function patchSdk(): void;
-/** Patches the SDK before a test can import it, so that the test's first calls are recorded too. */
+/** Patches the SDK before a test can import it, so that the test's first calls are adjusted and recorded too. */
 export function preloadSdk(): void;
 /**
  * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.

@@ -9,6 +9,8 @@
 
 const { adjustCredentials } = require('./credentials.js');
 const { recordFailure } = require('./failed-calls.js');
+const { plainUrl } = require('./role-url.js');
+const { Roles } = require('./roles.js');
 
 const SERVICES = ['KMS', 'STS', 'IAM'];
 
@@ -36,7 +38,7 @@ function redirectClients(choose) {
   patchSdk();
 }
 
-/** Patches the SDK before a test can import it, so that the test's first calls are recorded too. */
+/** Patches the SDK before a test can import it, so that the test's first calls are adjusted and recorded too. */
 function preloadSdk() {
   try {
     require('@aws-sdk/client-kms');
@@ -70,7 +72,7 @@ function patchSdk() {
  */
 function unlessAws(endpoint) {
   const url = endpoint && new URL(endpoint);
-  return url && !AWS_HOST.test(url.hostname) ? url.href.replace(/\/$/, '') : undefined;
+  return url && !AWS_HOST.test(url.hostname) ? plainUrl(url.href).replace(/\/$/, '') : undefined;
 }
 
 /** @param {any} client */
@@ -79,10 +81,12 @@ function adjust(client) {
   const { config } = client;
   const { endpointProvider } = config;
   config.endpointProvider = (/** @type {any} */ parameters, /** @type {unknown} */ context) => {
-    const Endpoint = redirect?.(config.serviceId, unlessAws(parameters.Endpoint), config.isCustomEndpoint);
+    const own = unlessAws(parameters.Endpoint);
+    const target = redirect?.(config.serviceId, own, config.isCustomEndpoint);
+    const Endpoint = target ? Roles.currentUrl(target) : own && Roles.currentUrl(parameters.Endpoint);
     // The SDK rejects an endpoint URL together with either setting.
-    const replaced = Endpoint && { Endpoint, UseFIPS: false, UseDualStack: false };
-    return endpointProvider({ ...parameters, ...replaced }, context);
+    const settings = target && { UseFIPS: false, UseDualStack: false };
+    return endpointProvider({ ...parameters, ...settings, ...(Endpoint && { Endpoint }) }, context);
   };
   adjustCredentials(config, async () => {
     const own = config.isCustomEndpoint && (await config.endpoint());

@@ -42,7 +42,7 @@ async fn extended_the_explorer_passes_the_example() {
     assert_eq!(code, Some(0), "{output}");
 }
 
-/// Catches a role whose session ends with a reset or misses a child process, a `--role` that is ignored, and an outage
+/// Catches a role whose session ends with a reset or misses a child process, a URL that leaves a client root, a `--role` that is ignored, and an outage
 /// of KMS that takes IAM down.
 #[tokio::test]
 async fn a_role_survives_a_reset() {
@@ -67,4 +67,10 @@ async fn a_role_survives_a_reset() {
     let mut child = Command::new("printenv");
     role.apply_to(child.arg("AWS_ACCESS_KEY_ID")).unwrap();
     assert_eq!(child.output().unwrap().stdout.trim_ascii(), second.as_bytes());
+
+    // The role has no permissions, unlike the root user whom these keys would select.
+    let made_up = sdk::client(role.endpoint(), FIRST_REGION, "test");
+    assert!(made_up.create_key().send().await.is_err());
+    let decision = cluster.calls(None, None).unwrap().pop().unwrap().decision.unwrap();
+    assert!(decision.role_from_url && decision.principal.contains(ROLE), "{decision:?}");
 }

@@ -57,6 +57,32 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
   });
 }
 
+// Catches a way to create a client that escapes a way to select a role. `role-table.js` has the table.
+test('no client is root by accident', async (context) => {
+  const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
+  fs.writeFileSync(AWS_CONFIG_FILE, CONFIG);
+  const ways = ['asRole', 'asRole(null)', 'flags', 'KEYRUM_ROLE', 'environmentOf', 'AWS_PROFILE', 'none'];
+  for (const way of ways) {
+    const variables = { AWS_CONFIG_FILE, KEYRUM_ROLE: way === 'KEYRUM_ROLE' ? 'app' : '' };
+    const { status, output } = await run(process.execPath, ['test/frameworks/role-table.js', way], variables);
+    assert.equal(status, 0, `${way}: ${output}`);
+  }
+});
+
+// Catches an administrator's client that cannot be kept from following `environmentOf`, as it was in 1.4.0.
+test('an existing client keeps its identity on request', async () => {
+  for (const [options, KEYRUM_KEEP_CLIENT_IDENTITY, expected] of [
+    ['{}', '', 'existing: app'],
+    ['{}', '1', 'existing: root'],
+    ['{"keepClientIdentity":true}', '0', 'existing: root'],
+    ['{"keepClientIdentity":false}', '1', 'existing: app'],
+  ]) {
+    const args = ['test/frameworks/existing-client.js', options];
+    const { status, output } = await run(process.execPath, args, { KEYRUM_KEEP_CLIENT_IDENTITY });
+    assert.ok(status === 0 && output.includes(expected), output);
+  }
+});
+
 // Catches a suite that relies on a reset before each subtest, and cannot get one.
 test('subtests are reset on request', async () => {
   for (const [options, KEYRUM_RESET_SUBTESTS, expected] of [

@@ -6,6 +6,7 @@ gets a substitute, which starts empty and lasts until the next reset. The STS cl
 redirected like any other client.
 
 A client that has only the default credentials follows the environment, in which a test may select a role or a profile.
+With `keeps_identity`, it instead keeps the credentials that it was created with, as it would without Keyrum.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any
 
 from ._environment import DefaultIdentity, identity_variables, selects_identity
 from ._program import KeyrumError
+from ._role_url import plain_url
 from ._roles import AMBIENT_METHODS, CONFIGURED_METHODS, SIGN_IN_METHODS
 from .cluster import Cluster
 
@@ -24,7 +26,8 @@ from .cluster import Cluster
 class ClusterCredentials:
     """The substitutes for the credentials of the clients that use a cluster."""
 
-    def __init__(self, cluster: Cluster, default: DefaultIdentity) -> None:
+    def __init__(self, cluster: Cluster, default: DefaultIdentity, *, keeps_identity: bool) -> None:
+        self._keeps_identity = keeps_identity
         self._default = default
         self._selected: dict[object, Any] = {}
         self._cluster = cluster
@@ -38,13 +41,16 @@ class ClusterCredentials:
             return None
         is_async = inspect.iscoroutinefunction(client._make_request)
         # A client that was created for the cluster may have a source that the test has set up.
-        unusable = SIGN_IN_METHODS if client.meta._endpoint_url == endpoint else AMBIENT_METHODS
+        unusable = SIGN_IN_METHODS if plain_url(client.meta._endpoint_url) == endpoint else AMBIENT_METHODS
         if not self._follows_environment(own, unusable):
             return self._usable(own, unusable, is_async=is_async)
         selected = self._usable(self._from_environment(), SIGN_IN_METHODS, is_async=False).get_frozen_credentials()
         return _classes(is_async=is_async)[0](selected.access_key, selected.secret_key, selected.token)
 
     def _follows_environment(self, own: Any, unusable: tuple[str, ...]) -> bool:
+        if self._keeps_identity:
+            # A session of `as_role` still ends with its scope.
+            return _method(own) is None and getattr(own, "access_key", None) in self._cluster._roles.issued
         if own is None or _method(own) in unusable:
             return self._default.is_replaced()
         if _method(own) or own.method not in CONFIGURED_METHODS:

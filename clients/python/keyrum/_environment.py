@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from ._role_url import plain_url
 from ._types import Credentials
 
 # Variables and profile settings that each select a source of credentials.
@@ -57,7 +58,7 @@ def endpoint_variables(endpoint: str) -> dict[str, str]:
 def has_iam_endpoint() -> bool:
     """Return whether the user has configured an endpoint for IAM, such as an emulator whose services need roles."""
     if url := os.environ.get("AWS_ENDPOINT_URL_IAM") or os.environ.get("AWS_ENDPOINT_URL"):
-        return url not in _own_endpoints
+        return plain_url(url) not in _own_endpoints
     return not profile_settings().keys().isdisjoint(["endpoint_url", "services"])
 
 
@@ -135,7 +136,7 @@ def configured_endpoints() -> set[str]:
     for section in _read("AWS_CONFIG_FILE", "~/.aws/config").values():
         urls.append(section.get("endpoint_url", ""))
         urls += re.findall(r"endpoint_url\s*=\s*(\S+)", f"{section.get('kms')} {section.get('sts')}")
-    return {url.rstrip("/") for url in urls if url}
+    return {plain_url(url).rstrip("/") for url in urls if url}
 
 
 class Override:
@@ -150,7 +151,9 @@ class Override:
     def undo(self) -> None:
         """Restore the previous values, except where other code, such as an outer `monkeypatch`, has replaced ours."""
         for name, value in self._variables.items():
-            if os.environ.get(name) == value:
+            current = os.environ.get(name)
+            # A `monkeypatch` may have brought back the URL of a role that has ended.
+            if value in (current, current and plain_url(current)):
                 _set(name, self._previous[name])
 
 

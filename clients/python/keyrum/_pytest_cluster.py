@@ -27,7 +27,16 @@ from ._environment import (
 )
 from ._flags import ENFORCE_IAM
 from ._program import KeyrumError
-from ._pytest_settings import USED, dev_flags, first_region, item_settings, seed_files, uses_cluster, xdist_worker
+from ._pytest_settings import (
+    USED,
+    dev_flags,
+    first_region,
+    item_settings,
+    keeps_client_identity,
+    seed_files,
+    uses_cluster,
+    xdist_worker,
+)
 from ._redirect import default_region, is_aws, is_moto_active, prefer_selected_identity, redirect_clients
 from ._roles import Selection
 from ._types import Snapshot
@@ -252,7 +261,8 @@ class ClusterPlugin:
                 return url in self._endpoints or (is_aws(url) and not keeps_iam and not is_moto_active())
             return url in self._endpoints or is_aws(url) or url in configured
 
-        credentials = ClusterCredentials(self._cluster, self._default_identity)
+        keeps_identity = keeps_client_identity(self._config)
+        credentials = ClusterCredentials(self._cluster, self._default_identity, keeps_identity=keeps_identity)
         stack.enter_context(default_region(first_region(self._config)))
         stack.enter_context(redirect_clients(endpoint, is_replaced, credentials))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from . import _flags
+from ._program import KeyrumError
 
 FIXTURES = {"keyrum_cluster", "keyrum_module_cluster", "keyrum_session_cluster"}
 
@@ -40,6 +42,12 @@ def add_options(parser: pytest.Parser) -> None:
         "Whether the keyrum_cluster fixture points all KMS and STS clients at its cluster",
         type="bool",
         default=True,
+    )
+    parser.addini(
+        "keyrum_keep_client_identity",
+        "Whether an existing client ignores a session or profile that a test puts into the environment",
+        type="bool",
+        default=None,
     )
     parser.addini("keyrum_explore_args", "Extra `keyrum lab explore` arguments", type="args", default=[])
     group = parser.getgroup("keyrum")
@@ -79,6 +87,18 @@ def first_region(config: pytest.Config) -> str:
     """Return the Region of a client that has none, before the cluster has started."""
     regions = config.getini("keyrum_regions") or [_flags.setting(config.getini("keyrum_flags"), "--regions")]
     return str(regions[0] or "us-east-1").split(",")[0]
+
+
+def keeps_client_identity(config: pytest.Config) -> bool:
+    """Return the option `keyrum_keep_client_identity`, or else the value of its variable."""
+    option = config.getini("keyrum_keep_client_identity")
+    if isinstance(option, bool):
+        return option
+
+    value = os.environ.get("KEYRUM_KEEP_CLIENT_IDENTITY", "")
+    if value not in ("1", "true", "yes", "on", "", "0", "false", "no", "off"):
+        raise KeyrumError(f"KEYRUM_KEEP_CLIENT_IDENTITY is {value}: set it to 1 or 0")
+    return value in ("1", "true", "yes", "on")
 
 
 def xdist_worker(config: pytest.Config) -> str | None:

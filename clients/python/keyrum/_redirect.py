@@ -23,9 +23,8 @@ from typing import Any, Callable
 
 from ._credentials import ClusterCredentials
 from ._environment import ROOT_KEYS, DefaultIdentity, Override
-from ._roles import with_role
-
-SERVICES = ("kms", "sts", "iam")
+from ._role_url import plain_url
+from ._roles import SERVICES, child_variables
 
 # The domains of AWS's endpoints in all partitions, which include the FIPS, dual-stack and VPC endpoints.
 AWS_HOST = re.compile(
@@ -83,7 +82,7 @@ def redirect_clients(
 
     def is_redirected(meta: Any) -> bool:
         service = meta.service_model.service_name
-        return service in SERVICES and is_replaced(service, meta._endpoint_url.rstrip("/"))
+        return service in SERVICES and is_replaced(service, plain_url(meta._endpoint_url).rstrip("/"))
 
     def endpoint_url(meta: Any) -> Any:
         return endpoint() if is_redirected(meta) else meta._endpoint_url
@@ -101,7 +100,7 @@ def redirect_clients(
 
     def proxy_url(configuration: Any, url: str) -> Any:
         # The client chose its HTTP proxy for its own endpoint.
-        return None if url in targets else proxy_url_for(configuration, url)
+        return None if plain_url(url) in targets else proxy_url_for(configuration, url)
 
     def patch_async_clients() -> None:
         async_client = _async_class("client", "AioBaseClient")
@@ -134,23 +133,24 @@ def prefer_selected_identity(default: DefaultIdentity) -> Iterator[None]:
     """Let a profile or role that a test selects take precedence over the default keys, also in child processes."""
     is_overridden = default.hides_selection
 
-    def without_root_keys(start: Callable[..., Any]) -> Callable[..., Any]:
+    def with_selected_identity(start: Callable[..., Any]) -> Callable[..., Any]:
         def start_child(*arguments: Any, **keywords: Any) -> Any:
-            if keywords.get("env"):
-                keywords["env"] = with_role(keywords["env"])
+            if given := keywords.get("env"):
+                merged = {**given, **child_variables(given)}
+                keywords["env"] = {name: value for name, value in merged.items() if value is not None}
             if (given := keywords.get("env")) and is_overridden(given):
                 keywords["env"] = {name: value for name, value in given.items() if name not in ROOT_KEYS}
-            override = Override(dict.fromkeys(ROOT_KEYS) if is_overridden() else {})
-            try:
+
+            with contextlib.ExitStack() as overrides:
+                overrides.callback(Override(child_variables(os.environ)).undo)
+                overrides.callback(Override(dict.fromkeys(ROOT_KEYS) if is_overridden() else {}).undo)
                 return start(*arguments, **keywords)
-            finally:
-                override.undo()
 
         return functools.wraps(start)(start_child)
 
     with contextlib.ExitStack() as patches:
         for owner, name in PROCESS_STARTERS:
-            patches.enter_context(_patched(owner, name, without_root_keys(vars(owner)[name])))
+            patches.enter_context(_patched(owner, name, with_selected_identity(vars(owner)[name])))
         if importlib.util.find_spec("botocore"):
             patches.enter_context(_ignore_key_variables(is_overridden))
         if importlib.util.find_spec("boto3"):

@@ -1,8 +1,11 @@
 """Make the clients of a cluster run as a role.
 
-In this process, the role's session replaces a client's credentials when botocore signs a request to the cluster. No
-client is changed, so it does not matter when one was created or first used. Child processes get the session through
-the environment. It survives a reset, but is requested again then, so that a missing role fails with the reason.
+Each selection has a session and a role URL, at which the cluster itself replaces the root user. Child processes get
+both through the environment, so they run as the role even with made-up keys. The session survives a reset, but is
+requested again then, so that a missing role fails with the reason.
+
+A client of this process keeps its first URL, and may have a user's keys or a profile, which the cluster does not
+replace. So each of its requests gets the current URL and session when botocore signs it.
 """
 
 from __future__ import annotations
@@ -19,8 +22,11 @@ from typing import Any
 
 from ._environment import ROOT_KEYS, Override, profile_settings, session_variables
 from ._program import KeyrumError
+from ._role_url import ENDPOINT_VARIABLES, issued_paths, kms_endpoint, plain_url, with_path
 from ._scope import Scope
 from ._types import Credentials
+
+SERVICES = ("kms", "sts", "iam")
 
 # botocore's names for the credentials that a profile or the environment provides without an expiry.
 CONFIGURED_METHODS = ("env", "shared-credentials-file", "config-file")
@@ -41,19 +47,20 @@ class Selection:
     role: str | None
     source_arn: str | None
     session: Credentials | None = None
+    path: str = ""
     is_stale: bool = True
 
 
 class Roles:
     """The roles that are selected for one cluster. The latest selection is in effect."""
 
-    def __init__(self, create_session: Callable[[str, str | None], Credentials], default: Selection) -> None:
+    def __init__(self, create_session: Callable[..., Mapping[str, Any]], default: Selection) -> None:
         self._create_session = create_session
         self._lock = threading.RLock()
         self._override = Override({})
         self.selections = [default]
         self.endpoint: str | None = None
-        # The access keys of all sessions. A client may have read one from the environment.
+        # The access keys and tokens of all selections. A client may have read one from the environment.
         self.issued: set[str] = set()
 
     def select(self, role: str | None, source_arn: str | None) -> Scope:
@@ -63,6 +70,21 @@ class Roles:
         self.selections.append(selection)
         self.export()
         return Scope(lambda _: self.remove([selection]))
+
+    def issue(self, role: str, source_arn: str | None, *flags: str) -> tuple[Credentials, str]:
+        """Return a new session of a role, and the path of the role's URL."""
+        created = self._create_session(role, source_arn, *flags)
+        if not (path := created.get("EndpointPath")):
+            raise KeyrumError(
+                "the `keyrum` binary is older than this package, and cannot make a child process run as a role: "
+                "upgrade it, or correct KEYRUM_BIN"
+            )
+
+        issued_paths.add(path)
+        _all_roles.add(self)
+        _patch_signer("botocore", "")
+        _patch_signer("aiobotocore", "Aio")
+        return created["Credentials"], path
 
     def remove(self, ended: list[Selection]) -> None:
         """End these selections."""
@@ -97,13 +119,33 @@ class Roles:
             self.export()
         return selection.session
 
-    def variables(self) -> dict[str, str]:
-        """Return the environment variables with the latest session."""
-        session = self.selections[-1].session
-        return session_variables(session) if session else {}
+    def urls(self, environment: Mapping[str, str], path: str) -> dict[str, str]:
+        """Return the variables of an environment that point at the cluster, each with a role's path."""
+        urls = {name: environment.get(name, "") for name in ENDPOINT_VARIABLES}
+        return {name: with_path(url, path) for name, url in urls.items() if self.serves(url)}
+
+    def variables(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return the variables that give an environment the URL and the latest session of the role in effect."""
+        selection = self.selections[-1]
+        if selection.session is None:
+            return {}
+        return {**self.urls(environment, selection.path), **session_variables(selection.session)}
+
+    def child_variables(self, environment: Mapping[str, str]) -> Mapping[str, str | None]:
+        """Return the changes to a child's environment, which may be older than the selection or have been edited."""
+        path, endpoint = self.selections[-1].path, kms_endpoint(environment)
+        if not path or not self.serves(endpoint):
+            return {}
+
+        key, token = environment.get("AWS_ACCESS_KEY_ID", ""), environment.get("AWS_SESSION_TOKEN")
+        if key == ROOT_KEYS["AWS_ACCESS_KEY_ID"] or not self.issued.isdisjoint([key, token]):
+            return {**self.variables(environment), "AWS_SECURITY_TOKEN": None}
+        # `environment_of` provides a session together with its own URL.
+        has_own_role = key.startswith("ASIA") and endpoint != plain_url(endpoint)
+        return {} if has_own_role else self.urls(environment, path)
 
     def export(self) -> None:
-        """Put the session into this process's environment, if that points at the cluster."""
+        """Put the URL and the session into this process's environment, if that points at the cluster."""
         with self._lock:
             self.withdraw()
             if self.endpoint is None:
@@ -111,15 +153,14 @@ class Roles:
             # A reset may have deleted the role. The next request reports that, unless the test creates it again.
             with contextlib.suppress(KeyrumError):
                 self._renew(self.selections[-1])
-            endpoint = os.environ.get("AWS_ENDPOINT_URL_KMS") or os.environ.get("AWS_ENDPOINT_URL")
-            if endpoint == self.endpoint and (variables := self.variables()):
+            if self.serves(kms_endpoint(os.environ)) and (variables := self.variables(os.environ)):
                 if region := profile_settings().get("region"):
                     variables |= {name: os.environ.get(name) or region for name in ("AWS_REGION", "AWS_DEFAULT_REGION")}
                 # Some SDKs prefer these variables to the session's.
                 self._override = Override({**variables, "AWS_PROFILE": None, "AWS_SECURITY_TOKEN": None})
 
     def withdraw(self) -> None:
-        """Remove the session from this process's environment."""
+        """Remove the URL and the session from this process's environment."""
         self._override.undo()
         self._override = Override({})
 
@@ -128,28 +169,20 @@ class Roles:
         with self._lock:
             if selection.role is None or not selection.is_stale:
                 return False
-            selection.session = self._create_session(selection.role, selection.source_arn)
-            selection.is_stale = False
-            self.issued.add(selection.session["AccessKeyId"])
-            _all_roles.add(self)
-            _patch_signer("botocore", "")
-            _patch_signer("aiobotocore", "Aio")
+            session, selection.path = self.issue(selection.role, selection.source_arn, "--survive-reset")
+            selection.session, selection.is_stale = session, False
+            self.issued |= {session["AccessKeyId"], session["SessionToken"]}
             return True
 
 
-def with_role(environment: Mapping[str, str]) -> Mapping[str, str]:
-    """Return a child's environment with the selected role. It may have been copied before the selection or a reset."""
-    endpoint = environment.get("AWS_ENDPOINT_URL_KMS") or environment.get("AWS_ENDPOINT_URL") or ""
-    key = environment.get("AWS_ACCESS_KEY_ID")
-    for roles in list(_all_roles):
-        if roles.serves(endpoint) and key in (ROOT_KEYS["AWS_ACCESS_KEY_ID"], *roles.issued):
-            environment = {**environment, **roles.variables()}
-    return environment
+def child_variables(environment: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the changes that give a child's environment the selected role. A value of None unsets the variable."""
+    return {name: value for roles in list(_all_roles) for name, value in roles.child_variables(environment).items()}
 
 
 @functools.cache
 def _patch_signer(library: str, prefix: str) -> None:
-    """Make a library sign as the selected roles. The patch stays, and has no effect while no role is selected."""
+    """Make a library call as the selected roles. The patch stays, and affects only requests to a cluster."""
     try:
         signer_class = getattr(importlib.import_module(f"{library}.signers"), f"{prefix}RequestSigner")
         static = getattr(importlib.import_module(f"{library}.credentials"), f"{prefix}Credentials")
@@ -159,9 +192,14 @@ def _patch_signer(library: str, prefix: str) -> None:
 
     @functools.wraps(sign)
     def sign_as_role(signer: Any, operation_name: str, request: Any, *arguments: Any, **keywords: Any) -> Any:
-        for roles in list(_all_roles):
-            applies = roles.serves(request.url) and roles.replaces(signer._credentials)
-            if applies and (session := roles.session()):
+        # Under the explorer, several clusters have the same endpoint.
+        serving = [roles for roles in list(_all_roles) if roles.serves(request.url)]
+        if serving and signer.signing_name in SERVICES:
+            path = next(filter(None, (roles.selections[-1].path for roles in serving)), None)
+            request.url = with_path(request.url, path) if path else plain_url(request.url)
+
+        for roles in serving:
+            if roles.replaces(signer._credentials) and (session := roles.session()):
                 credentials = static(session["AccessKeyId"], session["SecretAccessKey"], session["SessionToken"])
                 request.context.setdefault("signing", {})["request_credentials"] = credentials
         return sign(signer, operation_name, request, *arguments, **keywords)

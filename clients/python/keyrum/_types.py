@@ -61,11 +61,16 @@ class Denial(TypedDict):
     advice: list[str]
 
 
-class Decision(TypedDict):
+class _OptionalDecision(TypedDict, total=False):
+    role_from_url: bool
+
+
+class Decision(_OptionalDecision):
     """What the node used for a call.
 
     `key_arn` is the key behind the request's ID, alias or ciphertext. `lag` is whether the call saw the old state of a
-    lag. `summary` has the record as lines of text.
+    lag. `role_from_url` is present if the URL of a selected role has replaced the root user. `summary` has the record
+    as lines of text.
     """
 
     principal: str

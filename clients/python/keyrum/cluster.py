@@ -75,7 +75,7 @@ class Cluster:
         role = Selection(_flags.setting(flags, "--role"), _flags.setting(flags, "--role-source-arn"))
         if role.role:
             flags = _flags.extract(_flags.extract(flags, "--role")[1], "--role-source-arn")[1]
-        self._roles = Roles(lambda name, arn: self._create_session(name, arn, "--survive-reset"), role)
+        self._roles = Roles(self._create_session, role)
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
         self._program = program
         self._start_limit = start_limit
@@ -160,13 +160,14 @@ class Cluster:
     def environment(self) -> Mapping[str, str]:
         """Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster."""
         node = self.facts["regions"][self.regions[0]]["nodes"][0]
+        endpoints = endpoint_variables(self.endpoint)
         return {
-            **endpoint_variables(self.endpoint),
+            **endpoints,
             "AWS_REGION": self.regions[0],
             "AWS_DEFAULT_REGION": self.regions[0],
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
-            **self._roles.variables(),
+            **self._roles.variables(endpoints),
             # A node's directory is DATA/REGION/node-ID.
             "KEYRUM_DATA": str(Path(node["data"]).parent.parent),
         }
@@ -187,18 +188,20 @@ class Cluster:
         role: a name, `role/NAME`, `ACCOUNT:role/NAME` or an ARN.
         source_arn: the function, task or instance that runs as the role, for a trust policy that tests it.
         """
-        return self._create_session(role, source_arn)
+        return cast("Credentials", self._create_session(role, source_arn)["Credentials"])
 
-    def _create_session(self, role: str, source_arn: str | None, *flags: str) -> Credentials:
+    def _create_session(self, role: str, source_arn: str | None, *flags: str) -> dict[str, Any]:
         source = [] if source_arn is None else [f"--source-arn={source_arn}"]
         printed = self.command("identity", "create-session", "--json", *source, *flags, "--", role)
-        session: Credentials = json.loads(printed)["Credentials"]
-        self._issued[session["AccessKeyId"]] = self._generation
-        return session
+        created: dict[str, Any] = json.loads(printed)
+        self._issued[created["Credentials"]["AccessKeyId"]] = self._generation
+        return created
 
     def environment_of(self, role: str, source_arn: str | None = None) -> Mapping[str, str]:
-        """Return `environment` with the credentials of a new session of a role. See `create_session`."""
-        return {**self.environment, **session_variables(self.create_session(role, source_arn))}
+        """Return `environment` with a new session of a role, and with that role's URL. See `create_session`."""
+        session, path = self._roles.issue(role, source_arn)
+        environment = self.environment
+        return {**environment, **self._roles.urls(environment, path), **session_variables(session)}
 
     def client(
         self,

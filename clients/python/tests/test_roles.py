@@ -10,6 +10,7 @@ from subprocess import PIPE, Popen
 import pytest
 
 import keyrum
+from keyrum._program import find_program
 
 STACK = Path(__file__).parents[2] / "app-stack.yaml"
 
@@ -82,10 +83,27 @@ def test_profile(keyrum_cluster, monkeypatch):
 def test_nothing_remains(): assert "AWS_SESSION_TOKEN" not in os.environ
 """
 
+EXISTING_CLIENT = """
+def test_it(keyrum_cluster, monkeypatch):
+    existing = boto3.client("sts")
+    with keyrum_cluster.as_role("app"):
+        from_scope = boto3.Session().client("sts")
+        assert callers(existing, from_scope) == {"app"}
+    assert callers(existing, from_scope) == {"root"}
+
+    for variable, value in keyrum_cluster.environment_of("app").items():
+        monkeypatch.setenv(variable, value)
+    assert {name(client.get_caller_identity()) for client in (existing, imported)} == {os.environ["EXPECTED"]}
+    assert {child(), name(boto3.client("sts").get_caller_identity())} == {"app"}
+"""
+
 WHOLE_SUITE = """
 def test_it(keyrum_cluster):
     with keyrum_cluster.setup():
         assert callers() == {"app"}
+        if "AWS_PROFILE" not in os.environ:
+            keys = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "a", "AWS_SESSION_TOKEN": "a"}
+            assert child(env={**os.environ, **keys}) == "app"
     boto3.client("kms").encrypt(KeyId="alias/app", Plaintext=b"a")
 """
 
@@ -107,6 +125,37 @@ def test_a_role_reaches_every_client(project: pytest.Pytester, monkeypatch: pyte
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", keys)
     project.makepyfile(CLIENTS + WAYS)
     project.runpytest_subprocess().assert_outcomes(passed=6)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "variable"),
+    [([], ""), (["-o", "keyrum_flags=--role app"], ""), ([], "app")],
+    ids=["in the test", "in the flags", "in KEYRUM_ROLE"],
+)
+def test_no_client_is_root_by_accident(
+    project: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, arguments: list[str], variable: str
+) -> None:
+    """Catches a way to create a client that escapes a way to select a role. `role_table.py` has the table."""
+    monkeypatch.setenv("KEYRUM_ROLE", variable)
+    project.makepyfile(test_table=Path(__file__).with_name("role_table.py").read_text())
+    is_for_suite = bool(arguments or variable)
+    result = project.runpytest_subprocess(*arguments, "-k", "suite" if is_for_suite else "not suite")
+    result.assert_outcomes(passed=1 if is_for_suite else 5)
+
+
+@pytest.mark.parametrize(
+    ("variable", "option", "expected"),
+    [("", None, "app"), ("1", None, "root"), ("0", "true", "root"), ("1", "false", "app")],
+)
+def test_an_existing_client_can_keep_its_identity(
+    project: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, variable: str, option: str | None, expected: str
+) -> None:
+    """Catches an administrator's client that cannot be kept from following `environment_of`, as it was in 1.4.0."""
+    monkeypatch.setenv("KEYRUM_KEEP_CLIENT_IDENTITY", variable)
+    monkeypatch.setenv("EXPECTED", expected)
+    project.makepyfile(CLIENTS + EXISTING_CLIENT)
+    arguments = ["-o", f"keyrum_keep_client_identity={option}"] if option else []
+    project.runpytest_subprocess(*arguments).assert_outcomes(passed=1)
 
 
 @pytest.mark.parametrize("way", ["flag", "profile"])
@@ -132,6 +181,33 @@ def test_a_missing_role_is_an_error() -> None:
         cluster.reset()
         with pytest.raises(keyrum.KeyrumError, match="AWSServiceRoleForRDS does not exist"):
             cluster.client().list_keys()
+
+
+def test_an_older_binary_is_an_error(tmp_path: Path) -> None:
+    """Catches a selection that goes on without its URL, so that a child with made-up keys would be root."""
+    older = tmp_path / "keyrum"
+    older.write_text(
+        f"""#!/bin/sh
+[ "$1" = identity ] || exec "{find_program(None)}" "$@"
+"{find_program(None)}" "$@" | sed s/EndpointPath/Unknown/
+"""
+    )
+    older.chmod(0o755)
+    with keyrum.Cluster(seed_files=[STACK], program=older) as cluster:
+        for select in (cluster.as_role, cluster.environment_of):
+            with pytest.raises(keyrum.KeyrumError, match="older than this package"):
+                select("app")
+
+
+def test_a_role_url_ends_with_its_scope_without_the_fixture() -> None:
+    """Catches a client that stays a role because it has read the role's URL."""
+    with keyrum.Cluster(seed_files=[STACK]) as cluster:
+        with cluster.as_role("app"):
+            kms = cluster.client(endpoint_url=cluster.environment["AWS_ENDPOINT_URL_KMS"])
+            kms.encrypt(KeyId="alias/app", Plaintext=b"a")
+        kms.create_key()
+        callers = [call["decision"]["principal"].rpartition(":")[2] for call in cluster.calls() if call["decision"]]
+        assert callers == ["assumed-role/app/keyrum", "root"]
 
 
 @pytest.mark.parametrize("enforce_iam", [False, True])

@@ -22,6 +22,9 @@ pub struct Decision {
     pub read_mode: Option<String>,
     /// Whether the call saw the old state of a lag.
     pub lag: bool,
+    /// Whether the credentials were the root user's, and [`Role::endpoint`](crate::Role::endpoint) replaced that user.
+    #[serde(default)]
+    pub role_from_url: bool,
     /// Why access was denied.
     pub denial: Option<Denial>,
     /// The record as lines of text.

@@ -6,9 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::commands::Commands;
 use crate::{Cluster, Error, Session};
 
+const LASTING: &[&str] = &["--survive-reset"];
+
 /// The role that an application runs as. It does not borrow the cluster, so an SDK's credentials provider can own it.
 #[derive(Debug, Clone)]
-#[must_use = "only clients that get their credentials from this value run as the role"]
+#[must_use = "only clients that get their endpoint or credentials from this value run as the role"]
 pub struct Role {
     commands: Arc<Commands>,
     endpoint: String,
@@ -19,6 +21,12 @@ pub struct Role {
 }
 
 impl Role {
+    /// Returns the endpoint URL at which credentials that would be the root user's, such as made-up keys, act as this
+    /// role. It stays valid across resets and restores.
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
+    }
+
     /// Returns a session that survives resets and restores. Fails with the reason if one has removed the role.
     pub fn session(&self) -> Result<Session, Error> {
         let generation = self.commands.generation.load(Ordering::Relaxed);
@@ -26,12 +34,12 @@ impl Role {
         if let Some((_, session)) = latest.as_ref().filter(|(issued_in, _)| *issued_in == generation) {
             return Ok(session.clone());
         }
-        let session = self.commands.create_session(&self.name, self.source_arn.as_deref(), &["--survive-reset"])?;
+        let session = self.commands.create_session(&self.name, self.source_arn.as_deref(), LASTING)?.credentials;
         *latest = Some((generation, session.clone()));
         Ok(session)
     }
 
-    /// Makes the KMS and STS clients of a child process call the cluster as this role.
+    /// Makes the KMS and STS clients of a child process call the cluster as this role, even with made-up keys.
     pub fn apply_to(&self, child: &mut std::process::Command) -> Result<(), Error> {
         let session = self.session()?;
         child
@@ -52,14 +60,22 @@ impl Cluster {
     /// Returns the credentials of a role for SDK clients and child processes. Fails if the role cannot be assumed. The
     /// arguments are those of [`create_session`](Self::create_session).
     pub fn as_role(&self, role: &str, source_arn: Option<&str>) -> Result<Role, Error> {
-        let role = Role {
+        let generation = self.commands.generation.load(Ordering::Relaxed);
+        let created = self.commands.create_session(role, source_arn, LASTING)?;
+        let Some(path) = created.endpoint_path else {
+            return Err(Error(
+                "the `keyrum` binary is older than this package, and cannot make a child process run as a role: \
+                 upgrade it, or correct KEYRUM_BIN"
+                    .to_owned(),
+            ));
+        };
+
+        Ok(Role {
             commands: self.commands.clone(),
-            endpoint: self.endpoint().to_owned(),
+            endpoint: format!("{}{path}", self.endpoint()),
             name: role.to_owned(),
             source_arn: source_arn.map(str::to_owned),
-            latest: Arc::default(),
-        };
-        role.session()?;
-        Ok(role)
+            latest: Arc::new(Mutex::new(Some((generation, created.credentials)))),
+        })
     }
 }

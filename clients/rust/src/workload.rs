@@ -3,7 +3,6 @@
 use std::fmt;
 
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::commands::Commands;
 use crate::{Cluster, Error};
@@ -32,8 +31,17 @@ impl Cluster {
     /// `role/NAME`, `ACCOUNT:role/NAME` or an ARN. `source_arn` is the function, task or instance that runs as the role,
     /// for a trust policy that tests it.
     pub fn create_session(&self, role: &str, source_arn: Option<&str>) -> Result<Session, Error> {
-        self.commands.create_session(role, source_arn, &[])
+        Ok(self.commands.create_session(role, source_arn, &[])?.credentials)
     }
+}
+
+/// The output of `keyrum identity create-session`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct CreatedSession {
+    pub(crate) credentials: Session,
+    /// The path of the role's URL. An older `keyrum` binary has none.
+    pub(crate) endpoint_path: Option<String>,
 }
 
 impl Commands {
@@ -42,13 +50,12 @@ impl Commands {
         role: &str,
         source_arn: Option<&str>,
         flags: &[&str],
-    ) -> Result<Session, Error> {
+    ) -> Result<CreatedSession, Error> {
         let mut arguments = vec!["identity", "create-session", "--json"];
         arguments.extend(source_arn.into_iter().flat_map(|arn| ["--source-arn", arn]));
         arguments.extend(flags);
         arguments.extend(["--", role]);
-        let printed = serde_json::from_str::<Value>(&self.run(&arguments)?);
-        let session = printed.and_then(|printed| Session::deserialize(&printed["Credentials"]));
+        let session = serde_json::from_str(&self.run(&arguments)?);
         session.map_err(|error| Error(format!("unexpected output of keyrum identity create-session: {error}")))
     }
 }

@@ -6,6 +6,7 @@ const { execFileSync } = require('node:child_process');
 
 const { KMS } = require('@aws-sdk/client-kms');
 
+const { callerOf } = require('../caller.js');
 const { STACK } = require('../isolation.js');
 
 /**
@@ -14,11 +15,6 @@ const { STACK } = require('../isolation.js');
  */
 function roles(useCluster, { describe, test, afterEach }) {
   const imported = new KMS({ region: 'us-east-1' });
-  const callerOf = (kms) =>
-    kms.listKeys({}).then(
-      () => 'root',
-      ({ message }) => /assumed-role\/(\w+)/.exec(message)?.[1] ?? message,
-    );
   const expectCaller = async (name, ...more) => {
     for (const kms of [imported, new KMS(), ...more]) assert.equal(await callerOf(kms), name);
   };
@@ -46,6 +42,7 @@ function roles(useCluster, { describe, test, afterEach }) {
       await cluster.reset();
       await expectCaller('app', ...own);
       assert.equal(inChild('AWS_ACCESS_KEY_ID'), (await cluster.calls())[0].accessKey);
+      assert.match(inChild('AWS_ENDPOINT_URL_KMS', { ...copied, AWS_ACCESS_KEY_ID: 'made-up' }), /\/role\/\d+\.app\./);
       assert.equal(inChild('AWS_ACCESS_KEY_ID', copied), inChild('AWS_ACCESS_KEY_ID'));
     });
 

@@ -1,0 +1,32 @@
+"""Role URLs: the cluster's URL with a path, at which credentials that would be the root user's act as a role.
+
+The `keyrum` binary provides the path with each session.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_KMS", "AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL_IAM")
+
+_START = re.compile(r"^(\w+://[^/?]*)(/_keyrum/role/[^/?]*)?")
+
+# The paths that this process has handed out. Any other one is its user's own choice.
+issued_paths: set[str] = set()
+
+
+def with_path(url: str, path: str) -> str:
+    """Return a URL with a role's path, in place of the one that it may have."""
+    return _START.sub(lambda start: start[1] + path, url)
+
+
+def plain_url(url: str) -> str:
+    """Return a URL without the path of a role that this process has selected."""
+    start = _START.match(url)
+    return with_path(url, "") if start and start[2] in issued_paths else url
+
+
+def kms_endpoint(environment: Mapping[str, str]) -> str:
+    """Return the URL that an environment gives KMS clients, or an empty string."""
+    return environment.get("AWS_ENDPOINT_URL_KMS") or environment.get("AWS_ENDPOINT_URL") or ""
