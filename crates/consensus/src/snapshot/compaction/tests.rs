@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::GroupConfig;
 use crate::raft::types::{LogId, SnapshotMeta, Vote};
+use crate::readiness::Cause;
 use crate::snapshot::SnapshotSource;
 use crate::state_machine::StateMachine;
 
@@ -136,7 +137,7 @@ async fn a_lost_snapshot_is_named_until_it_is_replaced() {
     assert!(disk.delete_files(Path::new("node"), "snapshots"));
     group.check_files();
     let why = group.not_ready().unwrap();
-    assert!(why.cause == crate::Cause::Disk && why.reason.contains(".snap: deleted"), "{why:?}");
+    assert!(why.cause == Cause::Disk && why.reason.contains(".snap: deleted"), "{why:?}");
 
     drop(writer);
     let mut damage = group.inner.shared.snapshot_damage.watch();
