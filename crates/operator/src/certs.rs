@@ -99,7 +99,7 @@ enum CertsError {
     Skipped { unresponsive: Vec<String>, remaining: Vec<String> },
     #[error(
         "the certificates of {} have expired, so these nodes cannot be sent new ones. If this host's clock is right, \
-         give each of their hosts a bundle instead:\n\n{steps}\nThen run this command again, which replaces the \
+         restart no node, and give each of their hosts a bundle:\n\n{steps}\nThen run this command again, which replaces the \
          bundled private keys and applies your options",
         join_names(nodes)
     )]
@@ -185,6 +185,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
 
     let is_requested = |node: &NodeName| requested.is_empty() || requested.contains(node);
     let nodes: Vec<_> = all_nodes.into_iter().filter(is_requested).collect();
+    cluster_certs.protect_quorums(&rotation, &nodes, options.days).await?;
     let renew = async |node: &NodeName| cluster_certs.renew(&rotation, node, options.days).await;
     cluster_certs.renew_each(&nodes, renew).await
 }
@@ -313,7 +314,9 @@ impl ClusterCerts {
         let mut remaining = Vec::new();
         let mut expired = Vec::new();
         for (position, node) in nodes.iter().enumerate() {
-            let is_paused = match self.probe(node).await {
+            let probed = self.probe(node).await;
+            let was_expired = matches!(probed, TlsProbe::Expired);
+            let is_paused = match probed {
                 TlsProbe::Unresponsive(condition) if !self.data_dir.is_own(node) => {
                     unresponsive.push(format!("{node} is {condition}"));
                     remaining.push(node.to_string());
@@ -343,6 +346,7 @@ impl ClusterCerts {
                 Ok(TlsProbe::Stopped(condition)) => {
                     format!("{condition}; it will load its new certificate {short_fingerprint} when it starts")
                 }
+                Ok(_) if was_expired => format!("uses its new certificate {short_fingerprint} for new connections"),
                 Ok(_) => {
                     format!("switched all connections to its new certificate {short_fingerprint}")
                 }
@@ -382,14 +386,8 @@ impl ClusterCerts {
             }
         }
 
-        // A node can confirm nothing until it has a valid certificate, which the current CA must sign.
-        let renew = async |node: &NodeName| Ok(rotation.renew(&node.region, node.id, self.validity(days))?);
-        let (own_expired, remote_expired): (Vec<_>, _) =
-            expired.into_iter().partition(|node| self.data_dir.is_own(node));
-        self.renew_each(&own_expired, renew).await?;
-        if !remote_expired.is_empty() {
-            return Err(self.expired_error(remote_expired).into());
-        }
+        // A node can confirm nothing until it has a valid certificate.
+        self.replace_expired(rotation, expired, days).await?;
         if !unresponsive.is_empty() {
             return Err(if self.data_dir.record().is_multi_host() {
                 CertsError::UnreachableNodes { unresponsive }.into()

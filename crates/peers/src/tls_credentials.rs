@@ -6,7 +6,8 @@
 //! Otherwise it keeps the old certificate and reports the reason in its status.
 //!
 //! After a change, the RPC client and server replace the connections that use the old credentials. The status counts
-//! how many of them remain.
+//! how many of them remain. The renewal of an expired certificate is the exception, and keeps all connections until the
+//! next change. The peers' certificates have probably expired too, so no new connection could be opened.
 //!
 //! No TLS session is resumed, because that skips the check of both certificates. An expired one could reconnect forever.
 
@@ -128,6 +129,8 @@ struct ReloadState {
     problem: Option<String>,
     /// Previous versions of the credentials, which open connections may still use.
     previous: Vec<Weak<LoadedCredentials>>,
+    /// Previous versions that had expired. Their connections are kept, and count as outdated after the next change.
+    expired: Vec<Weak<LoadedCredentials>>,
 }
 
 impl TlsCredentials {
@@ -159,7 +162,7 @@ impl TlsCredentials {
             current: ArcSwap::from_pointee(loaded),
             removed: ArcSwap::default(),
             changes: watch::Sender::new(0),
-            reload: Mutex::new(ReloadState { stamps, problem, previous: Vec::new() }),
+            reload: Mutex::new(ReloadState { stamps, problem, previous: Vec::new(), expired: Vec::new() }),
             reload_turn: Mutex::default(),
         })
     }
@@ -223,10 +226,7 @@ impl TlsCredentials {
                 }
                 tracing::info!(certificate = %self.files.cert.display(),
                     fingerprint = loaded.certificate.fingerprint, "new TLS credentials are in use");
-                state.previous.retain(|previous| previous.strong_count() > 0);
-                state.previous.push(Arc::downgrade(&self.current.swap(Arc::new(loaded))));
-                // Notify after the swap, so that a connection that is renewed gets the new credentials.
-                self.changes.send_modify(|count| *count += 1);
+                self.switch_to(loaded, &mut state);
             }
             Err(problem) => {
                 if state.problem.as_ref() != Some(&problem) {
@@ -236,6 +236,23 @@ impl TlsCredentials {
                 state.problem = Some(problem);
             }
         }
+    }
+
+    /// Uses new credentials for new connections, and has the existing ones replaced unless only an expired certificate
+    /// was renewed.
+    fn switch_to(&self, loaded: LoadedCredentials, state: &mut ReloadState) {
+        let loaded = Arc::new(loaded);
+        let replaced = self.current.swap(loaded.clone());
+        if replaced.certificate.has_expired(self.clock.now()) && replaced.trusted == loaded.trusted {
+            state.expired.push(Arc::downgrade(&replaced));
+            return;
+        }
+
+        state.previous.push(Arc::downgrade(&replaced));
+        state.previous.append(&mut state.expired);
+        state.previous.retain(|previous| previous.strong_count() > 0);
+        // Notify after the swap, so that a connection that is renewed gets the new credentials.
+        self.changes.send_modify(|count| *count += 1);
     }
 
     /// Returns the status of the credentials.
@@ -557,6 +574,26 @@ mod tests {
             assert!(connects(&client, &server).await);
             clock.0.store(until + 10, Ordering::Relaxed);
             assert!(!connects(&client, &server).await, "node {expiring} reconnected");
+        }
+    }
+
+    /// Catches a renewal that closes the connections to peers with expired certificates, which stops a serving Region.
+    /// Also catches such connections that the next change overlooks.
+    #[test]
+    fn connections_outlive_the_renewal_of_an_expired_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        certs::ensure(dir.path(), "c", &[(region(), 1)]).unwrap();
+        let rotation = certs::CertRotation::begin(dir.path(), "c").unwrap();
+        rotation.renew(&region(), 1, Some(certs::Validity { from: 1, until: 1_000_000 })).unwrap();
+        let credentials = TlsCredentials::read(dir.path(), "c", &region(), 1, World::real().clock).unwrap();
+        let _connection = TrackedStream::new((), credentials.current());
+
+        for expected in [0, 1] {
+            let renewed = rotation.renew(&region(), 1, None).unwrap();
+            credentials.reload();
+            let status = credentials.status();
+            assert_eq!(status.presented, renewed);
+            assert_eq!((status.outdated_connections, *credentials.changes().borrow()), (expected, expected));
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
-use keyrum_types::{hex, text};
+use keyrum_types::{UnixMillis, hex, text};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,11 @@ pub struct Certificate {
 }
 
 impl Certificate {
+    /// Returns whether the validity period has ended.
+    pub(crate) fn has_expired(&self, now: UnixMillis) -> bool {
+        self.not_after < now.0 / 1000
+    }
+
     /// Parses a DER certificate. The error describes what is wrong with it.
     pub fn from_der(der: &[u8]) -> Result<Self, String> {
         parse(der).map_err(|error| format!("the data is not a valid certificate ({error})"))

@@ -41,7 +41,7 @@ pub fn has_node(dir: &Path, region: &Region, node: NodeId) -> bool {
 pub fn needs_renewal(dir: &Path, region: &Region, node: NodeId, now: UnixMillis) -> bool {
     let (cert, key) = node_paths(dir, region, node);
     let files = CredentialFiles { cert, key, authority: authority_path(dir), name: String::new() };
-    files.read().is_err() || super::node_certificate(dir, region, node).is_ok_and(|cert| cert.not_after < now.0 / 1000)
+    files.read().is_err() || super::node_certificate(dir, region, node).is_ok_and(|cert| cert.has_expired(now))
 }
 
 /// Returns the names of the files that another host needs to run these nodes.
