@@ -59,11 +59,12 @@ impl fmt::Display for CallPattern {
 impl CallPattern {
     /// Returns whether the pattern selects the call with this ID.
     pub(crate) fn matches(&self, id: &str) -> bool {
-        self.matches_exactly(id) || without_suffix(id).is_some_and(|shared| self.matches_exactly(&shared))
+        self.matches_each_part(id) || without_suffix(id).is_some_and(|shared| self.matches_each_part(&shared))
     }
 
-    /// Matches each part of the pattern against that of the ID, suffix included. Parts that it omits match anything.
-    fn matches_exactly(&self, id: &str) -> bool {
+    /// Returns whether the pattern's Region, operation and hash each match that part of the ID, whose hash keeps its
+    /// suffix. Parts that the pattern omits match anything.
+    fn matches_each_part(&self, id: &str) -> bool {
         // A pattern without a slash names only an operation, so the ID's Region is skipped.
         let skipped = usize::from(!self.0.contains('/'));
         self.0.split('/').zip(id.split('/').skip(skipped)).all(|(pattern, part)| {
