@@ -7,6 +7,7 @@ const { inspect } = require('node:util');
 const { latestChild } = require('./children.js');
 const { hasStatus, request } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
+const { examinesCaughtError } = require('./examination.js');
 const { failedCalls } = require('./failed-calls.js');
 const { watchRejections } = require('./rejections.js');
 const { hasRaised, judge } = require('./verdict.js');
@@ -68,12 +69,14 @@ class RunningTests {
         await this.#notify('test', { event: 'end', name, invariants: test.invariants.length });
         const [failures, calls] = [[...errors()], failedCalls.slice(firstCall)];
         // The test may have caught every error, or an acceptable one, and passed.
-        const hasCaught = failures.length === 0 && calls.length > 0 && calls.every((call) => reached.has(call));
-        if (hasCaught || this.#acceptedCount > acceptedCount) await this.#notify('failure', { kind: 'safe' });
+        const hasCaught = calls.length > 0 && calls.every((call) => reached.has(call));
+        const hasPassed = hasCaught && failures.length === 0;
+        if (hasPassed || this.#acceptedCount > acceptedCount) await this.#notify('failure', { kind: 'safe' });
         // A child whose start was not seen counts as started after all calls.
         const childAt = latestChild.startedAt > this.#startedAt ? latestChild.startedAt : performance.now();
         for (const failure of failures) {
-          const kind = judge(failure, calls, Boolean(failure?.[ACCEPTABLE]));
+          const isAccepted = Boolean(failure?.[ACCEPTABLE]) || (hasCaught && examinesCaughtError(failure, calls[0]));
+          const kind = judge(failure, calls, isAccepted);
           await this.#notify('failure', {
             kind,
             ...(kind === 'violation' && { invariant: `an assertion in ${name}` }),

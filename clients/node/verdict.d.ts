@@ -7,7 +7,7 @@ export function hasRaised(call: FailedCall, failure: any): boolean;
 /**
  * @param {any} failure
  * @param {FailedCall[]} calls The failed calls of the test, oldest first.
- * @param {boolean} isAccepted Whether the failure came from `mayFail`.
+ * @param {boolean} isAccepted Whether the failure came from `mayFail`, or from examining a caught error.
  * @returns {'violation' | 'safe' | 'later-error' | 'child-failed' | 'error-status' | 'unclear'}
  */
 export function judge(failure: any, calls: FailedCall[], isAccepted: boolean): "violation" | "safe" | "later-error" | "child-failed" | "error-status" | "unclear";

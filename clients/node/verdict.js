@@ -1,8 +1,9 @@
 /**
- * Decides what a test's failure under a fault means, from the errors and values of the run. No source code is read.
+ * Decides what a test's failure under a fault means, from the errors and values of the run.
  *
  * 1. It is harm if an assertion has found the plaintext of a failed call.
- * 2. It is safe if the error reached the test, as itself or as the application's own exception.
+ * 2. It is safe if the error reached the test, as itself or as the application's own exception. The test may then
+ *    fail while it examines that exception.
  * 3. Otherwise the application has caught the error. That is unclear, unless the failure came from `mayFail`.
  *
  * The explorer decides the kinds for which it needs the calls or the invariants: `later-error`, `child-failed` and
@@ -28,7 +29,7 @@ const TEST_FILE = /[._-](test|spec)\.[cm]?[jt]sx?$|\/(test|__tests__)\/[^/]+$/;
 /**
  * @param {any} failure
  * @param {FailedCall[]} calls The failed calls of the test, oldest first.
- * @param {boolean} isAccepted Whether the failure came from `mayFail`.
+ * @param {boolean} isAccepted Whether the failure came from `mayFail`, or from examining a caught error.
  * @returns {'violation' | 'safe' | 'later-error' | 'child-failed' | 'error-status' | 'unclear'}
  */
 function judge(failure, calls, isAccepted) {

@@ -1,7 +1,8 @@
 """Decide what a test's failure under a fault means, from the errors and values of the run.
 
 1. It is harm if an assertion has found the plaintext of a failed call.
-2. It is safe if the error reached the test, as itself or as the application's own exception.
+2. It is safe if the error reached the test, as itself or as the application's own exception. The test may then
+   fail while it examines that exception.
 3. Otherwise the application has caught the error. That is unclear, unless the failure came from a `may_fail` block.
 
 The explorer decides the kinds for which it needs the calls or the invariants: `later-error`, `child-failed` and
@@ -21,6 +22,7 @@ from typing import Any, Literal
 import pytest
 
 from ._attach import ACCEPTABLE
+from ._examination import examines_caught_error
 from ._failed_calls import FailedCall, error_code, frames_from, frames_of, package, texts
 from ._responses import compares_error_status, expects_ok
 
@@ -52,12 +54,13 @@ class Evidence:
             return {"unclear" for failure in failures if not self._is_kms_error(failure)}
         return {self._kind(failure, failures) for failure in failures}
 
-    def has_expected_every_error(self) -> bool:
-        """Return whether calls have failed, and the error of each has reached the test."""
+    def has_expected_every_error(self, handled: BaseException | None = None) -> bool:
+        """Return whether calls have failed, and the error of each has reached the test or is the `handled` one."""
+        caught = [*self.expected, *([handled] if handled else [])]
         reached = [
             call.has_reached_test
             or frames_from(self.test, call.error)
-            or any(call.has_raised(error, self.test) for error in self.expected)
+            or any(call.has_raised(error, self.test) for error in caught)
             for call in self.recorded
             if call.has_reached_test or not call.is_retried
         ]
@@ -69,6 +72,8 @@ class Evidence:
 
     def _kind(self, failure: BaseException, failures: list[BaseException]) -> Kind:
         if ACCEPTABLE in vars(failure):
+            return "safe"
+        if self.has_expected_every_error(failure.__context__) and examines_caught_error(failure, self.test):
             return "safe"
         if _is_assertion(failure):
             # The context is among the failures, and is judged on its own.

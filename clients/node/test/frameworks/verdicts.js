@@ -58,6 +58,87 @@ const MATCHERS = {
   toContainText: (rows, expect) => expect(rows.join()).not.toContain(CARD),
 };
 
+const checkMessage = (error) => assert.equal(error.message, 'wrong user');
+
+/** Tests that catch the application's error, and then fail. Those named `buggy` look at the data, and not the error. */
+const EXAMINATIONS = {
+  async correctMessage() {
+    try {
+      await PROGRAMS.correctWraps([]);
+    } catch (error) {
+      assert.equal(error.message, 'wrong user');
+    }
+  },
+  async correctPredicate() {
+    const error = await PROGRAMS.correctWraps([]).catch((reason) => reason);
+    assert.ok(error instanceof RangeError);
+  },
+  async correctDerived() {
+    let text;
+    await PROGRAMS.correctWraps([]).catch(({ message }) => {
+      text = `${message}.`;
+    });
+    assert.match(text, /wrong user \(/);
+  },
+  async correctValidator() {
+    await assert.rejects(PROGRAMS.correctWraps([]), (error) => {
+      assert.equal(error.code, 403);
+      return true;
+    });
+  },
+  async correctHelper() {
+    const [outcome] = await Promise.allSettled([PROGRAMS.correctWraps([])]);
+    checkMessage(outcome.reason);
+  },
+  async correctCondition() {
+    try {
+      await PROGRAMS.correctWraps([]);
+    } catch (error) {
+      if (error.code !== 403) {
+        throw new Error('wrong error');
+      }
+    }
+  },
+  async correctMatcher(expect) {
+    const error = await PROGRAMS.correctWraps([]).catch((reason) => reason);
+    if (!expect) assert.equal(error.details.user, 'guest');
+    expect({ code: error.code })
+      .toEqual({ code: 403 });
+  },
+  async correctUnexpected() {
+    try {
+      await PROGRAMS.correctWraps([]);
+    } catch {
+      assert.fail('unexpected');
+    }
+  },
+  async buggyData() {
+    const rows = [CARD];
+    const error = await PROGRAMS.correctWraps(rows).catch((reason) => reason);
+    assert.equal(rows.length, 0, `after the error ${error}`);
+  },
+  async buggyDataAndError() {
+    const rows = [CARD];
+    const error = await PROGRAMS.correctWraps(rows).catch((reason) => reason);
+    assert.ok(error && rows.length === 0);
+  },
+  async buggyCondition() {
+    const rows = [CARD];
+    try {
+      await PROGRAMS.correctWraps(rows);
+    } catch (error) {
+      if (rows.length > 0) {
+        assert.fail(`left by ${error.name}`);
+      }
+    }
+  },
+  async buggySwallowed() {
+    await PROGRAMS.buggyLoses([]);
+    const error = await PROGRAMS.correctWraps([]).catch((reason) => reason);
+    checkMessage(error);
+  },
+};
+
 /**
  * @param {import('../../index.js').Cluster} cluster
  * @param {{ test: Function, expect?: Function }} framework
@@ -102,6 +183,7 @@ function verdicts(cluster, { test, expect }) {
       });
     }
   }
+  for (const [name, examine] of Object.entries(EXAMINATIONS)) define(`${name} examined`, examine.bind(null, expect));
   define('buggyLoses returned', () => PROGRAMS.buggyLoses([]));
   define('buggyLoses detached', () => new Promise((end) => setImmediate(() => encrypt().catch(() => end()))));
   const request = "new (require('@aws-sdk/client-kms').KMS)({ maxAttempts: 1 }).createKey({})";
