@@ -76,23 +76,28 @@ test("an error in a test's helper is not the application's", async () => {
 });
 
 // Catches a report that the explorer rejects or misreads.
-for (const [VERDICTS, status] of Object.entries({
+for (const [row, status] of Object.entries({
   'buggyLoses invariant none': 1,
-  'buggyLoses invariant count': 3,
-  'buggyLoses invariant laterCall': 3,
+  'buggyLoses invariant count': 0,
+  'buggyLoses invariant count --strict': 3,
+  'buggyLoses invariant laterCall --strict': 3,
+  'buggyLoses undeclared count': 3,
   'buggyLeaks violates': 1,
   'buggy child': 3,
   'correct child': 0,
   'correctWraps and correctWraps caught': 0,
   'correctResponds block count': 0,
-  'correctResponds invariant count': 0,
+  'correctResponds invariant count --strict': 0,
+  'correctMessage examined --strict': 0,
   'correctResponds undeclared count': 3,
 })) {
-  test(`the explorer exits with ${status} for ${VERDICTS}`, async () => {
-    const explore = ['lab', 'explore', '--seed-file', STACK, '--fault=outage', '--'];
+  test(`the explorer exits with ${status} for ${row}`, async () => {
+    const [VERDICTS, ...flags] = row.split(/ (?=--)/);
+    const explore = ['lab', 'explore', '--seed-file', STACK, '--fault=outage', ...flags, '--'];
     const explored = await run(findProgram(), [...explore, process.execPath, 'test/frameworks/node.js'], { VERDICTS });
     assert.equal(explored.status, status, explored.output);
     assert.match(explored.output, VERDICTS.endsWith('caught') ? /: 2 ok/ : /\d (safe|no failover|HARM|unclear)/);
+    if (VERDICTS.startsWith('buggy')) assert.doesNotMatch(explored.output, /\d (safe|no failover)/);
   });
 }
 

@@ -61,6 +61,7 @@ class Exploration:
 
     `selectors` holds each pattern, fault and accepted finding in the arguments, and whether it matched anything.
     `required` holds each `--must-fail-over` selector with a pattern, and whether it matched a call.
+    `has_unclear` says whether a case is unclear and not accepted. Without `--strict`, the status can still be `passed`.
     """
 
     status: Status
@@ -68,6 +69,7 @@ class Exploration:
     output: str
     selectors: Mapping[str, bool] = field(default_factory=dict)
     required: Mapping[str, bool] = field(default_factory=dict)
+    has_unclear: bool = False
 
 
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
@@ -108,8 +110,9 @@ def explore(
     finally:
         result_file.unlink(missing_ok=True)
     status: Status = "no-calls" if result["baseline"] == "no-calls" else STATUS_BY_EXIT_CODE[code]
-    verdicts = {case["verdict"] for call in result["calls"] for case in call["cases"].values()}
-    if verdicts == {"skipped"}:
+    cases = [case for call in result["calls"] for case in call["cases"].values()]
+    has_unclear = any(case["verdict"] == "unclear" and not case["accepted"] for case in cases)
+    if {case["verdict"] for case in cases} == {"skipped"}:
         status = "skipped"
     # An older `keyrum` binary reports no selectors.
     selectors = result.get("selectors", {})
@@ -117,12 +120,12 @@ def explore(
     if status == "inconclusive" and result["calls"] and not reasons:
         status = "passed"
     summary = "; ".join([finding["title"] for finding in result["findings"]] or reasons)
-    if status == "inconclusive" and "unclear" in verdicts:
+    if status == "inconclusive" and has_unclear:
         summary += f" {UNCLEAR_REMEDY}"
     # A selector that matches a call, but none of the selected faults, is only a warning and has no reason.
     matched = selectors.keys() - {reason.partition(" ")[0] for reason in result["reasons"]}
     required = {selector: selector in matched for selector in required_selectors(arguments)}
-    return Exploration(status, summary, output, selectors, required)
+    return Exploration(status, summary, output, selectors, required, has_unclear)
 
 
 def required_selectors(arguments: Sequence[str]) -> list[str]:

@@ -152,7 +152,9 @@ class ClusterPlugin:
 
     @functools.cached_property
     def _default_identity(self) -> DefaultIdentity:
-        return DefaultIdentity(prefers_role=ENFORCE_IAM in dev_flags(self._config) or bool(explorer_facts()))
+        # The explorer makes up access keys for every command but a rerun.
+        has_explorer_keys = bool(explorer_facts()) and not self._config.getoption("keyrum_rerun")
+        return DefaultIdentity(prefers_role=ENFORCE_IAM in dev_flags(self._config) or has_explorer_keys)
 
     def _own_roles(self) -> list[Selection]:
         """Return the roles that the running test or fixture has selected. The first selection is that of the flags."""

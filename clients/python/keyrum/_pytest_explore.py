@@ -30,6 +30,9 @@ UNEXPLORED = "keyrum_unexplored"
 SELECTORS = "keyrum_selectors"
 REQUIRED = "keyrum_required"
 
+# The attribute of that report which marks a test that has passed with unclear cases.
+UNCLEAR = "keyrum_unclear"
+
 LABELS = {
     "passed": "passed",
     "failed": "with findings",
@@ -55,6 +58,7 @@ class ExplorePlugin:
     def __init__(self, config: pytest.Config) -> None:
         self._verdicts: Counter[object] = Counter()
         self._unexplored: Counter[str] = Counter()
+        self._unclear: list[str] = []
         self._selectors: dict[str, bool] = {}
         # Whether each `--must-fail-over` pattern has matched a call. A session that only collects tests needs no match.
         arguments = [] if config.getoption("collectonly") else session_explore_args(config)
@@ -79,6 +83,7 @@ class ExplorePlugin:
                 for selector, is_matched in exploration.selectors.items()
             }
             vars(reports[-1])[REQUIRED] = dict(exploration.required)
+            vars(reports[-1])[UNCLEAR] = exploration.status == "passed" and exploration.has_unclear
         elif not reason:
             reason = "was not run"
         vars(reports[-1])[UNEXPLORED] = reason
@@ -93,6 +98,8 @@ class ExplorePlugin:
             self._verdicts.update(value for name, value in report.user_properties if name == PROPERTY)
         if reason := getattr(report, UNEXPLORED, None):
             self._unexplored[reason] += 1
+        if getattr(report, UNCLEAR, False):
+            self._unclear.append(report.nodeid)
         for selector, is_matched in getattr(report, SELECTORS, {}).items():
             self._selectors[selector] = is_matched or self._selectors.get(selector, False)
         for selector, is_matched in getattr(report, REQUIRED, {}).items():
@@ -111,6 +118,9 @@ class ExplorePlugin:
         terminalreporter.write_line(f"keyrum explore: {', '.join(counts) or nothing}")
         for reason, tests in sorted(self._unexplored.items()):
             terminalreporter.write_line(f"keyrum explore: {tests} not explored: {reason}")
+        for test in self._unclear:
+            warning = f"warning: {test} has unclear cases; to fail on them, pass --keyrum-explore-arg=--strict"
+            terminalreporter.write_line(f"keyrum explore: {warning}", yellow=True)
         untested = {selector for selector, is_matched in self._required.items() if not is_matched}
         for selector in sorted(untested):
             error = f"inconclusive: {selector} matches no call in the explored tests; correct it or remove it"

@@ -12,6 +12,7 @@ import pytest
 
 from . import _diagnostics
 from ._attach import explorer_facts
+from ._fork_server import accept_offer
 from ._program import KeyrumError, warn
 from ._pytest_cluster import ClusterPlugin
 from ._pytest_failures import ReportFailures, invariant_decorator
@@ -34,7 +35,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(hookwrapper=True, trylast=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, object, None]:
-    """Let conftest.py and the test modules create KMS clients without a Region."""
+    """Let conftest.py and the test modules create KMS clients without a Region, and watch their imports."""
+    accept_offer(early_config)
     plugin = SupplyRegion(early_config)
     early_config.pluginmanager.register(plugin, "keyrum-region")
     plugin.repeat_initial_conftests((yield))

@@ -6,13 +6,11 @@ import fcntl
 import json
 import shlex
 import signal
-import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from processes import is_running, start_exploration, wait_until
 
 import keyrum
 from keyrum._explorer import cluster_arguments
@@ -213,14 +211,12 @@ def test_xdist_is_rejected_under_the_explorer(pytester: pytest.Pytester) -> None
 def test_no_process_outlives_pytest(pytester: pytest.Pytester, how: signal.Signals) -> None:
     pytester.makepyfile(HANGING)
     lock = pytester.path / "lock"
-    # A shell starts background jobs with SIGINT ignored, and child processes inherit that.
-    main = "import pytest, signal; signal.signal(signal.SIGINT, signal.default_int_handler); pytest.console_main()"
-    with subprocess.Popen([sys.executable, "-c", main, "--keyrum-explore"], cwd=pytester.path) as parent:
+    with start_exploration(pytester.path) as parent:
         try:
-            _wait_until(lambda: lock.exists() and lock.read_text().endswith("\n"))
+            wait_until(lambda: lock.exists() and lock.read_text().endswith("\n"))
         finally:
             parent.send_signal(how)
-    _wait_until(lambda: not _is_locked(lock) and not any(_is_running(pid) for pid in lock.read_text().split()))
+    wait_until(lambda: not _is_locked(lock) and not any(is_running(pid) for pid in lock.read_text().split()))
 
 
 def test_a_marker_replaces_the_seed_file(pytester: pytest.Pytester) -> None:
@@ -252,13 +248,6 @@ def test_dev_flags_become_explorer_arguments() -> None:
     ]
 
 
-def _wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, "the condition was not met"
-        time.sleep(0.02)
-
-
 def _is_locked(path: Path) -> bool:
     with path.open() as file:
         try:
@@ -266,9 +255,3 @@ def _is_locked(path: Path) -> bool:
         except BlockingIOError:
             return True
     return False
-
-
-def _is_running(pid: str) -> bool:
-    """Return whether a process is alive. An orphan can remain a zombie in a container without an init process."""
-    state = subprocess.run(["ps", "-o", "stat=", "-p", pid], capture_output=True, text=True, check=False).stdout.strip()
-    return bool(state) and not state.startswith("Z")

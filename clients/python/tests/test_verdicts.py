@@ -288,12 +288,29 @@ def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:
     """Catches a failed assertion or a missed invariant that counts as safe, and a finding that is not certain."""
     pytester.makepyfile(test_app=FAILURES)
     flags = ["--keyrum-explore-arg=--fault=key-disabled", "--keyrum-explore-arg=--exclude=Decrypt"]
+    flags.append("--keyrum-explore-arg=--strict")
     result = pytester.runpytest_subprocess("--keyrum-explore", *flags, "-n", "2", "--junitxml=junit.xml")
     junit = (pytester.path / "junit.xml").read_text()
     verdicts = re.findall(r' name="(test_[a-z_]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit)
     assert len(verdicts) == FAILURES.count("def test_")
     assert [(name, verdict) for name, verdict in verdicts if not name.startswith(f"test_{verdict}_")] == []
     result.stdout.fnmatch_lines(["keyrum explore is inconclusive: *keyrum_invariant*move every other check*"])
+
+
+UNCLEAR = """
+def test_checked(unrelated): assert "error" not in handle(CARD)
+def test_unchecked(): assert "error" not in handle(CARD)
+@pytest.mark.keyrum(explore_args=["--strict"])
+def test_strict(unrelated): assert "error" not in handle(CARD)
+"""
+
+
+def test_an_unclear_test_with_an_invariant_passes_with_a_warning(pytester: pytest.Pytester) -> None:
+    """Catches an unclear case that fails a test with an invariant, or that passes silently or without one."""
+    pytester.makepyfile(test_app=FAILURES.partition("def test_")[0] + UNCLEAR)
+    result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=key-disabled")
+    result.assert_outcomes(passed=1, failed=2)
+    result.stdout.fnmatch_lines(["*: 1 passed, 2 inconclusive", "*warning: *::test_checked has unclear cases*--strict"])
 
 
 def test_only_a_certain_outcome_is_safe_or_harm(pytester: pytest.Pytester) -> None:
@@ -383,6 +400,70 @@ def expect_named_verdicts(pytester: pytest.Pytester, tests: str, outcome: str) -
 def test_an_invariant_accepts_a_response_that_is_not_ok(pytester: pytest.Pytester) -> None:
     """Catches an unclear `assert response.ok`, and a check of the data that passes for one."""
     expect_named_verdicts(pytester, OK_ASSERTIONS, "failed")
+
+
+EXAMINED_ERRORS = """
+def expect_denial(error): assert error.args == ("wrong user",)
+def expect_failure(program):
+    try: program(CARD)
+    except RuntimeError as error: assert "wrong" in str(error)
+
+def test_passed_message():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert str(caught.value) == "wrong user"
+def test_passed_attribute():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert caught.value.details["user"] == "guest"
+def test_passed_match():
+    caught = pytest.raises(RuntimeError, strict, CARD)
+    caught.match("wrong user")
+def test_passed_derived():
+    messages = []
+    try: strict(CARD)
+    except RuntimeError as error: messages.append(str(error))
+    first, *_ = messages
+    assert first.startswith("wrong") and len(first) < 20
+def test_passed_condition():
+    try: strict(CARD)
+    except RuntimeError as error:
+        if "wrong" not in str(error): pytest.fail("another error")
+def test_passed_unexpected():
+    try: strict(CARD)
+    except RuntimeError: pytest.fail("unexpected")
+def test_passed_helper():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    expect_denial(caught.value)
+def test_passed_catching_helper(): expect_failure(strict)
+def test_passed_unittest():
+    case = unittest.TestCase()
+    with case.assertRaises(RuntimeError) as caught: strict(CARD)
+    case.assertIn("wrong", str(caught.exception))
+def test_passed_task():
+    async def main():
+        with pytest.raises(RuntimeError) as caught: await asyncio.to_thread(strict, CARD)
+        assert caught.value.__cause__
+    asyncio.run(main())
+
+def test_inconclusive_data():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert rows == [], caught.value
+def test_inconclusive_data_and_error():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert caught.value and not rows
+def test_inconclusive_reused_name():
+    with pytest.raises(Exception) as found: export(CARD)
+    found = list(rows)
+    assert not found
+def test_inconclusive_swallowed():
+    save(CARD)
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert str(caught.value) == "wrong user"
+"""
+
+
+def test_examining_a_caught_error_is_safe(pytester: pytest.Pytester) -> None:
+    """Catches an unclear check of the application's exception, and a check of the data that passes for one."""
+    expect_named_verdicts(pytester, EXAMINED_ERRORS, "failed")
 
 
 CAUGHT_ERRORS = """

@@ -1,5 +1,5 @@
 //! Runs the command that the user gave to `keyrum lab explore`, and cleans up its processes. The `session` module
-//! starts one [`GuardedCommand`] for each run.
+//! starts one [`GuardedCommand`] for each run in a new process.
 //!
 //! The processes must end with the run, even if the explorer is killed. A small shell, the *guard*, therefore leads the
 //! command's process group and reads a pipe from the explorer. The pipe closes when the run or the explorer ends, and
@@ -18,17 +18,17 @@ use tokio::process::{Child, Command};
 /// The guard's script. It waits until its standard input closes, and then kills its whole process group.
 const GUARD_SCRIPT: &str = "trap '' HUP INT TERM; read _; kill -s KILL 0";
 
-/// A running command. Dropping it kills all of its processes.
-pub(crate) struct GuardedCommand {
-    child: Child,
-    guard: Child,
-    output: OutputCapture,
+/// The leader of a new process group. Dropping it kills the group.
+pub(crate) struct Guard {
+    shell: Child,
+    /// The ID of the process group.
+    pub(crate) group: i32,
 }
 
-impl GuardedCommand {
-    /// Starts a prepared command, and captures its output. If `echo_output` is set, the output is also printed.
-    pub(crate) fn start(mut command: Command, recorder: &Recorder, echo_output: bool) -> io::Result<Self> {
-        let guard = Command::new("/bin/sh")
+impl Guard {
+    /// Starts a guard, which is the only member of its group so far.
+    pub(crate) fn start() -> io::Result<Self> {
+        let shell = Command::new("/bin/sh")
             .args(["-c", GUARD_SCRIPT])
             .process_group(0)
             .stdin(Stdio::piped())
@@ -36,21 +36,44 @@ impl GuardedCommand {
             .stderr(Stdio::null())
             .spawn()?;
 
-        let group = guard.id().and_then(|pid| i32::try_from(pid).ok());
-        command.process_group(group.unwrap_or(0)).stdin(Stdio::null());
+        // A group has the ID of its leader.
+        let group = shell.id().and_then(|pid| i32::try_from(pid).ok());
+        Ok(Self { shell, group: group.ok_or_else(|| io::Error::other("/bin/sh has no process ID"))? })
+    }
+
+    /// Kills all processes of the group.
+    pub(crate) async fn kill_group(&mut self) -> io::Result<()> {
+        // Waiting closes the guard's standard input, which ends its `read`.
+        self.shell.wait().await?;
+        Ok(())
+    }
+}
+
+/// A running command. Dropping it kills all of its processes.
+pub(crate) struct GuardedCommand {
+    child: Child,
+    guard: Guard,
+    output: OutputCapture,
+}
+
+impl GuardedCommand {
+    /// Starts a prepared command, and captures its output. If `echo_output` is set, the output is also printed.
+    pub(crate) fn start(mut command: Command, recorder: &Recorder, echo_output: bool) -> io::Result<Self> {
+        let guard = Guard::start()?;
+        command.process_group(guard.group).stdin(Stdio::null());
         let mut child = program::spawn(&mut command)?;
         let output = OutputCapture::start(&mut child, recorder, echo_output);
         Ok(Self { child, guard, output })
     }
 
+    /// Waits until the command has ended, and returns its exit status.
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         self.child.wait().await
     }
 
     /// Kills the command's remaining processes, and returns its output.
     pub(crate) async fn finish(mut self) -> io::Result<Vec<OutputLine>> {
-        // Waiting closes the guard's standard input, so the guard kills the process group.
-        self.guard.wait().await?;
+        self.guard.kill_group().await?;
 
         // The command may have left the process group, as `setsid` and `timeout` do.
         if self.child.try_wait()?.is_none() {

@@ -109,6 +109,10 @@ impl<'o> Explorer<'o> {
             count(cases, "fault", "faults"),
             count(calls.len(), "distinct call", "distinct calls"),
         ));
+        // The second run may have left a `fork_server` in each job. A single case, as in a replay, gains nothing from it.
+        if cases > 1 {
+            try_join_all(sessions.iter_mut().map(|session| runner.try_forking(session, [&first, &second]))).await?;
+        }
         let mut parents = self.run_cases(sessions, &runner, &calls).await?;
 
         // Choose the order of the parents, because a new call belongs to the first parent that led to it:
@@ -250,6 +254,7 @@ impl<'o> Explorer<'o> {
         }
 
         // All jobs make the second run at once, which shows whether the command can run in parallel.
+        let settings = RunSettings { offers_forking: options.may_fork(), ..settings };
         let runs = sessions.iter_mut().map(|session| session.run(&options.command, settings));
         let mut runs = try_join_all(runs).await?;
         if let Some(failed) = runs.iter().find(|run| has_failed(run)) {
@@ -299,6 +304,7 @@ impl<'o> Explorer<'o> {
             let case = |fault: &Fault| Case {
                 verdict: if call.is_self_managed { Verdict::Skipped } else { Verdict::NotRun },
                 accepted: false,
+                tolerated: false,
                 finding: None,
                 findings: Vec::new(),
                 replay: replay_command(self.options, call, *fault),
@@ -354,6 +360,7 @@ impl<'o> Explorer<'o> {
         if let Some(cell) = self.result.calls[row].cases.get_mut(&fault) {
             cell.verdict = outcome.verdict;
             cell.accepted = outcome.accepted;
+            cell.tolerated = outcome.tolerated;
             cell.finding = findings.first().copied();
             cell.findings = findings;
             cell.took_ms = millis(run.duration);
@@ -412,24 +419,38 @@ impl<'o> Explorer<'o> {
         index + 1
     }
 
-    /// Returns the result. If the exploration stopped early, `stop_reason` explains why. `overheads` holds the time
-    /// that the explorer added to each run.
+    /// Returns the result, with the sessions' statistics. If the exploration stopped early, `stop_reason` explains why.
     pub(crate) fn finish(
         mut self,
         stop_reason: Option<&str>,
-        mut overheads: Vec<Duration>,
+        sessions: &[ExploreSession],
         elapsed: Duration,
     ) -> Exploration {
         let result = &mut self.result;
         result.reasons.extend(stop_reason.map(str::to_owned));
-        // Also report the cases that neither passed nor clearly failed, unless the user has accepted them.
+
+        // Report the cases that neither passed nor clearly failed. A reason makes the result inconclusive, and a note
+        // does not.
         for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached] {
-            let cases = result.cases().filter(|(_, _, case)| case.verdict == verdict && !case.accepted).count();
+            let is_open = |case: &Case| case.verdict == verdict && case.status() == Status::Inconclusive;
+            let cases = result.cases().filter(|(_, _, case)| is_open(case)).count();
             if cases > 0 {
                 result.reasons.push(format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()));
             }
         }
+        let tolerated = result.cases().filter(|(_, _, case)| case.tolerated && !case.accepted).count();
+        if tolerated > 0 {
+            let cases = count(tolerated, "unclear case", "unclear cases");
+            result.notes.push(format!("With --strict, {cases} would make the exploration inconclusive."));
+        }
 
+        // The jobs run the same test, so one reason stands for all of them.
+        if let Some(obstacle) = sessions.iter().find_map(|session| session.fork_obstacle.as_ref()) {
+            result.notes.push(format!("Cases ran in new processes, which is slower than forking, because {obstacle}."));
+        }
+        result.forked_runs = sessions.iter().map(|session| session.forked_runs).sum();
+
+        let mut overheads: Vec<Duration> = sessions.iter().flat_map(|session| &session.overheads).copied().collect();
         overheads.sort();
         result.runs = overheads.len();
         result.overhead_ms = overheads.get(overheads.len() / 2).map_or(0, |median| millis(*median));
@@ -444,6 +465,7 @@ fn replay_command(options: &ExploreOptions, call: &PlannedCall, fault: Fault) ->
     options.replay_command(&call.id, fault, parent)
 }
 
+/// Returns a duration in whole milliseconds.
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -102,7 +102,8 @@ impl Verdict {
         }
     }
 
-    /// Returns whether a case with this verdict counts as passed, failed or inconclusive, unless it is accepted.
+    /// Returns whether a case with this verdict counts as passed, failed or inconclusive. [`Case::status`] has the
+    /// exceptions.
     pub(crate) fn status(self) -> Status {
         match self {
             Self::Passed | Self::FailedSafely | Self::NoFailover | Self::NoEffect | Self::Skipped => Status::Passed,
@@ -119,6 +120,9 @@ pub(crate) struct Case {
     pub(crate) verdict: Verdict,
     /// Whether the case did not pass and the user's `--accept` file lists it as a known failure.
     pub(crate) accepted: bool,
+    /// Whether the case is `Unclear` and still lets the exploration pass, usually because an invariant or the `--check`
+    /// command has found no harm. Never true with `--strict`.
+    pub(crate) tolerated: bool,
     /// The first of `findings`, which gave the case its verdict.
     pub(crate) finding: Option<usize>,
     /// The numbers of all findings that the case belongs to. One run can show several causes.
@@ -130,9 +134,9 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// Returns the status of the case. An accepted case counts as passed.
+    /// Returns the status of the case. An accepted or tolerated case counts as passed.
     pub(crate) fn status(&self) -> Status {
-        if self.accepted { Status::Passed } else { self.verdict.status() }
+        if self.accepted || self.tolerated { Status::Passed } else { self.verdict.status() }
     }
 
     /// Returns the text of the case's cell in the matrix.
@@ -232,6 +236,8 @@ pub(crate) struct Exploration {
     pub(crate) selectors: BTreeMap<String, bool>,
     /// The number of runs of the command.
     pub(crate) runs: usize,
+    /// How many of these runs were forked from a pytest process that had already collected the test.
+    pub(crate) forked_runs: usize,
     /// The total duration, in milliseconds.
     pub(crate) took_ms: u64,
     /// The median time that the explorer added to a run by restoring and checking the state, in milliseconds.

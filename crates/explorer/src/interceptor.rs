@@ -504,7 +504,7 @@ impl Interceptor {
             }
             // A client library reports the start or end of set-up calls, a test's progress, or a test's failure.
             ("POST", "/_keyrum/explore/setup") => {
-                return self.record(&request, |run, SetupRequest { active }| run.is_setup = active);
+                return self.record(&request, |run, SetupRequest { active }| run.mark_setup(active));
             }
             ("POST", "/_keyrum/explore/test") => {
                 let now = self.started_at.elapsed();
@@ -515,6 +515,7 @@ impl Interceptor {
             }
             // A test is about to check its invariants.
             ("POST", "/_keyrum/explore/heal") => {
+                lock(&self.observations).record_invariant();
                 self.heal().await;
                 return ok();
             }

@@ -14,11 +14,14 @@
 //! Each run has one fault, and a second one only at a call that the first has caused. The number of runs then grows
 //! linearly with the number of distinct calls. Trade-off: the explorer misses bugs that need two independent faults.
 //!
+//! A run is normally a new process. For a pytest test, the `fork_server` saves the start of Python in most runs.
+//!
 //! No process outlives the explorer. The cluster, and a shell that leads the command's process group, each watch a pipe
 //! from the explorer. They stop when that pipe closes, which also happens if the explorer is killed with SIGKILL.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod assertions;
 mod cause;
 mod cluster;
 mod command;
@@ -28,6 +31,7 @@ mod driver;
 mod evidence;
 mod exploration;
 mod fault;
+mod fork_server;
 mod identity;
 mod interceptor;
 mod observations;
@@ -37,6 +41,7 @@ mod page;
 mod pattern;
 mod plan;
 mod properties;
+mod rerun;
 mod runner;
 mod selectors;
 mod session;
@@ -106,8 +111,7 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
             () = interrupted => (Some("The exploration was interrupted.".to_owned()), true),
         };
 
-        let overheads = sessions.into_iter().flat_map(|session| session.overheads).collect();
-        let result = explorer.finish(stop_reason.as_deref(), overheads, started_at.elapsed());
+        let result = explorer.finish(stop_reason.as_deref(), &sessions, started_at.elapsed());
         Ok::<_, Failure>((result, is_interrupted))
     };
 

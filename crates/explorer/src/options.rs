@@ -15,6 +15,7 @@ use keyrum_lab::formatting::shell_quote;
 
 use crate::fault::Fault;
 use crate::pattern::CallPattern;
+use crate::rerun::is_rerun;
 
 /// The options of `keyrum lab explore`. Most fields hold the flag with the same name.
 #[derive(Debug, Clone, Default)]
@@ -34,6 +35,8 @@ pub struct ExploreOptions {
     pub repeats: usize,
     pub must_fail_over: Vec<CallPattern>,
     pub accept: Option<PathBuf>,
+    pub strict: bool,
+    pub no_fork: bool,
     pub budget: Option<Duration>,
     pub timeout: Option<Duration>,
     /// The HTML report of `--output`.
@@ -75,6 +78,12 @@ impl ExploreOptions {
         self.port.is_some_and(|port| port != 0)
     }
 
+    /// Returns whether runs may be forked from one pytest process, instead of each starting a new one. The recovery of
+    /// a service is timed with new processes, so its client is never forked.
+    pub(crate) fn may_fork(&self) -> bool {
+        is_rerun(&self.command) && !self.no_fork && !self.has_service()
+    }
+
     /// Returns whether the flags select a fault.
     pub(crate) fn selects(&self, fault: Fault) -> bool {
         if !self.faults.is_empty() {
@@ -114,6 +123,9 @@ impl ExploreOptions {
             flags.extend([format!("--call={parent_call}"), format!("--fault={parent_fault}")]);
         }
         flags.extend(self.timeout.map(|limit| format!("--timeout={}ms", limit.as_millis())));
+        if self.strict {
+            flags.push("--strict".to_owned());
+        }
         if self.repeats > 1 {
             flags.push(format!("--repeats={}", self.repeats));
         }

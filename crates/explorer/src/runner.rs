@@ -5,10 +5,14 @@
 //! to confirm a failure. If the command is a client of a *service* that keeps running between the runs (`--port`), it
 //! also waits after each run until that service works again.
 //!
+//! The first run of a case is *forked* if the command is a pytest test with a `fork_server`. Every further run is a new
+//! process, and forking ends as soon as it is seen to change a result.
+//!
 //! A *verdict* is the result of a case, and its *causes* say why it failed. *Harm* is damage beyond a mere failure of
 //! the command, such as a failed `--check`. A *baseline* is a run without faults. Some calls, such as a cleanup, occur
 //! only after another case's fault. That other case is the call's *parent*.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyrum_control::Failure;
@@ -18,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use crate::cause::Cause;
 use crate::exploration::Verdict;
 use crate::fault::Fault;
+use crate::identity::StableValues;
 use crate::pattern::AcceptRule;
 use crate::plan::PlannedCase;
 use crate::session::{CommandRun, ExploreSession, RunSettings};
@@ -54,28 +59,82 @@ pub(crate) struct CaseOutcome {
     pub(crate) causes: Vec<Cause>,
     /// Whether the case did not pass, and the `--accept` file lists it.
     pub(crate) accepted: bool,
+    /// Whether the verdict is `Unclear`, and still lets the exploration pass.
+    pub(crate) tolerated: bool,
     /// Whether the service behind the command still fails without faults, so that no other case can run.
     pub(crate) is_service_down: bool,
     pub(crate) run: CommandRun,
 }
 
+/// Which process to use for the first attempt at a case.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Process {
+    /// A forked process if the session can provide one, and otherwise a new one.
+    PreferForked,
+    New,
+}
+
 impl CaseRunner<'_> {
-    /// Runs a case, and confirms a failure.
+    /// Makes one forked run without faults, if the session has a fork server. Later runs are forked only if this one
+    /// succeeds and makes the same calls as the `baselines`.
+    pub(crate) async fn try_forking(
+        &self,
+        session: &mut ExploreSession,
+        baselines: [&CommandRun; 2],
+    ) -> Result<(), Failure> {
+        let check = self.rules.options.check.as_deref();
+        let settings = RunSettings { timeout: Some(self.ordinary_timeout()), check, ..RunSettings::default() };
+        session.use_fork_server();
+        let Some(forked) = session.run_forked(settings).await? else {
+            // Do not keep a server that could not be tried.
+            session.drop_fork_server();
+            return Ok(());
+        };
+
+        // Compare the calls by their *shapes*, which omit the values that differ from run to run.
+        let [first, second] = baselines;
+        let stable_values = StableValues::from_baselines(&first.observations.calls, &second.observations.calls);
+        let shapes = |run: &CommandRun| -> BTreeSet<_> {
+            run.observations.calls.iter().map(|call| stable_values.shape(call)).collect()
+        };
+        if forked.succeeded() && forked.failed_check.is_none() && shapes(&forked) == shapes(second) {
+            session.set_time_saved_by_forking(first.duration.min(second.duration).saturating_sub(forked.duration));
+        } else {
+            session.stop_forking("the test fails or makes other calls in a forked process".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Runs a case, and confirms a failure in a new process.
     pub(crate) async fn run(&self, session: &mut ExploreSession, case: &PlannedCase) -> Result<CaseOutcome, Failure> {
-        let mut outcome = self.run_until_reached(session, case, self.echo_output).await?;
+        let mut first = self.run_until_reached(session, case, Process::PreferForked, self.echo_output).await?;
+        let has_failed = |outcome: &CaseOutcome| outcome.verdict.status() == Status::Failed;
 
         // A request that stayed open until the timeout needs no confirmation.
-        let is_certain = outcome.is_service_down || outcome.causes.contains(&Cause::NoTimeout);
-        if outcome.verdict.status() == Status::Failed && !outcome.accepted && !is_certain {
-            let echo_output = false;
-            let second = self.run_until_reached(session, case, echo_output).await?;
-            // The harm of the first run can keep a service from making the call again.
-            let is_still_harmed = self.rules.options.has_service() && second.run.failed_check.is_some();
-            if second.verdict.status() != Status::Failed && !is_still_harmed {
-                outcome.verdict = Verdict::Flaky;
+        let is_certain = first.is_service_down || first.causes.contains(&Cause::NoTimeout);
+        if !has_failed(&first) || first.accepted || is_certain {
+            return Ok(first);
+        }
+
+        let echo_output = false;
+        let second = self.run_until_reached(session, case, Process::New, echo_output).await?;
+        // The harm of the first run can keep a service from making the call again.
+        let is_still_harmed = self.rules.options.has_service() && second.run.failed_check.is_some();
+        if has_failed(&second) || is_still_harmed {
+            // Describe a finding by a new process, as its replay is one.
+            return Ok(if first.run.is_forked { second } else { first });
+        }
+
+        // The two runs disagree. If only forked runs fail, forking is the cause, and the new process was right.
+        if first.run.is_forked {
+            let third = self.run_until_reached(session, case, Process::PreferForked, echo_output).await?;
+            if third.run.is_forked && has_failed(&third) {
+                session.stop_forking(format!("{} {} failed only in a forked process", case.call.id, case.fault));
+                return Ok(second);
             }
         }
-        Ok(outcome)
+        first.verdict = Verdict::Flaky;
+        Ok(first)
     }
 
     /// Runs the command with the fault, and repeats that until the command reaches the case's call.
@@ -83,6 +142,7 @@ impl CaseRunner<'_> {
         &self,
         session: &mut ExploreSession,
         case: &PlannedCase,
+        process: Process,
         echo_output: bool,
     ) -> Result<CaseOutcome, Failure> {
         let options = self.rules.options;
@@ -91,6 +151,7 @@ impl CaseRunner<'_> {
             timeout: Some(self.timeout(case.fault)),
             check: options.check.as_deref(),
             echo_output,
+            ..RunSettings::default()
         };
         // Error handling depends on timing, so a call that appears only under a fault need not appear again.
         let is_optional = case.call.parent.is_some();
@@ -98,7 +159,13 @@ impl CaseRunner<'_> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let run = session.run(&options.command, settings).await?;
+            // All forked runs share the choices that were made at import time, so only the first attempt is one.
+            let may_fork = process == Process::PreferForked && attempts == 1;
+            let forked = if may_fork { session.run_forked(settings).await? } else { None };
+            let run = match forked {
+                Some(run) => run,
+                None => session.run(&options.command, settings).await?,
+            };
             let (mut verdict, mut causes) = self.rules.verdict(&run, case);
             let is_service_down = options.has_service() && !self.recovers(session).await?;
 
@@ -118,15 +185,15 @@ impl CaseRunner<'_> {
 
             let is_listed = |rule: &AcceptRule| rule.matches(&case.call.id, case.fault);
             let accepted = verdict.status() != Status::Passed && self.accepted.iter().any(is_listed);
-            return Ok(CaseOutcome { verdict, causes, accepted, is_service_down, run });
+            let tolerated = verdict == Verdict::Unclear && self.rules.tolerates_unclear(&run, case);
+            return Ok(CaseOutcome { verdict, causes, accepted, tolerated, is_service_down, run });
         }
     }
 
     /// Runs the command without faults until it succeeds, and returns whether it did so within the timeout.
     async fn recovers(&self, session: &mut ExploreSession) -> Result<bool, Failure> {
         let started_at = Instant::now();
-        // Any fault but `Silence` selects the ordinary timeout.
-        let timeout = self.timeout(Fault::Burst);
+        let timeout = self.ordinary_timeout();
         let settings = RunSettings { timeout: Some(timeout), ..RunSettings::default() };
         while !session.run(&self.rules.options.command, settings).await?.succeeded() {
             if started_at.elapsed() > timeout {
@@ -139,10 +206,19 @@ impl CaseRunner<'_> {
 
     /// Returns the time limit of a run with this fault.
     fn timeout(&self, fault: Fault) -> Duration {
-        let base = match fault {
-            Fault::Silence => SILENCE_TIMEOUT_BASE,
-            _ => TIMEOUT_BASE,
-        };
+        match fault {
+            Fault::Silence => self.timeout_from(SILENCE_TIMEOUT_BASE),
+            _ => self.ordinary_timeout(),
+        }
+    }
+
+    /// Returns the time limit of a run in which every call gets a response.
+    fn ordinary_timeout(&self) -> Duration {
+        self.timeout_from(TIMEOUT_BASE)
+    }
+
+    /// Returns the user's `--timeout`, or else the default that starts from `base`.
+    fn timeout_from(&self, base: Duration) -> Duration {
         self.rules.options.timeout.unwrap_or(base + self.usual_duration * TIMEOUT_FACTOR)
     }
 }

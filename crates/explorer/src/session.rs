@@ -11,6 +11,10 @@
 //!
 //! The middle two are new in each run: `RecordingEndpoint` records the calls, and `Interceptor` injects the fault.
 //! Here, unlike in the glossary, the *history* is that list of calls.
+//!
+//! [`ExploreSession::run_forked`] makes the same run without starting a new process; see the `forking` module.
+
+mod forking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -43,16 +47,19 @@ use keyrum_server::ApiAction;
 use keyrum_server::http::{Handler, IncomingRequest, Options, Server};
 use keyrum_server::paths::LOCALSTACK_RESET;
 use keyrum_server::role_url::route_path;
+use tokio::process::Command;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use crate::ExploreOptions;
 use crate::cluster::{ClusterAddress, DevCluster};
 use crate::command::GuardedCommand;
+use crate::fork_server::ForkServer;
 use crate::identity::RunTracker;
 use crate::interceptor::{Effects, Interceptor};
 use crate::observations::RunObservations;
 use crate::plan::PlannedCase;
+use crate::rerun;
 
 /// The variable that holds the number of the job that runs a command, from 1.
 const JOB_VARIABLE: &str = "KEYRUM_EXPLORE_JOB";
@@ -68,6 +75,8 @@ pub(crate) struct RunSettings<'a> {
     pub(crate) check: Option<&'a str>,
     /// Whether the output is also printed.
     pub(crate) echo_output: bool,
+    /// Whether the command may leave a fork server behind, for later runs.
+    pub(crate) offers_forking: bool,
 }
 
 /// Returns the command line that runs a shell command.
@@ -80,6 +89,8 @@ pub(crate) struct CommandRun {
     /// The exit status, or `None` if the command exceeded the timeout.
     pub(crate) status: Option<ExitStatus>,
     pub(crate) duration: Duration,
+    /// Whether the run was a child of the fork server, and not a new process.
+    pub(crate) is_forked: bool,
     pub(crate) output: Vec<OutputLine>,
     /// The output of the check, if it failed.
     pub(crate) failed_check: Option<Vec<OutputLine>>,
@@ -163,6 +174,32 @@ struct InitialState {
     history: Vec<Call>,
 }
 
+/// The parts of the explorer that serve one run.
+struct ActiveRun {
+    /// When the explorer began to prepare the run.
+    started_at: Instant,
+    interceptor: Arc<Interceptor>,
+    /// Receives the command's requests to reset the cluster, each with a sender on which to report completion.
+    reset_requests: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+}
+
+impl ActiveRun {
+    /// Returns the result of a command that has just ended, so far without its output, its check and its orphans. The
+    /// observations are copied now, before the command's remaining processes or the check can change them.
+    fn result(&self, status: Option<ExitStatus>) -> CommandRun {
+        CommandRun {
+            status,
+            duration: self.interceptor.started_at.elapsed(),
+            is_forked: false,
+            output: Vec::new(),
+            failed_check: None,
+            observations: lock(&self.interceptor.observations).clone(),
+            orphans: Vec::new(),
+            history: Vec::new(),
+        }
+    }
+}
+
 /// Passes each request to the current run's handler. The endpoint's URL stays the same across runs, because a set-up
 /// command may store it.
 struct CurrentRun {
@@ -208,6 +245,14 @@ pub(crate) struct ExploreSession {
     initial_state: InitialState,
     /// The time that the explorer added to each run, by restoring the snapshot and looking for orphans.
     pub(crate) overheads: Vec<Duration>,
+    /// The fork server that a run has left behind, or why it left none, until `use_fork_server` puts it to use.
+    fork_offer: Option<Result<ForkServer, String>>,
+    /// The fork server that is in use.
+    fork_server: Option<ForkServer>,
+    /// Why runs were not forked although the options allow it, as a clause for the report.
+    pub(crate) fork_obstacle: Option<String>,
+    /// The number of completed runs that were forked.
+    pub(crate) forked_runs: usize,
 }
 
 impl ExploreSession {
@@ -263,6 +308,10 @@ impl ExploreSession {
             default_account: options.account,
             initial_state: InitialState::default(),
             overheads: Vec::new(),
+            fork_offer: None,
+            fork_server: None,
+            fork_obstacle: None,
+            forked_runs: 0,
         })
     }
 
@@ -296,53 +345,75 @@ impl ExploreSession {
         Ok(())
     }
 
-    /// Restores the saved state, and runs a command and its check. The set-up command runs before there is a saved
-    /// state, so it finds the cluster as it is.
+    /// Restores the saved state, and runs a command in a new process, and then its check. The set-up command runs before
+    /// there is a saved state, so it finds the cluster as it is.
     pub(crate) async fn run(&mut self, command: &[OsString], settings: RunSettings<'_>) -> Result<CommandRun, Failure> {
+        let mut active = self.begin_run(settings.case).await?;
+
+        let mut prepared = self.prepare(command, &self.environment)?;
+        let offer = settings.offers_forking.then(|| ForkServer::offer(&mut prepared)).transpose()?;
+        let (fork_server, inherited_socket) = offer.unzip();
+        let mut running = GuardedCommand::start(prepared, &active.interceptor.recorder, settings.echo_output)?;
+        drop(inherited_socket);
+
+        let status = self.wait(running.wait(), &mut active, settings.timeout, Duration::ZERO).await?.transpose()?;
+        let mut run = active.result(status);
+        run.output = running.finish().await?;
+        if let Some(fork_server) = fork_server {
+            self.fork_offer = Some(fork_server.ready().await);
+        }
+        self.end_run(active, run, settings).await
+    }
+
+    /// Restores the saved state, and gives a new run its own recorder and interceptor.
+    async fn begin_run(&self, case: Option<&PlannedCase>) -> Result<ActiveRun, Failure> {
         let started_at = Instant::now();
         if self.initial_state.snapshot.is_some() {
             self.restore().await?;
         }
 
-        // Give the run its own recorder and interceptor. When the command asks for a reset of the cluster, the
-        // interceptor hands that to `wait` over the channel, with a sender on which to report completion.
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*self.world.entropy);
-        let (resets, mut reset_requests) = mpsc::unbounded_channel();
-        let interceptor = self.install_interceptor(&recorder, resets, settings.case);
+        let (resets, reset_requests) = mpsc::unbounded_channel();
+        let interceptor = self.install_interceptor(&recorder, resets, case);
+        Ok(ActiveRun { started_at, interceptor, reset_requests })
+    }
 
-        // Run the command, and copy the observations before the check can change them. `end` then stops injecting
-        // faults, and releases the calls that a fault still holds.
-        let mut running = self.start(command, &self.environment, &recorder, settings.echo_output)?;
-        let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
-        let duration = interceptor.started_at.elapsed();
-        let observations = lock(&interceptor.observations).clone();
-        let output = running.finish().await?;
+    /// Completes the result of a command that has ended: looks for orphans, and runs the check.
+    async fn end_run(
+        &mut self,
+        mut active: ActiveRun,
+        mut run: CommandRun,
+        settings: RunSettings<'_>,
+    ) -> Result<CommandRun, Failure> {
+        // Stop injecting faults, and release the calls that a fault still holds.
+        let interceptor = active.interceptor.clone();
+        let recorder = &interceptor.recorder;
         interceptor.end();
 
         // Take the recording endpoint out of the path, so that the check's calls are not recorded. Look for orphans
         // now, before the check can change the cluster.
         *lock(&self.current.handler) = Some(interceptor.clone());
-        self.record_possible_orphans(&recorder).await?;
-        self.overheads.push(started_at.elapsed().saturating_sub(duration));
+        self.record_possible_orphans(recorder).await?;
+        self.overheads.push(active.started_at.elapsed().saturating_sub(run.duration));
 
         // Undo the fault, and run the check with a new timeout.
-        let mut failed_check = None;
         if let Some(check) = settings.check {
             interceptor.heal().await;
             lock(&interceptor.observations).timeout_start = interceptor.started_at.elapsed();
             // Run the check without the command's role, which may not be allowed to see all harm.
             let environment = ClientEnvironment { session: None, ..self.environment.clone() };
-            let mut running = self.start(&shell(check), &environment, &recorder, settings.echo_output)?;
-            let status = self.wait(&mut running, &interceptor, &mut reset_requests, settings.timeout).await?;
+            let prepared = self.prepare(&shell(check), &environment)?;
+            let mut running = GuardedCommand::start(prepared, recorder, settings.echo_output)?;
+            let status = self.wait(running.wait(), &mut active, settings.timeout, Duration::ZERO).await?.transpose()?;
             let has_passed = status.is_some_and(|status| status.success());
             let check_output = running.finish().await?;
-            failed_check = (!has_passed).then_some(check_output);
+            run.failed_check = (!has_passed).then_some(check_output);
         }
 
         *lock(&self.current.handler) = None;
-        let (orphans, history) = self.find_orphans(&recorder);
-        Ok(CommandRun { status, duration, output, failed_check, observations, orphans, history })
+        let (orphans, history) = self.find_orphans(recorder);
+        Ok(CommandRun { orphans, history, ..run })
     }
 
     /// Installs a new run's handler behind the endpoint, and returns its interceptor.
@@ -372,35 +443,39 @@ impl ExploreSession {
         interceptor
     }
 
-    /// Starts a command with the variables that lead its clients to the explorer.
-    fn start(
-        &self,
-        command: &[OsString],
-        environment: &ClientEnvironment,
-        recorder: &Recorder,
-        echo_output: bool,
-    ) -> Result<GuardedCommand, Failure> {
+    /// Prepares a command, with the variables that lead its clients to the explorer.
+    fn prepare(&self, command: &[OsString], environment: &ClientEnvironment) -> Result<Command, Failure> {
         let mut prepared = program::prepare(command, environment)?;
+        if rerun::is_rerun(command) {
+            rerun::restore_variables(&mut prepared, environment);
+        }
         prepared.env(EXPLORE_VARIABLE, &self.ready_file);
         prepared.env(JOB_VARIABLE, self.job.to_string());
-        Ok(GuardedCommand::start(prepared, recorder, echo_output)?)
+        Ok(prepared)
     }
 
-    /// Waits for a command, and restores the saved state whenever the command requests a reset of the cluster. Returns
-    /// `None` if it exceeds the timeout.
-    async fn wait(
+    /// Waits for a command's `exit`, and restores the saved state whenever the command requests a reset of the cluster.
+    /// Returns `None` if it exceeds the timeout. `saved_time` counts as if the command had started that much earlier.
+    async fn wait<T>(
         &self,
-        running: &mut GuardedCommand,
-        interceptor: &Interceptor,
-        reset_requests: &mut mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+        exit: impl Future<Output = T>,
+        active: &mut ActiveRun,
         timeout: Option<Duration>,
-    ) -> Result<Option<ExitStatus>, Failure> {
+        saved_time: Duration,
+    ) -> Result<Option<T>, Failure> {
+        let ActiveRun { interceptor, reset_requests, .. } = active;
+        let interceptor: &Interceptor = interceptor;
+        let mut exit = std::pin::pin!(exit);
         let mut timed_out = std::pin::pin!(async {
             let Some(timeout) = timeout else {
                 return pending().await;
             };
-            // A fault that forces the command to wait moves `timeout_start`, so read it again after each sleep.
-            let deadline = || interceptor.started_at + lock(&interceptor.observations).timeout_start + timeout;
+            // A fault that forces the command to wait restarts the timeout, so read its start again after each sleep.
+            let deadline = || {
+                let timeout_start = lock(&interceptor.observations).timeout_start;
+                let allowed = if timeout_start.is_zero() { timeout.saturating_sub(saved_time) } else { timeout };
+                interceptor.started_at + timeout_start + allowed
+            };
             while Instant::now() < deadline() {
                 sleep_until(deadline()).await;
             }
@@ -408,7 +483,7 @@ impl ExploreSession {
 
         loop {
             tokio::select! {
-                status = running.wait() => return Ok(Some(status?)),
+                status = &mut exit => return Ok(Some(status)),
                 () = &mut timed_out => return Ok(None),
                 // Look for orphans first, because the reset removes them.
                 Some(reset_finished) = reset_requests.recv() => {

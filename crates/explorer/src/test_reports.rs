@@ -123,6 +123,7 @@ impl TestReports {
         self.ended.iter().find(|test| test.calls.contains(&position))
     }
 
+    /// Returns the failures of all tests.
     fn all_failures(&self) -> impl Iterator<Item = &TestFailure> {
         self.ended.iter().flat_map(|test| &test.failures).chain(&self.failures)
     }
@@ -135,17 +136,30 @@ impl TestReports {
         })
     }
 
-    /// Returns whether the reports leave open if there was *harm*, which is damage beyond a mere failure. They do if a
-    /// test failed as `Unclear`, or stated fewer invariants than in `usual`, the run without faults. They also do after
-    /// an `ErrorStatus`, unless an invariant of that test or the user's `--check` command (`has_check`) tests for harm.
-    pub(crate) fn is_unclear(&self, usual: &Self, has_check: bool) -> bool {
-        let is_unchecked = |test: &ReportedTest| {
+    /// Returns whether the command has reported the start of any test.
+    pub(crate) fn has_tests(&self) -> bool {
+        self.running > 0 || !self.ended.is_empty()
+    }
+
+    /// Returns the ended tests whose reports leave open if there was *harm*, which is damage beyond a mere failure.
+    /// `usual` is the run without faults, and `has_check` says whether the user's `--check` command looks for harm.
+    pub(crate) fn unclear_tests(&self, usual: &Self, has_check: bool) -> Vec<&ReportedTest> {
+        let is_unclear = |test: &&ReportedTest| {
+            // A test that has stated fewer invariants than without faults has ended before it could check them all.
             let same_name = usual.ended.iter().filter(|other| other.name == test.name);
             let usual_invariants = same_name.map(|other| other.invariants).min();
             let has_ended_early = usual_invariants.is_some_and(|usual| test.invariants < usual);
-            let defines_harm = test.invariants > 0 || has_check;
-            has_ended_early || (test.failures.contains(&TestFailure::ErrorStatus) && !defines_harm)
+
+            // An error response is acceptable only if something else looks for harm.
+            let looks_for_harm = test.invariants > 0 || has_check;
+            let has_unchecked_status = test.failures.contains(&TestFailure::ErrorStatus) && !looks_for_harm;
+            test.failures.contains(&TestFailure::Unclear) || has_ended_early || has_unchecked_status
         };
-        self.all_failures().any(|failure| *failure == TestFailure::Unclear) || self.ended.iter().any(is_unchecked)
+        self.ended.iter().filter(is_unclear).collect()
+    }
+
+    /// Returns whether an `Unclear` failure belongs to no ended test, as with the Python package of version 1.4.0.
+    pub(crate) fn is_unclear_outside_tests(&self) -> bool {
+        self.failures.contains(&TestFailure::Unclear)
     }
 }

@@ -8,6 +8,9 @@
 //! A command must survive a *brief* fault, which a retry or a wait cures. Under a *lasting* fault, such as an outage,
 //! it may fail, but must do no harm. A run that breaks these rules is a *finding*, which the user is asked to fix.
 //!
+//! Some runs are neither. If the application catches the KMS error and an assertion then fails, the test may have found
+//! lost data, or may merely expect success. No rule can tell which, so the verdict is `Unclear`.
+//!
 //! A *case* is one fault at one call, and `faulted` is always that call's *position*, its index in the run. If the
 //! command makes the call only because of an earlier fault, such as a cleanup after an error, that fault's case is the
 //! *parent*, and the run has both faults.
@@ -16,6 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::ExploreOptions;
+use crate::assertions::{self, PrintedAssertion};
 use crate::cause::Cause;
 use crate::exploration::Verdict;
 use crate::fault::Fault;
@@ -36,6 +40,15 @@ const KEPT_RUNNING: Duration = Duration::from_secs(1);
 /// exceeds [`KEPT_RUNNING`] because it also applies outside loops, where the command may have had no more calls to
 /// make.
 const STAYED_DOWN: Duration = Duration::from_secs(5);
+
+/// How much an unclear run weighs. A run can give several reasons for doubt, and the greatest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Doubt {
+    /// The run makes the exploration inconclusive only with `--strict`.
+    Minor,
+    /// The run makes the exploration inconclusive, because nothing has looked for harm.
+    Major,
+}
 
 /// Decides the verdict of a run by comparing it with the runs without faults, which the `usual_` fields describe.
 pub(crate) struct VerdictRules<'o> {
@@ -69,13 +82,19 @@ impl VerdictRules<'_> {
         // `NoFailover` that the command failed in an outage which it need not survive.
         let verdict = match found.first() {
             Some((verdict, _)) => *verdict,
-            None if !observations.errors.is_empty() && self.is_unclear(run, case, faulted) => Verdict::Unclear,
+            None if self.doubt(run, case, faulted).is_some() => Verdict::Unclear,
             None if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
             None if !run.succeeded() => Verdict::FailedSafely,
             None if case.fault == Fault::SlowTransition && !observations.saw_transient_state => Verdict::NoEffect,
             None => Verdict::Passed,
         };
         (verdict, found.into_iter().map(|(_, cause)| cause).collect())
+    }
+
+    /// Returns whether a run whose verdict is `Unclear` lets the exploration pass.
+    pub(crate) fn tolerates_unclear(&self, run: &CommandRun, case: &PlannedCase) -> bool {
+        let doubt = run.observations.faulted_call.and_then(|faulted| self.doubt(run, case, faulted));
+        doubt == Some(Doubt::Minor) && !self.options.strict
     }
 
     /// Returns the causes from every source of evidence, each with the verdict that it implies. Evidence only adds up,
@@ -108,19 +127,55 @@ impl VerdictRules<'_> {
         found
     }
 
-    /// Returns whether a test may have failed because the application swallowed the KMS error and carried on. The
-    /// explorer cannot tell whether such a test has detected harm, or merely expects success.
-    fn is_unclear(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> bool {
-        let tests = &run.observations.tests;
+    /// Returns the doubt about a run in which a test may have failed because the application swallowed the KMS error.
+    /// Returns `None` for any other run.
+    fn doubt(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Option<Doubt> {
+        let observations = &run.observations;
+        if observations.errors.is_empty() {
+            return None;
+        }
+        let tests = &observations.tests;
         let has_check = self.options.check.is_some();
-        // Whether the failure arose only after the code had got past the faulted call.
-        let has_continued = match tests.test_of(faulted) {
-            Some(test) => test.has_continued_after(run.observations.calls[faulted].exchange.at),
-            // Without test reports, look for a failed assertion in the output. A user who passes `--check` has left it
-            // to that command to define harm, so the assertion does not count then.
-            None => !run.succeeded() && !has_check && has_failed_assertion(run),
-        };
-        tests.is_unclear(self.usual_tests, has_check) || (has_continued && self.is_ignored(run, &case.call, faulted))
+        let weigh = |has_invariant: bool| if has_invariant || has_check { Doubt::Minor } else { Doubt::Major };
+
+        // The failures that a test package has reported. An invariant speaks only for its own test.
+        let unclear_tests = tests.unclear_tests(self.usual_tests, has_check);
+        let mut doubts: Vec<Doubt> = unclear_tests.iter().map(|test| weigh(test.invariants > 0)).collect();
+        if tests.is_unclear_outside_tests() {
+            doubts.push(weigh(observations.has_run_invariant));
+        }
+
+        // A failure that arose only after the code had got past the faulted call.
+        if let Some(test) = tests.test_of(faulted) {
+            let has_continued = test.has_continued_after(observations.calls[faulted].exchange.at);
+            if has_continued && self.is_ignored(run, &case.call, faulted) {
+                doubts.push(weigh(test.invariants > 0));
+            }
+        } else {
+            doubts.extend(self.doubt_from_output(run, &case.call, faulted));
+        }
+        doubts.into_iter().max()
+    }
+
+    /// Returns the doubt that a failed assertion in the output raises. This is the only evidence if no test package has
+    /// reported the test that made the faulted call.
+    fn doubt_from_output(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> Option<Doubt> {
+        if run.succeeded() || !self.is_left_undone(run, call, faulted) {
+            return None;
+        }
+        let observations = &run.observations;
+        let lines: Vec<&str> = run.output.iter().map(|printed| printed.line.as_str()).collect();
+        let errors: Vec<&str> = observations.errors.iter().map(|(_, error)| error.as_str()).collect();
+        let has_old_package = observations.has_marked_setup && !observations.tests.has_tests();
+        let assertion = assertions::find(&lines, &errors, has_old_package)?;
+
+        let has_looked_for_harm = self.options.check.is_some() || observations.has_run_invariant;
+        match assertion {
+            PrintedAssertion::ErrorStatus if has_looked_for_harm => None,
+            PrintedAssertion::Weak => Some(Doubt::Minor),
+            _ if has_looked_for_harm || !is_needed(run, call, faulted) => Some(Doubt::Minor),
+            _ => Some(Doubt::Major),
+        }
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
@@ -204,13 +259,17 @@ impl VerdictRules<'_> {
 
     /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
     fn is_ignored(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
+        self.is_left_undone(run, call, faulted) && is_needed(run, call, faulted)
+    }
+
+    /// Returns whether the fault has failed the call, and neither a retry nor a substitute has done its work.
+    fn is_left_undone(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
         let stable_values = &call.matcher.stable_values;
         // `call.succeeded` describes the earlier run from which the case was planned. A call that failed there too is
         // expected to fail.
         call.succeeded
             && self.has_lost_call(run, stable_values, faulted)
             && !self.has_substitute(run, stable_values, faulted)
-            && is_needed(run, call, faulted)
     }
 
     /// Returns whether the faulted call, or a later one of its shape, failed and was never made up for.
@@ -299,16 +358,6 @@ fn is_needed(run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
 /// Returns whether a case's fault or its parent's is an outage.
 fn is_in_outage(case: &PlannedCase) -> bool {
     case.fault.is_outage() || case.call.parent.as_ref().is_some_and(is_in_outage)
-}
-
-/// Returns whether the command printed a failed assertion that does not name the KMS error.
-fn has_failed_assertion(run: &CommandRun) -> bool {
-    const MESSAGES: [&str; 4] = ["AssertionError", "AssertionFailedError", "assertion failed", "assertion `"];
-    let errors = &run.observations.errors;
-    run.output.iter().any(|printed| {
-        MESSAGES.iter().any(|text| printed.line.contains(text))
-            && !errors.iter().any(|(_, error)| printed.line.contains(error))
-    })
 }
 
 /// Returns whether the command printed a warning or an error.

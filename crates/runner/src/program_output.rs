@@ -58,6 +58,14 @@ impl OutputCapture {
         capture
     }
 
+    /// Starts to capture a stream in which a program's standard output and standard error are already merged.
+    pub fn of_stream(stream: impl AsyncRead + Unpin + Send + 'static, recorder: &Recorder) -> Self {
+        let (echoes, is_stderr) = (false, false);
+        let mut capture = Self::new(echoes);
+        capture.capture_stream(stream, is_stderr, recorder.clone());
+        capture
+    }
+
     /// Spawns a task that captures one stream.
     fn capture_stream(
         &mut self,

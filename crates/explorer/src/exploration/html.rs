@@ -70,7 +70,7 @@ fn cell(case: &Case) -> String {
     // Choose the CSS class. `open` marks a case that has no conclusive result.
     let class = if case.verdict == Verdict::Passed {
         "passed"
-    } else if case.status() == Status::Inconclusive {
+    } else if case.verdict.status() == Status::Inconclusive && !case.accepted {
         "open"
     } else {
         "neutral"

@@ -37,9 +37,10 @@ impl fmt::Display for Exploration {
             writeln!(f, "  | {line}")?;
         }
 
+        let forked = if self.forked_runs > 0 { format!(" ({} forked)", self.forked_runs) } else { String::new() };
         writeln!(
             f,
-            "{} in {:.1} s, with {} ms of overhead per run\n{}",
+            "{}{forked} in {:.1} s, with {} ms of overhead per run\n{}",
             count(self.runs, "run", "runs"),
             self.took_ms as f64 / 1e3,
             self.overhead_ms,

@@ -63,6 +63,12 @@ pub(crate) struct LabExplore {
     /// File of accepted findings, with a PATTERN and a fault (or *) on each line. `#` starts a comment
     #[arg(long, value_name = "FILE", help_heading = CASES)]
     accept: Option<PathBuf>,
+    /// Make the exploration inconclusive if any case is `unclear`, even if an invariant or --check has found no harm
+    #[arg(long, overrides_with = "strict", help_heading = CASES)]
+    strict: bool,
+    /// Start a new process for every run of `pytest --keyrum-explore`, instead of forking the cases from one process
+    #[arg(long, overrides_with = "no_fork", help_heading = RUNS)]
+    no_fork: bool,
     /// Stop after this time, such as 10m, and report the remaining cases as not run
     #[arg(long, value_parser = super::parse_whole_millis, value_name = "DURATION", help_heading = RUNS)]
     budget: Option<Duration>,
@@ -122,6 +128,8 @@ impl From<LabExplore> for ExploreOptions {
             repeats: args.repeats.get(),
             must_fail_over: args.must_fail_over,
             accept: args.accept,
+            strict: args.strict,
+            no_fork: args.no_fork,
             budget: args.budget,
             timeout: args.timeout,
             report: args.report,

@@ -1,0 +1,191 @@
+//! Runs a pytest test again without starting Python, which usually takes much longer than the test itself.
+//!
+//! The explorer runs the test twice without faults, each time in a new process. In the second run, Keyrum's pytest
+//! plugin leaves a copy of its process behind, just after it has collected the test. That copy is the *fork server*. It
+//! never runs the test itself, and forks one child for each later run. `_fork_server.py` in the Python package
+//! implements it.
+//!
+//! The two sides exchange lines of JSON over an inherited socket:
+//!
+//! ```text
+//! plugin:   "ready"                                  or {"declined": REASON}, or nothing from an older plugin
+//! explorer: {"fork": {"group": 71, "output": PATH}}
+//! child:    {"started": 72}                          or "stale" from the server
+//! explorer: "go"
+//! server:   {"exited": 0}
+//! ```
+//!
+//! The server and each child join the process group of their own [`Guard`], so they end with the explorer like any other
+//! command. A child waits for `go`, because it could otherwise join a group that its guard has just killed.
+
+use std::io::{self, Cursor};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use keyrum_lab::experiment::OutputLine;
+use keyrum_lab::workload::recorder::Recorder;
+use keyrum_runner::program_output::OutputCapture;
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::UnixStream;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::command::Guard;
+
+/// The variable that offers a command to leave a fork server. It holds the socket's file descriptor, a comma, and the
+/// process group that the server must join.
+const OFFER_VARIABLE: &str = "KEYRUM_EXPLORE_FORK";
+
+/// How long to wait for a message that is due at once.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A message from the explorer.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Request<'a> {
+    /// Fork a child that joins this process group, and appends its standard output and standard error to this file.
+    Fork { group: i32, output: &'a Path },
+    /// The child may run the test.
+    Go,
+}
+
+/// A message from the pytest plugin.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Response {
+    /// The server is running.
+    Ready,
+    /// There is no server, for this reason. For example, an imported module has started a thread, which a fork loses.
+    Declined(String),
+    /// The server has not forked, because a file that pytest read during collection is different at the moment.
+    Stale,
+    /// The child with this process ID has joined its process group.
+    Started(i32),
+    /// The child has ended, with this status from `waitpid`.
+    Exited(i32),
+}
+
+/// The explorer's connection to a fork server. Dropping it kills the server.
+pub(crate) struct ForkServer {
+    socket: Lines<BufReader<UnixStream>>,
+    _guard: Guard,
+    /// The time that a forked run saves. It is taken off the run's timeout, so that the test has no more time than in a
+    /// new process.
+    pub(crate) saved_time: Duration,
+}
+
+impl ForkServer {
+    /// Offers a command, which is about to start, to leave a fork server. Also returns the command's end of the socket.
+    /// Drop that as soon as the command has started, or other commands inherit it.
+    pub(crate) fn offer(command: &mut Command) -> io::Result<(Self, std::os::unix::net::UnixStream)> {
+        let guard = Guard::start()?;
+        let (own_end, command_end) = std::os::unix::net::UnixStream::pair()?;
+        own_end.set_nonblocking(true)?;
+        let socket = BufReader::new(UnixStream::from_std(own_end)?).lines();
+
+        // Clear the close-on-exec flag, so that the command inherits its end.
+        fcntl_setfd(&command_end, FdFlags::empty())?;
+        command.env(OFFER_VARIABLE, format!("{},{}", command_end.as_raw_fd(), guard.group));
+        Ok((Self { socket, _guard: guard, saved_time: Duration::ZERO }, command_end))
+    }
+
+    /// Returns the server if the command, which has ended, took up the offer. Otherwise, returns why it did not.
+    pub(crate) async fn ready(mut self) -> Result<Self, String> {
+        match self.receive_promptly().await {
+            Ok(Response::Ready) => Ok(self),
+            Ok(Response::Declined(reason)) => Err(reason),
+            _ => Err("Keyrum's pytest plugin is too old to fork, or was loaded by a conftest.py".to_owned()),
+        }
+    }
+
+    /// Starts a run, whose output goes to a new file at `output`. Returns `None` if this run needs a new process.
+    pub(crate) async fn fork(&mut self, output: PathBuf) -> io::Result<Option<ForkedRun<'_>>> {
+        let guard = Guard::start()?;
+        std::fs::write(&output, "")?;
+        self.send(&Request::Fork { group: guard.group, output: &output }).await?;
+        let pid = match self.receive_promptly().await? {
+            Response::Started(pid @ 2..) => Pid::from_raw(pid),
+            Response::Stale => return Ok(None),
+            _ => return Err(unexpected_response()),
+        };
+
+        self.send(&Request::Go).await?;
+        Ok(Some(ForkedRun { server: self, guard, running: pid, output }))
+    }
+
+    async fn send(&mut self, request: &Request<'_>) -> io::Result<()> {
+        let line = serde_json::to_string(request)? + "\n";
+        self.socket.get_mut().get_mut().write_all(line.as_bytes()).await
+    }
+
+    /// Waits for the next message. No message is lost if the wait is canceled.
+    async fn receive(&mut self) -> io::Result<Response> {
+        let line = self.socket.next_line().await?.ok_or_else(|| io::Error::other("it has exited"))?;
+        Ok(serde_json::from_str(&line)?)
+    }
+
+    /// Waits for a message that is due at once.
+    async fn receive_promptly(&mut self) -> io::Result<Response> {
+        timeout(RESPONSE_TIMEOUT, self.receive()).await.map_err(|_| io::Error::other("it does not respond"))?
+    }
+}
+
+fn unexpected_response() -> io::Error {
+    io::Error::other("it sent an unexpected message")
+}
+
+/// A run in a child of the fork server. Dropping it kills all of the run's processes.
+pub(crate) struct ForkedRun<'s> {
+    server: &'s mut ForkServer,
+    guard: Guard,
+    /// The child's process ID, until the server has reported its end.
+    running: Option<Pid>,
+    /// The file that receives the child's output.
+    output: PathBuf,
+}
+
+impl ForkedRun<'_> {
+    /// Waits until the child has ended, and returns its exit status.
+    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        let Response::Exited(status) = self.server.receive().await? else {
+            return Err(unexpected_response());
+        };
+        self.running = None;
+        Ok(ExitStatus::from_raw(status))
+    }
+
+    /// Kills the run's remaining processes, and returns its output. Afterwards, the server is ready for the next run.
+    pub(crate) async fn finish(mut self, recorder: &Recorder) -> io::Result<Vec<OutputLine>> {
+        self.guard.kill_group().await?;
+        if self.running.is_some() {
+            self.kill_child();
+            timeout(RESPONSE_TIMEOUT, self.wait()).await??;
+        }
+
+        // Remove the file, so that a process that has escaped the guard cannot write into the next run's output.
+        let output = std::fs::read(&self.output)?;
+        std::fs::remove_file(&self.output)?;
+        Ok(OutputCapture::of_stream(Cursor::new(output), recorder).finish().await)
+    }
+
+    /// Kills the child even if it has left its guard's process group, as `setsid` does.
+    fn kill_child(&self) {
+        if let Some(pid) = self.running {
+            // The first call fails unless the child leads a group, and the second if the child has already ended.
+            let _ = kill_process_group(pid, Signal::KILL);
+            let _ = kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
+impl Drop for ForkedRun<'_> {
+    fn drop(&mut self) {
+        self.kill_child();
+    }
+}

@@ -1,0 +1,88 @@
+//! Makes the *forked* runs of an [`ExploreSession`]. Such a run of a pytest test is a child of the *fork server*, a
+//! process that has already imported everything, and that the `fork_server` module talks to.
+//!
+//! A session's fork server goes through these steps:
+//!
+//! 1. The second run without faults leaves it behind.
+//! 2. The `runner` module puts it to use, and tries one forked run without a fault.
+//! 3. Each case then asks for a forked run, and starts a new process if it gets none.
+//! 4. The server is killed when the session ends, or as soon as it fails or changes a result.
+
+use std::time::Duration;
+
+use keyrum_control::Failure;
+
+use super::{ActiveRun, CommandRun, ExploreSession, RunSettings};
+use crate::fork_server::ForkServer;
+
+impl ExploreSession {
+    /// Does the same as [`Self::run`] in a child of the fork server. Returns `None` if there is no such run, so that the
+    /// caller must start a new process.
+    pub(crate) async fn run_forked(&mut self, settings: RunSettings<'_>) -> Result<Option<CommandRun>, Failure> {
+        let Some(mut server) = self.fork_server.take() else {
+            return Ok(None);
+        };
+        let mut active = self.begin_run(settings.case).await?;
+
+        match self.fork_and_wait(&mut server, &mut active, settings.timeout).await {
+            Ok(Some(run)) => {
+                self.fork_server = Some(server);
+                self.forked_runs += 1;
+                return Ok(Some(self.end_run(active, run, settings).await?));
+            }
+            // Keep the server, because a later run may restore the file.
+            Ok(None) => {
+                self.fork_server = Some(server);
+                self.fork_obstacle = Some("a file that is read during collection had changed".to_owned());
+            }
+            Err(error) => self.stop_forking(format!("the pytest process that forks them failed: {error}")),
+        }
+        active.interceptor.end();
+        Ok(None)
+    }
+
+    /// Has the fork server run the test, and returns the result. Returns `None` if the server declines to fork.
+    async fn fork_and_wait(
+        &self,
+        server: &mut ForkServer,
+        active: &mut ActiveRun,
+        timeout: Option<Duration>,
+    ) -> Result<Option<CommandRun>, Failure> {
+        let saved_time = server.saved_time;
+        let Some(mut running) = server.fork(self.cluster.data_dir.join("explore-output")).await? else {
+            return Ok(None);
+        };
+
+        let status = self.wait(running.wait(), active, timeout, saved_time).await?.transpose()?;
+        let mut run = CommandRun { is_forked: true, ..active.result(status) };
+        run.output = running.finish(&active.interceptor.recorder).await?;
+        Ok(Some(run))
+    }
+
+    /// Lets [`Self::run_forked`] use the fork server that an earlier run has left behind, if there is one.
+    pub(crate) fn use_fork_server(&mut self) {
+        match self.fork_offer.take() {
+            Some(Ok(server)) => self.fork_server = Some(server),
+            Some(Err(obstacle)) => self.stop_forking(obstacle),
+            None => {}
+        }
+    }
+
+    /// Sets how much shorter the timeout of a forked run is.
+    pub(crate) fn set_time_saved_by_forking(&mut self, saved_time: Duration) {
+        if let Some(server) = &mut self.fork_server {
+            server.saved_time = saved_time;
+        }
+    }
+
+    /// Kills the fork server, so that all later runs use new processes.
+    pub(crate) fn drop_fork_server(&mut self) {
+        self.fork_server = None;
+    }
+
+    /// Kills the fork server, and records the `obstacle` for the report.
+    pub(crate) fn stop_forking(&mut self, obstacle: String) {
+        self.drop_fork_server();
+        self.fork_obstacle = Some(obstacle);
+    }
+}
