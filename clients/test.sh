@@ -57,16 +57,16 @@ in_each_order() {
 
 test_python() {
   (
-    packages=$PWD/../packages tests=$PWD/../tests xtask=$PWD/../xtask
+    packages=$PWD/../packages tests=$PWD/../tests xtask=$PWD/../xtask benches=$PWD/../benches
     cd "$tools/python"
     PATH=$PWD/.venv/bin:$PATH
     for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py" \
-      "$tests/released"; do
+      "$tests/released" "$benches/explore_pytest.py"; do
       ruff format --config pyproject.toml --check --quiet "$linted"
       ruff check --config pyproject.toml --quiet "$linted"
     done
     mypy
-    mypy "$packages/train.py" "$xtask/managed_policies.py" "$tests/released/clients.py"
+    mypy "$packages/train.py" "$xtask/managed_policies.py" "$tests/released/clients.py" "$benches/explore_pytest.py"
     pytest --quiet
   )
 }

@@ -1,12 +1,15 @@
 //! Part `fixture`: the cost of using Keyrum as a test fixture.
 //!
 //! **Question.** How long does it take a test to get a clean cluster, and how much time does `lab explore` add to each
-//! run of a command? How much faster is an exploration with four jobs?
+//! run of a command? How much faster is an exploration with four jobs? How much CPU time does forking save in
+//! `pytest --keyrum-explore`?
 //!
 //! **Estimate.** A reset or a restore commits one entry in each Region (1 ms). Each node reopens its listeners
 //! (0.5 ms), and writes its history and a snapshot without syncing (1 ms, plus 5 ms for 10,000 keys). The explorer adds
 //! one restore and two process starts. The command of the `--jobs` row mostly waits, and has 36 cases: 38 runs in
-//! sequence with one job, and 11 with four, which is 0.29.
+//! sequence with one job, and 11 with four, which is 0.29. A pytest test with 15 cases starts Python 18 times without
+//! forking, and 3 times with it. If a start costs seven times as much as the test, that is (3 × 8 + 16) / (18 × 8), or
+//! 0.28.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -15,6 +18,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::binary::repository;
 use crate::client::{self, Connection};
 use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
@@ -30,6 +34,12 @@ const KEYS: usize = 100;
 const SEEDED_KEYS: usize = 10_000;
 
 const THREE_NODES: &str = "2 x 3 nodes in one process, ephemeral";
+
+/// The imports of the explored pytest test, for a fast and a slow start of Python.
+const PYTEST_IMPORTS: [(&str, &str); 2] = [
+    ("One test that imports boto3 and moto", "boto3, moto"),
+    ("One test that also imports moto's S3 and DynamoDB", "boto3, moto.dynamodb.models, moto.s3.models"),
+];
 
 /// A bash program that calls CreateKey and ListKeys, and ignores their results.
 const PROGRAM: &str = r#"for operation in CreateKey ListKeys; do
@@ -84,6 +94,44 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         ratio: format!("{:.2}x", four / one),
     });
     remove_dir(&dir);
+    for (setup, modules) in PYTEST_IMPORTS {
+        compare_forking(settings, report, setup, modules)?;
+    }
+    Ok(())
+}
+
+/// Compares the CPU time of `pytest --keyrum-explore` with that of the same exploration under `--no-fork`. The test
+/// imports `modules`.
+fn compare_forking(
+    settings: &RunSettings,
+    report: &mut Report,
+    setup: &'static str,
+    modules: &str,
+) -> Result<(), Failure> {
+    const LABEL: &str = "`pytest --keyrum-explore`: CPU time";
+    let imports = Command::new("python3").args(["-c", &format!("import pytest, {modules}")]).output();
+    if !imports.is_ok_and(|output| output.status.success()) {
+        report.skipped(LABEL, "python3 lacks pytest, boto3 or moto");
+        return Ok(());
+    }
+
+    let mut script = Command::new("python3");
+    script.arg(repository().join("benches/explore_pytest.py")).arg(modules);
+    script.env("KEYRUM_BIN", std::path::absolute(&settings.keyrum)?);
+    let output = script.stdin(Stdio::null()).output()?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
+    }
+
+    let result: Value = serde_json::from_slice(&output.stdout)?;
+    let seconds = |way: &str| result[way].as_f64().ok_or("explore_pytest.py printed no CPU time");
+    let (forked, new) = (seconds("forked")?, seconds("new")?);
+    report.row(&Row {
+        label: LABEL,
+        setup,
+        result: format!("{forked:.1} s for {} cases; new processes: {new:.1} s", result["cases"]),
+        ratio: format!("{:.2}x", forked / new),
+    });
     Ok(())
 }
 
