@@ -97,7 +97,7 @@ for (const [row, status] of Object.entries({
     const explored = await run(findProgram(), [...explore, process.execPath, 'test/frameworks/node.js'], { VERDICTS });
     assert.equal(explored.status, status, explored.output);
     assert.match(explored.output, VERDICTS.endsWith('caught') ? /: 2 ok/ : /\d (safe|no failover|HARM|unclear)/);
-    if (VERDICTS.startsWith('buggy')) assert.doesNotMatch(explored.output, /\d (safe|no failover)/);
+    if (VERDICTS.startsWith('buggy')) assert.match(explored.output, /\d (HARM|unclear)/);
   });
 }
 

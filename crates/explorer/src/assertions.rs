@@ -16,6 +16,9 @@ const PYTEST_PREFIX: &str = "E   ";
 /// The text that Python prints between an exception and another one that was raised while it was being handled.
 const HANDLING_NOTICE: &str = "During handling of the above exception";
 
+/// The start of the message with which `pytest.raises` rejects the text of an exception that it has caught.
+const MISMATCH_HEADING: &str = "AssertionError: Regex pattern";
+
 /// What a failed assertion in the output says about the run. Later variants are more suspicious.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PrintedAssertion {
@@ -61,7 +64,8 @@ fn find_in_pytest_output(lines: &[&str], names_error: impl Fn(&str) -> bool) -> 
             continue;
         };
         let is_assertion = heading.starts_with("assert ") || heading.starts_with("AssertionError");
-        let has_error_reached_test = is_in_handler || block.iter().any(|line| names_error(line));
+        let has_caught_error = is_in_handler || heading.starts_with(MISMATCH_HEADING);
+        let has_error_reached_test = has_caught_error || block.iter().any(|line| names_error(line));
         if !is_assertion || has_error_reached_test {
             continue;
         }
@@ -134,7 +138,8 @@ mod tests {
             ("E       assert False\nE        +  where False = Report(rows=0).ok", Some(Weak)),
             ("E       assert 0 == 1\n\n>   assert status == 200\nE       assert 503 == 200", Some(Weak)),
             ("E       AssertionError: assert 'DisabledException' == 'NotFoundException'", None),
-            ("E   TokenError\nDuring handling of the above exception\nE   AssertionError: Regex pattern", None),
+            ("E   TokenError\nDuring handling of the above exception\nE   assert False", None),
+            ("E       AssertionError: Regex pattern did not match.", None),
         ] {
             let output = format!("def test_it():\n{message}\n\ntest_it.py:7: AssertionError");
             assert_eq!(find_in(&output, true), expected, "{output}");
