@@ -121,7 +121,7 @@ fn warn_of_new_keys(guess: &Guess, stacks: &[&LoadedStack], regions: &Regions<'_
     ))
 }
 
-/// Returns the warnings about a guess, as lines for the summary, or fails if the guess seems wrong.
+/// Returns the warning about a guess, if it needs one, or fails if the guess seems wrong.
 ///
 /// `regions` has the cluster's state, `catalog` the stacks that are being loaded, and `earlier` the resources that
 /// stacks had when Keyrum last ran. `update` is whether `--update-stacks` is set.
@@ -131,7 +131,7 @@ pub(super) fn check(
     catalog: &Catalog,
     earlier: &Stacks,
     update: bool,
-) -> Result<Vec<String>, String> {
+) -> Result<Option<String>, String> {
     let name = &guess.target.name;
     let (account, region) = guess.target.place();
     let path = guess.file.display();
@@ -142,13 +142,10 @@ pub(super) fn check(
     let earlier = Vec::from_iter(earlier.iter().filter(|resource| resource.root.as_ref() == Some(&root)));
     let shares_keys = has_keys_as(name, &stacks, regions);
 
-    let mut warnings = Vec::new();
-    if !shares_keys {
-        warnings.extend(warn_of_new_keys(guess, &stacks, regions));
-        let is_new_stack = earlier.is_empty();
-        if is_new_stack {
-            return Ok(warnings);
-        }
+    let new_keys_warning = if shares_keys { None } else { warn_of_new_keys(guess, &stacks, regions) };
+    let is_new_stack = !shares_keys && earlier.is_empty();
+    if is_new_stack {
+        return Ok(new_keys_warning);
     }
 
     // The file would take over an existing stack.
@@ -176,6 +173,8 @@ pub(super) fn check(
         ));
     }
 
-    warnings.push(format!("keyrum: warning: {situation}, and {path} now takes over its keys; {advice}\n"));
-    Ok(warnings)
+    // In data of version 1.4, a file's aliases count as its stack's even if its keys are another stack's. The warning
+    // about the keys is then the one that applies.
+    let takeover_warning = format!("keyrum: warning: {situation}, and {path} now takes over its keys; {advice}\n");
+    Ok(Some(new_keys_warning.unwrap_or(takeover_warning)))
 }
