@@ -23,6 +23,10 @@ use super::{Run, WITHOUT_TRACE};
 /// The longest detection time in the monitoring guide, and a second to spare.
 const DETECTION_TIME: &str = "13s";
 
+/// The two ways in which a disk hangs: only its syncs, or all of its I/O.
+const HUNG_SYNCS: &str = "slow-disk 5m";
+const HUNG_DISK: &str = "hung-disk";
+
 const SECOND_US: u64 = 1_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,11 +65,17 @@ fn broken_link(rng: &mut SeededRng, nodes: u64) -> String {
     }
 }
 
-/// Returns the words of a fault that breaks a node's disk or files.
+/// Returns the words of a fault that breaks a node's disk.
 fn broken_disk(rng: &mut SeededRng, nodes: u64) -> String {
     let (node, _) = two_nodes(rng, nodes);
-    let kind = rng.pick(&["slow-disk 10m", "slow-disk 10m", "sync-fails", "disk-full"]);
+    let kind = rng.pick(&[HUNG_SYNCS, HUNG_DISK, "sync-fails", "disk-full"]);
     format!("{kind} {node}")
+}
+
+/// Returns the words of a fault that damages the files of a running node. The lab replaces a node that then stops.
+fn damaged_files(rng: &mut SeededRng, nodes: u64) -> String {
+    let (node, _) = two_nodes(rng, nodes);
+    format!("{} {node}", rng.pick(&["files-deleted", "bit-rot"]))
 }
 
 /// Returns the words of a fault that breaks nothing, even beside two more.
@@ -99,6 +109,7 @@ fn draw(seed: u64) -> Trial {
     for _ in 0..fault_count {
         let fault = match question {
             Slowness => slowness(rng, nodes),
+            Loss if rng.percent(20) => damaged_files(rng, nodes),
             Loss | Removal if rng.percent(35) => broken_disk(rng, nodes),
             _ => broken_link(rng, nodes),
         };
@@ -118,7 +129,7 @@ fn draw(seed: u64) -> Trial {
         Loss | Slowness => format!("check us-east-1 => any\nfault kill us-east-1/{target}\n{late_writers}wait 25s\n"),
         // The lab repeats a rejected removal, and ends the script after 30 s.
         Removal => format!("fault member-removed us-east-1/{target}\nwait 25s\n"),
-        Handover => "fault slow-disk 20m us-east-1/leader\nwait 45s\n".to_owned(),
+        Handover => format!("fault {} us-east-1/leader\nwait 45s\n", rng.pick(&[HUNG_SYNCS, HUNG_SYNCS, HUNG_DISK])),
     };
     let scenario = format!(
         "title = \"{question:?} {seed}\"\nscript = '''\n{script}'''\n[topology]\nregions = 1\nnodes = {nodes}\n"
@@ -146,6 +157,7 @@ fn judge(trial: &Trial, history: &Experiment) -> Result<&'static str, String> {
     let has_stopped = action.results.keys().any(|result| result.starts_with("STOPPED"));
 
     match trial.question {
+        Question::Loss if has_stopped => Ok("the node had been replaced"),
         Question::Loss | Question::Slowness => {
             let check = step(history, "check").ok_or("the script did not reach the check")?;
             match (check.results.contains_key("passed"), after(14, 24)) {
