@@ -5,7 +5,7 @@
 //! unready. Readiness is advisory: a node that is not ready still attempts every request it receives.
 
 mod contact;
-pub(crate) mod links;
+mod links;
 mod probe;
 mod skew;
 

@@ -46,11 +46,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::election::hung_disk;
 use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
+use crate::membership::connectivity::Member;
 use crate::membership::voters::Voters;
-use crate::readiness::links;
 use rounds::ReadRounds;
 
 /// How long a read may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -121,8 +122,10 @@ pub(crate) enum ReadRequest {
     Follows(u64, NodeId),
     /// Queries the leader for how long its lease requires followers to withhold their votes.
     VoteHold,
-    /// Makes a node probe its link to this other node.
-    Reaches(NodeId),
+    /// Queries a follower for voters that could elect a successor to this leader.
+    QuorumWithout(NodeId),
+    /// Makes a node probe its disk, and its links to the voters other than this leader.
+    ProbeWithout(NodeId),
 }
 
 /// The response to a [`ReadRequest`].
@@ -132,7 +135,8 @@ pub(crate) enum ReadResponse {
     Unavailable,
     Follows(bool),
     VoteHold(Duration),
-    Reaches(bool),
+    Quorum(Option<BTreeSet<NodeId>>),
+    Probed(Member),
 }
 
 impl Group {
@@ -237,7 +241,11 @@ async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) 
     match peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await {
         Ok(ReadResponse::Index(index)) => Some(index),
         Ok(
-            ReadResponse::Unavailable | ReadResponse::Follows(_) | ReadResponse::VoteHold(_) | ReadResponse::Reaches(_),
+            ReadResponse::Unavailable
+            | ReadResponse::Follows(_)
+            | ReadResponse::VoteHold(_)
+            | ReadResponse::Quorum(_)
+            | ReadResponse::Probed(_),
         ) => None,
         Err(error) => {
             tracing::debug!(%error, "cannot get a read index from the leader");
@@ -501,7 +509,13 @@ impl Inner {
                 }
             }
             ReadRequest::VoteHold => return ReadResponse::VoteHold(self.config.timing.vote_hold()),
-            ReadRequest::Reaches(node) => return ReadResponse::Reaches(Box::pin(links::probe(self, node)).await),
+            // The probes are boxed, so that they do not enlarge the future of every read.
+            ReadRequest::QuorumWithout(leader) => {
+                return ReadResponse::Quorum(Box::pin(hung_disk::probe_quorum_without(self, leader)).await);
+            }
+            ReadRequest::ProbeWithout(leader) => {
+                return ReadResponse::Probed(Box::pin(hung_disk::probe_without(self, leader)).await);
+            }
             ReadRequest::Index => {}
         }
 

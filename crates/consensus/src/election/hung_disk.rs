@@ -29,6 +29,9 @@ const STALL_MAX: Duration = Duration::from_secs(15);
 /// How often a leader checks its disk.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a node waits for a peer's probe.
+const PEER_PROBE_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(INTERVAL);
+
 /// Watches this node's disk until the node closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
     tokio::select! {
@@ -51,7 +54,8 @@ async fn transfer_when_hung(inner: &Inner) {
         }
 
         // The disk may recover while the followers probe their links.
-        if let Some(successors) = find_successors(inner, last_log).await.filter(|_| is_hung()) {
+        let successors = find_successors(inner, last_log).await;
+        if !successors.is_empty() && is_hung() {
             tracing::warn!(region = %inner.config.region, node = inner.config.node,
                 "this leader's disk has stopped syncing, so it is transferring its leadership");
             // This node cannot save the vote for its successor, so it never sees the transfer end.
@@ -65,21 +69,25 @@ async fn transfer_when_hung(inner: &Inner) {
     }
 }
 
-/// Returns followers that can elect a successor and commit without this node, or `None` if there are none. Those
-/// followers have synced the log through `index`, and have just reached each other.
-async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> Option<BTreeSet<NodeId>> {
-    let voters = inner.voter_sets();
+/// Returns followers that have synced the log through `index`, and can be elected and commit without this node.
+///
+/// The followers are asked, because their quorum may include a voter that this node does not reach.
+async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<NodeId> {
     let followers = followers_that_keep_up(inner, index);
-    if !voters.is_quorum(|node| followers.contains(&node)) {
-        return None;
+    let request = ReadRequest::QuorumWithout(inner.config.node);
+    let mut older_followers = BTreeSet::new();
+    for &follower in &followers {
+        let peer = inner.directory.request_client(follower);
+        match peer.call(RpcKind::ReadIndex, &request, PEER_PROBE_TIMEOUT + INTERVAL).await {
+            Ok(ReadResponse::Quorum(Some(quorum))) => return &quorum & &followers,
+            Err(CallError::Failed { .. }) => older_followers.extend([follower]),
+            Ok(_) | Err(_) => {}
+        }
     }
 
-    let followers = &followers;
-    let members = followers.iter().copied().map(|node| async move {
-        let reaches = reached_by(inner, node, followers).await;
-        (node, Member { can_acknowledge: true, reaches })
-    });
-    Connectivity::from_iter(join_all(members).await).quorum_without(&voters, Some(inner.config.node))
+    // An older version cannot probe, so the links between such followers have to be assumed.
+    let unprobed = older_followers.into_iter().map(|node| (node, Member::UNPROBED));
+    Connectivity::from_iter(unprobed).quorum_without(&inner.voter_sets(), None).unwrap_or_default()
 }
 
 /// Returns the other voters that respond to heartbeats, and have synced the log through `index`.
@@ -96,22 +104,31 @@ fn followers_that_keep_up(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<No
     followers
 }
 
-/// Makes a follower probe its links to `peers`, and returns those that it reaches. Returns `None` if the follower's
-/// version cannot probe.
-async fn reached_by(inner: &Inner, follower: NodeId, peers: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-    let client = &inner.directory.request_client(follower);
-    let probes = peers.iter().copied().filter(|peer| *peer != follower).map(|peer| async move {
-        let response = client.call(RpcKind::ReadIndex, &ReadRequest::Reaches(peer), PROBE_TIMEOUT).await;
-        (peer, response)
-    });
-
-    let mut reached = BTreeSet::new();
-    for (peer, response) in join_all(probes).await {
-        match response {
-            Ok(ReadResponse::Reaches(true)) => reached.extend([peer]),
-            Err(CallError::Failed { .. }) => return None,
-            Ok(_) | Err(_) => {}
+/// Has every voter except `leader` probe itself, and returns those that can elect a leader and commit without it. Only
+/// this node and the voters that it reaches are considered.
+pub(crate) async fn probe_quorum_without(inner: &Inner, leader: NodeId) -> Option<BTreeSet<NodeId>> {
+    let voters = inner.voter_sets();
+    let peers = voters.all().into_iter().filter(|node| ![leader, inner.config.node].contains(node));
+    let probe_peer = |node| async move {
+        let peer = inner.directory.request_client(node);
+        match peer.call(RpcKind::ReadIndex, &ReadRequest::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
+            Ok(ReadResponse::Probed(member)) => Some((node, member)),
+            Err(CallError::Failed { .. }) => Some((node, Member::UNPROBED)),
+            Ok(_) | Err(_) => None,
         }
-    }
-    Some(reached)
+    };
+    let (own, peers) = tokio::join!(probe_without(inner, leader), join_all(peers.map(probe_peer)));
+
+    // A node that has stopped itself rejects the request as an older version does, but is not reached.
+    let is_reached = |(node, _): &(NodeId, Member)| own.reaches.as_ref().is_some_and(|nodes| nodes.contains(node));
+    let mut members = Vec::from_iter(peers.into_iter().flatten().filter(is_reached));
+    members.push((inner.config.node, own));
+    Connectivity::from_iter(members).quorum_without(&voters, Some(leader))
+}
+
+/// Probes this node's disk, and its links to every voter except `leader`.
+pub(crate) async fn probe_without(inner: &Inner, leader: NodeId) -> Member {
+    let mut peers = inner.voters();
+    peers.remove(&leader);
+    inner.probe(peers).await.into()
 }

@@ -27,7 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The bounds of the time that all attempts of a probe may take together.
 const PROBE_LIMIT_MIN: Duration = Duration::from_secs(4);
-pub(crate) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(8);
+pub(super) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(8);
 
 /// The round trips of a probe: up to four to connect, one for its call, and one to spare.
 const PROBE_ROUND_TRIPS: u32 = 6;
@@ -59,7 +59,7 @@ impl Responses {
 }
 
 /// Returns whether this node can open a new connection to `node`, and gets a timely response on it.
-pub(crate) async fn probe(inner: &Inner, node: NodeId) -> bool {
+pub(super) async fn probe(inner: &Inner, node: NodeId) -> bool {
     let round_trip_max = inner.config.timing.response_timeout();
     let peer = inner.directory.dedicated_client(node, Purpose::Requests);
     let attempts = async {

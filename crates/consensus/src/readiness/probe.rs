@@ -4,7 +4,6 @@
 //! what would happen after a failure needs this evidence too.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +14,7 @@ use tokio::time::timeout;
 use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
 use crate::group::status::NodeStatus;
 use crate::group::{Group, Inner};
+use crate::membership::connectivity::Member;
 
 /// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
 pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));
@@ -27,29 +27,41 @@ pub struct Probe {
     failure: Option<NotReady>,
 }
 
+impl From<Probe> for Member {
+    fn from(probe: Probe) -> Self {
+        Self { can_acknowledge: probe.failure.is_none(), reaches: Some(probe.reaches) }
+    }
+}
+
 impl Group {
     /// Connects to every other member, writes to the disk, and queries the Raft task. It changes neither the log nor the
     /// state. A write that fails stops the node, as any other would.
     pub async fn probe(&self) -> Probe {
-        let inner = &self.inner;
-        let peers = inner.members().into_iter().filter(|node| *node != inner.config.node);
-        let probe_link = |node| async move { links::probe(inner, node).await.then_some(node) };
+        self.inner.probe(self.inner.members()).await
+    }
+}
+
+impl Inner {
+    /// Probes the disk, the Raft task and the links to these nodes.
+    pub(crate) async fn probe(&self, nodes: BTreeSet<NodeId>) -> Probe {
+        let peers = nodes.into_iter().filter(|node| *node != self.config.node);
+        let probe_link = |node| async move { links::probe(self, node).await.then_some(node) };
         let links = join_all(peers.map(probe_link));
-        let local = timeout(PROBE_TIMEOUT, probe_disk_and_raft(inner.clone()));
+        let local = timeout(PROBE_TIMEOUT, probe_disk_and_raft(self));
         let (links, local) = tokio::join!(links, local);
 
         let failure = local.unwrap_or_else(|_| {
             let reason = "its Raft task does not respond; check the host's CPU and disk, or restart the node";
-            Some(hung_disk_reason(inner).unwrap_or_else(|| Cause::Stalled.because(reason)))
+            Some(hung_disk_reason(self).unwrap_or_else(|| Cause::Stalled.because(reason)))
         });
         Probe { reaches: links.into_iter().flatten().collect(), failure }
     }
 }
 
 /// Waits for a write to the disk and for a response of the Raft task. Returns the reason if either fails.
-async fn probe_disk_and_raft(inner: Arc<Inner>) -> Option<NotReady> {
+async fn probe_disk_and_raft(inner: &Inner) -> Option<NotReady> {
     // A further write would only lengthen the queue.
-    if let Some(hung) = hung_disk_reason(&inner) {
+    if let Some(hung) = hung_disk_reason(inner) {
         return Some(hung);
     }
 

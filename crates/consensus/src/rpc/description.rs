@@ -34,7 +34,11 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
         RpcKind::Vote => Some((RpcTopic::Vote, format!("vote in term {}?", term()?))),
         RpcKind::ReadIndex => match codec::decode(body).ok()? {
             ReadRequest::Follows(..) => Some((RpcTopic::LeadershipCheck, "still leader?".to_owned())),
-            ReadRequest::Index | ReadRequest::LeaseIndex | ReadRequest::VoteHold | ReadRequest::Reaches(_) => None,
+            ReadRequest::Index
+            | ReadRequest::LeaseIndex
+            | ReadRequest::VoteHold
+            | ReadRequest::QuorumWithout(_)
+            | ReadRequest::ProbeWithout(_) => None,
         },
         RpcKind::Propose => {
             let encoded: EncodedProposal = codec::decode(body).ok()?;

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use keyrum_lab::experiment::{Experiment, ScriptStep, Status};
+use keyrum_lab::script;
 use keyrum_lab::seeded_rng::SeededRng;
 
 use super::{Run, WITHOUT_TRACE};
@@ -198,8 +199,10 @@ fn run_trial(seed: u64) -> (Question, Result<&'static str, String>) {
     let run = Run { records_history: true, ..Run::from_scenario(seed, file.path()) };
     let finished = run.start(WITHOUT_TRACE).wait();
 
+    // The script itself fails if it is to remove a node from a Region that has no leader. `judge` covers that case.
+    let has_violation = finished.verdict.findings.iter().any(|finding| finding.check != script::CHECK);
     let result = match finished.verdict.status {
-        Status::Failed => Err("the lab's own checks failed".to_owned()),
+        Status::Failed if has_violation => Err("the lab's own checks failed".to_owned()),
         _ => judge(&trial, &finished.history.unwrap()),
     };
     if let Err(reason) = &result {
