@@ -41,7 +41,7 @@ use serde_json::{Value, json};
 
 use backend::Backend;
 use live_updates::LiveView;
-use recent_history::{PolledView, RecentHistory};
+use recent_history::RecentHistory;
 
 /// The route for the page's AWS API requests. The standard path, `/`, accepts browser requests only from explicitly
 /// allowed origins.
@@ -188,11 +188,8 @@ impl ConsoleHandler for Console {
         if self.is_sampling.swap(true, Ordering::Relaxed) {
             return;
         }
-        for view in [PolledView::Cluster, PolledView::Faults] {
-            let backend = Arc::downgrade(&self.backend);
-            let history = Arc::downgrade(&self.recent_history);
-            spawn(recent_history::sample_view(self.world.clone(), view, backend, history));
-        }
+        let (backend, history) = (Arc::downgrade(&self.backend), Arc::downgrade(&self.recent_history));
+        recent_history::start_sampling_views(self.world.clone(), backend, history);
     }
 
     fn feed(&self) -> RequestFeed {

@@ -415,8 +415,7 @@ impl AdminClient {
             AdminAuth::Certificate(_) => None,
             AdminAuth::Token(token) => Some(token.clone()),
             AdminAuth::TokenFile(file) => {
-                let path = file.clone();
-                let read = self.world.blocking.run(move || std::fs::read_to_string(path)).await;
+                let read = self.world.blocking.in_place(|| std::fs::read_to_string(file));
                 Some(read.map_err(|cause| AdminError::TokenUnreadable { file: file.clone(), cause })?)
             }
         };

@@ -135,19 +135,17 @@ impl RunningCluster {
 
     /// Finds the cluster of a data directory, in any run mode.
     pub async fn find(directory: &Path) -> Result<Self, ControlError> {
-        let root = directory.to_owned();
-        let not_running = match Blocking::Threads.run(move || Self::supervised(&root)).await {
+        let not_running = match Blocking::Threads.in_place(|| Self::supervised(directory)) {
             Ok(cluster) => return Ok(cluster),
             Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
             Err(error) => error,
         };
 
-        let root = directory.to_owned();
-        let read = move || {
-            let data_dir = DataDir::read(&root).ok()?;
+        let read = || {
+            let data_dir = DataDir::read(directory).ok()?;
             Some((Self::standalone(&data_dir), data_dir.record().is_multi_host()))
         };
-        let Some((cluster, is_multi_host)) = Blocking::Threads.run(read).await else {
+        let Some((cluster, is_multi_host)) = Blocking::Threads.in_place(read) else {
             return Err(not_running.into());
         };
 
