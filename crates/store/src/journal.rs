@@ -19,7 +19,7 @@ use keyrum_types::LogIndex;
 use crate::StoreError;
 use crate::disk::{DiskFile, StoreDir, read_all};
 use crate::error::IoContext;
-use crate::presence::OpenFile;
+use crate::open_file::OpenFile;
 use locator::RowLocator;
 use record::{NewRecord, PAGE_BYTES, Record};
 

@@ -26,6 +26,7 @@ mod journal;
 mod log;
 mod migration;
 mod mutex;
+mod open_file;
 mod presence;
 mod ranges;
 mod recovery;

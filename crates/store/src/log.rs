@@ -22,7 +22,7 @@ use crate::disk::StoreDir;
 use crate::error::IoContext;
 use crate::journal::record::{Metadata, NewRecord};
 use crate::journal::{Journal, LOG};
-use crate::presence::OpenFiles;
+use crate::open_file::OpenFiles;
 use crate::row::LogRow;
 use mark::MarkFile;
 

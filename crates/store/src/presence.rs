@@ -8,50 +8,14 @@
 //! The other files that a restart needs are not written for each append, and an idle store writes nothing. Its owner
 //! therefore calls [`Store::check_files`] periodically.
 
-use std::io;
 use std::sync::Arc;
 
-use crate::disk::{DiskFile, FileChange};
-use crate::error::IoContext;
+use crate::disk::FileChange;
 use crate::journal::{self, LOG};
 use crate::mutex::lock;
+use crate::open_file::{OpenFile, OpenFiles, require_unchanged};
 use crate::store::shared::Shared;
 use crate::{Store, StoreError, snapshot};
-
-/// A file that the log has open for writing, and what it must look like.
-#[derive(Clone)]
-pub(crate) struct OpenFile {
-    pub(crate) file: Arc<dyn DiskFile>,
-    /// The path relative to the store's directory.
-    pub(crate) name: String,
-    /// Some bytes that the file must have, which may be none.
-    pub(crate) expected: Vec<u8>,
-    /// The offset of those bytes.
-    pub(crate) offset: u64,
-}
-
-impl OpenFile {
-    /// Fails if the file has been changed. `dir` is the path of the store's directory.
-    fn check(&self, dir: &str) -> Result<(), StoreError> {
-        let change = self.file.find_change(&self.name, self.offset, &self.expected);
-        require_unchanged(change, dir, &self.name)
-    }
-}
-
-fn require_unchanged(change: io::Result<Option<FileChange>>, dir: &str, name: &str) -> Result<(), StoreError> {
-    match change.io_context(format_args!("{dir}/{name}"), "checking")? {
-        None => Ok(()),
-        Some(change) => Err(StoreError::Lost { file: format!("{dir}/{name}"), change }),
-    }
-}
-
-/// The log's open files, as of its last acknowledged record.
-#[derive(Clone)]
-pub(crate) struct OpenFiles {
-    /// The newest segment.
-    pub(crate) segment: Arc<OpenFile>,
-    pub(crate) mark: Option<Arc<OpenFile>>,
-}
 
 impl Shared {
     /// Confirms that a restart would find the record that has just been synced to `segment`.

@@ -29,7 +29,7 @@ use crate::StoreError;
 use crate::disk::{DiskFile, StoreDir, read_all};
 use crate::error::IoContext;
 use crate::journal::record::{Cursor, PAGE_BYTES};
-use crate::presence::OpenFile;
+use crate::open_file::OpenFile;
 
 /// The file's name in the store's directory.
 pub(crate) const FILE: &str = "mark";

@@ -19,7 +19,7 @@ use crate::index::Index;
 use crate::journal::locator::RowLocator;
 use crate::journal::record::{IndexAndId, Metadata};
 use crate::mutex::lock;
-use crate::presence::OpenFiles;
+use crate::open_file::OpenFiles;
 use crate::ranges::Ranges;
 use crate::row::LogRow;
 
