@@ -1,8 +1,8 @@
 """Watch pytest's collection for effects that would make a forked run of a test differ from a run in a new process.
 
 A new process repeats the collection, which imports conftest.py, the test module and the application. A forked process
-does not. That is the same only if the collection has changed nothing outside its own memory, and would still read the
-same files.
+does not. That is the same only if the collection has changed nothing outside its own memory, has drawn no random value,
+and would still read the same files.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ import os
 import random
 import stat
 import sys
+import sysconfig
 import threading
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -21,6 +23,7 @@ STARTS_THREAD = "starts a thread"
 STARTS_PROCESS = "starts a process"
 USES_NETWORK = "calls KMS or uses the network"
 WRITES_FILE = "creates or changes a file"
+DRAWS_RANDOM = "draws a random value, which all forks would share"
 
 # The effect that each of Python's audit events has. `open` and `sqlite3.connect` depend on their arguments.
 EFFECTS = {
@@ -89,12 +92,15 @@ class CollectionWatcher:
         self.effect: str | None = None
         self.has_seeded_random = False
         self._is_watching = True
+        self._random_state = random.getstate()
         self._inputs: dict[tuple[Probe, str], object] = {}
 
         # An audit hook cannot be removed, and these functions raise no audit event.
         sys.addaudithook(self._on_event)
         self._spies = [
             _Spy(os, "stat", lambda path=None, *_, **__: self._add_input(_exists, path)),
+            _Spy(os, "urandom", self._on_urandom),
+            _Spy(random, "_urandom", self._on_urandom),
             _Spy(random, "seed", self._on_seed),
             _Spy(random, "setstate", self._on_seed),
         ]
@@ -108,6 +114,8 @@ class CollectionWatcher:
         for spy in self._spies:
             spy.remove()
         self._inputs = {(probe, path): probe(path) for probe, path in self._inputs}
+        if not self.has_seeded_random and random.getstate() != self._random_state:
+            self.effect = self.effect or DRAWS_RANDOM
         # A native library can start a thread without an audit event.
         if len(list(Path("/proc/self/task").iterdir())) > 1:
             self.effect = self.effect or STARTS_THREAD
@@ -120,6 +128,13 @@ class CollectionWatcher:
         """Record a fixed seed. `a` is the name of the parameter of `random.seed`."""
         self.has_seeded_random = a is not None
 
+    def _on_urandom(self, *_: object) -> None:
+        """Record a value such as a UUID, unless a library draws it for its own import, as `multiprocessing` does."""
+        codes = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe()))
+        module = next((code.co_filename for code in codes if code.co_name == "<module>"), "")
+        if "site-packages" not in module and not module.startswith(sysconfig.get_path("stdlib")):
+            self.effect = self.effect or DRAWS_RANDOM
+
     def _on_thread(self, *_: object) -> None:
         self.effect = self.effect or STARTS_THREAD
 
@@ -130,7 +145,7 @@ class CollectionWatcher:
             path, _, flags = arguments
             if not flags & WRITE_FLAGS:
                 self._add_input(_version, path)
-            elif not isinstance(path, int) and not _is_harmless(path):
+            elif not isinstance(path, int) and not is_harmless(path):
                 self.effect = WRITES_FILE
         elif event in ("os.listdir", "os.scandir"):
             caller = str(sys._getframe(1).f_globals.get("__name__"))
@@ -138,16 +153,16 @@ class CollectionWatcher:
                 self._add_input(_entries, arguments[0] or ".")
         elif event == "sqlite3.connect":
             self.effect = None if arguments[0] == ":memory:" else WRITES_FILE
-        elif (effect := EFFECTS.get(event)) and not (effect == WRITES_FILE and _is_harmless(arguments[0])):
+        elif (effect := EFFECTS.get(event)) and not (effect == WRITES_FILE and is_harmless(arguments[0])):
             self.effect = effect
 
     def _add_input(self, probe: Probe, path: object) -> None:
-        if isinstance(path, (str, bytes, os.PathLike)) and not _is_harmless(path):
+        if isinstance(path, (str, bytes, os.PathLike)) and not is_harmless(path):
             # `Path.absolute` would be slower, and this runs for every imported file.
             self._inputs[probe, os.path.abspath(os.fsdecode(path))] = None  # noqa: PTH100
 
 
-def _is_harmless(path: object) -> bool:
+def is_harmless(path: object) -> bool:
     """Return whether a path is the null device, or belongs to Python's cache of bytecode."""
     name = os.fsdecode(path) if isinstance(path, (str, bytes, os.PathLike)) else ""
     return name == os.devnull or "__pycache__" in name or bool(sys.pycache_prefix and sys.pycache_prefix in name)

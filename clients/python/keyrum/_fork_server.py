@@ -29,6 +29,7 @@ from typing import Any
 import pytest
 
 from ._collection import CollectionWatcher
+from ._leftovers import Leftovers
 
 # Holds the file descriptor of the socket to the explorer, a comma, and the process group for the server.
 OFFER_VARIABLE = "KEYRUM_EXPLORE_FORK"
@@ -114,6 +115,7 @@ class ForkServer:
             if stream:
                 stream.flush()
 
+        leftovers = Leftovers()
         if server := os.fork():
             # The explorer kills this process's own group when the run ends.
             os.setpgid(server, self._group)
@@ -122,7 +124,7 @@ class ForkServer:
 
         is_child = False
         try:
-            is_child = self._serve()
+            is_child = self._serve(leftovers)
         finally:
             # The server must never reach the test, or the exit handlers of the collected modules.
             if not is_child:
@@ -130,17 +132,18 @@ class ForkServer:
         if self._watcher.has_seeded_random:
             random.setstate(random_state)
 
-    def _serve(self) -> bool:
+    def _serve(self, leftovers: Leftovers) -> bool:
         """Fork a child for each request. Return True in a child that may run, and False once the explorer is gone."""
         # The explorer reads the output of the run without faults until every copy of its pipes is closed.
         outputs, captures = _output_descriptors()
+        captures.remove([leftovers.descriptor])
         _redirect(outputs, os.devnull)
         self._may_skip_teardown = not _has_finalizers(gc.get_objects())
         # Keep the garbage collector from visiting the imported modules, which would copy their memory in each child.
         gc.freeze()
 
         while request := self._channel.receive():
-            if self._watcher.has_changed_inputs():
+            if self._watcher.has_changed_inputs() or leftovers.exist():
                 self._channel.send("stale")
             elif child := os.fork():
                 self._channel.send({"exited": os.waitpid(child, 0)[1]})

@@ -76,6 +76,9 @@ def test_crash():
 @pytest.fixture(autouse=True)
 def _project(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(CONFTEST)
+    # Forking would end if a run had to create one of these logs.
+    for log in ("exits", "jobs", "pids"):
+        (pytester.path / log).touch()
 
 
 def explore(pytester: pytest.Pytester, *flags: str) -> pytest.RunResult:
@@ -110,10 +113,15 @@ def test_only_the_first_run_of_a_case_is_forked(pytester: pytest.Pytester) -> No
 
 def test_each_job_forks_from_its_own_process(pytester: pytest.Pytester) -> None:
     """Catches a forked run that has the variables, and so the cluster, of another job."""
-    test = "def test_it():\n    retry('ListKeys')\n    open(f'{is_forked()}-{os.getenv(\"KEYRUM_EXPLORE_JOB\")}', 'w')"
+    test = """
+def test_it():
+    retry("ListKeys")
+    if is_forked():
+        print(os.getenv("KEYRUM_EXPLORE_JOB"), file=open("jobs", "a"))
+"""
     pytester.makepyfile(PRELUDE + test)
     explore(pytester, "--fault=throttle,reset", "--jobs=2").assert_outcomes(passed=1)
-    assert sorted(path.name for path in pytester.path.glob("True-*")) == ["True-1", "True-2"]
+    assert set((pytester.path / "jobs").read_text().split()) == {"1", "2"}
 
 
 @pytest.mark.parametrize(
@@ -124,6 +132,8 @@ def test_each_job_forks_from_its_own_process(pytester: pytest.Pytester) -> None:
         ("pathlib.Path('state').write_text('')", "creates or changes a file"),
         ("import tempfile; directory = tempfile.TemporaryDirectory()", "creates or changes a file"),
         ("os.system('true')", "starts a process"),
+        ("import uuid; TABLE = uuid.uuid4()", "draws a random value"),
+        ("import random; TABLE = random.random()", "draws a random value"),
         ("source = open(__file__)", "leaves a file or a socket open"),
     ],
 )
@@ -139,9 +149,9 @@ def test_a_collection_with_effects_is_repeated(pytester: pytest.Pytester, statem
 # Correct tests, each of which would fail in some forked run.
 FORK_HAZARDS = {
     "the test fails or makes other calls": """
-NAME = os.urandom(8).hex()
+NAME = str(time.time_ns())
 def test_it():
-    os.mkdir(NAME)
+    assert os.system(f"mkdir {NAME}") == 0
     retry("ListKeys")
 """,
     "throttle failed only in a forked process": """
@@ -176,6 +186,52 @@ def test_forking_causes_no_finding(pytester: pytest.Pytester, reason: str) -> No
     pytester.makepyfile(PRELUDE + FORK_HAZARDS[reason])
     result = explore(pytester, "--fault=throttle,error-before,reset")
     result.stdout.fnmatch_lines([f"Cases ran in new processes*{reason}*", "passed: *: 3 ok"])
+
+
+# Each test does harm under a disabled key, which the file of an earlier run with the same `NAME` would hide.
+SHARED_FILES = {
+    "every run": """
+def test_it(keyrum_invariant):
+    keyrum_invariant(lambda: NAME.stat().st_size > 0)
+    with NAME.open("a") as export:
+        export.write(retry("Encrypt", KeyId="alias/app", Plaintext="YQ==")["CiphertextBlob"])
+""",
+    "a run with a fault": """
+def test_it(keyrum_invariant):
+    errors = []
+    keyrum_invariant(lambda: not errors or NAME.exists())
+    try:
+        call("Encrypt", KeyId="alias/app", Plaintext="YQ==")
+    except OSError as error:
+        errors.append(error)
+        if b"Throttling" not in error.read():
+            raise
+        NAME.touch()
+        call("Encrypt", KeyId="alias/app", Plaintext="YQ==")
+""",
+}
+
+
+@pytest.mark.parametrize("test", SHARED_FILES.values(), ids=list(SHARED_FILES))
+def test_the_file_of_an_earlier_run_hides_no_harm(pytester: pytest.Pytester, test: str) -> None:
+    """Catches forks that share a file whose name was chosen at import."""
+    pytester.makeini(f"[pytest]\nkeyrum_seed_files = '{Path(__file__).parents[2] / 'app-stack.yaml'}'")
+    pytester.makepyfile(PRELUDE + "NAME = pathlib.Path(f'export-{time.time_ns()}')" + test)
+    explore(pytester, "--fault=throttle,key-disabled", "--strict").stdout.fnmatch_lines(["*: 1 ok, 1 HARM*"])
+
+
+def test_temporary_files_do_not_end_forking(pytester: pytest.Pytester) -> None:
+    """Catches a slow exploration of a test whose files no other run can find."""
+    test = """
+import tempfile
+def test_it(tmp_path):
+    for directory in (tmp_path, tempfile.mkdtemp(dir=".")):
+        pathlib.Path(directory, "export").touch()
+    retry("ListKeys")
+"""
+    pytester.makepyfile(PRELUDE + test)
+    explore(pytester, "--fault=throttle,reset").assert_outcomes(passed=1)
+    assert runs(pytester)[2:] == ["forked"] * 3
 
 
 EXITS = {
@@ -257,7 +313,7 @@ def test_an_interruption_leaves_no_process(pytester: pytest.Pytester, victim: st
     pids = pytester.path / "pids"
     with start_exploration(pytester.path) as parent:
         try:
-            wait_until(lambda: pids.exists() and pids.read_text().endswith("\n"))
+            wait_until(lambda: pids.read_text().endswith("\n"))
         finally:
             children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
             # The explorer is the second child, after the cluster of the normal run.
