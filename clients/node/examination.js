@@ -5,6 +5,8 @@
  * message then fails, but the error has reached the test, so the failure is safe. A check of other data in the same
  * place may have found harm. Only the source tells the two apart, because `assert.ok(isDenial(error))` reports no values.
  *
+ * A statement counts only if everything in it is known to be the error or a constant.
+ *
  * The package has no parser, so this module only splits the source into statements, and follows the variables by name.
  */
 'use strict';
@@ -12,13 +14,14 @@
 const fs = require('node:fs');
 
 const { framesOf } = require('./failed-calls.js');
+const { Variables, leadingArguments } = require('./origins.js');
 
 /** @import { FailedCall, Frame } from './failed-calls.js' */
 
 /**
  * A statement, or the header of a block, with the offset at which it ends. `header` is that of its enclosing block, if
- * no condition in that block precedes it.
- * @typedef {{ text: string, end: number, header: string }} Statement
+ * no condition in that block precedes it. `depth` counts the blocks around it.
+ * @typedef {{ text: string, end: number, header: string, depth: number }} Statement
  */
 
 /** Comments, strings and regular expressions. */
@@ -26,15 +29,6 @@ const LITERAL = /\/\/.*|\/\*[^]*?\*\/|(['"])(?:\\.|(?!\1).)*\1|`(?:\\.|[^`])*`|(
 
 /** The text before a brace that opens a block, as opposed to an object. */
 const BEFORE_BLOCK = /(\)|=>|\b(try|catch|finally|else|do))\s*$/;
-
-/** The parameters that receive an error: that of `catch`, and that of a callback after `rejects` or `then`. */
-const ERROR_PARAMETER = /\bcatch\s*\(\s*(?:async\s*)?\(?([^)=]*)|\b(?:rejects|then)\([^]*,\s*\(?([^(),]*)\)?\s*=>/g;
-
-/** The calls whose result can be an error. */
-const RETURNS_ERROR = /\.catch\(|\.then\([^]*,|\ballSettled\(/;
-
-/** An assignment, with its target and its value, and `push` as another way to keep a value. */
-const ASSIGNMENT = /^(?:const|let|var)?\s*([^=(]+?)\s*(?:=(?![=>])|\.push\()([^]*)/;
 
 /** A statement that fails whatever the values are. */
 const ALWAYS_FAILS = /^(throw\b|([\w$]+\.)?(fail|unreachable)\()/;
@@ -53,9 +47,11 @@ function examinesCaughtError(failure, call) {
     const source = fs.readFileSync(failedAt.file, 'utf8');
     const statements = splitStatements(source);
     const indexOf = (/** @type {Frame} */ frame) => statements.findIndex(({ end }) => end > offsetOf(frame, source));
-    const earlier = statements.slice(indexOf(calledAt), indexOf(failedAt) + 1);
-    const failed = earlier.pop();
-    return failed !== undefined && dependsOn(failed, errorNames(earlier));
+    const [first, last] = [indexOf(calledAt), indexOf(failedAt)];
+    if (first < 0 || last < first) return false;
+    const variables = new Variables(statements);
+    for (let index = first; index < last; index += 1) variables.follow(index);
+    return dependsOn(statements[last], variables);
   });
 }
 
@@ -89,7 +85,8 @@ function splitStatements(source) {
     const endsStatement = enclosing.header !== undefined && '};\n'.includes(mark) && !continues;
 
     if (opensBlock || endsStatement) {
-      if (text) statements.push({ text, end: index, header: enclosing.header ?? '' });
+      const depth = brackets.filter(({ header }) => header !== undefined).length;
+      if (text) statements.push({ text, end: index, header: enclosing.header ?? '', depth });
       if (/^if\b/.test(text) && enclosing.header) enclosing.header = '';
       start = index + 1;
     }
@@ -100,83 +97,34 @@ function splitStatements(source) {
 }
 
 /**
- * Returns as many spaces as a literal is long, but keeps the expressions in a template.
+ * Replaces a comment with spaces, and a literal with a zero and spaces. Keeps the expressions in a template.
  * @param {string} literal
  */
 function blank(literal) {
-  return literal.replace(literal.startsWith('`') ? /\$\{[^{}]*\}|[^]/g : /[^]/g, (part) => (part[1] ? part : ' '));
+  const parts = literal.startsWith('`') ? /\$\{[^{}]*\}|[^]/g : /[^]/g;
+  const spaces = literal.replace(parts, (part) => (part[1] ? ` (${part.slice(2, -1)})` : ' '));
+  return /^\/[/*]/.test(literal) ? spaces : `0${spaces.slice(1)}`;
 }
 
 /**
- * Returns the variables that hold a caught error after these statements, or a value computed from one.
- * @param {Statement[]} statements
+ * Returns whether the caught error alone has decided that a statement fails.
+ * @param {{ text: string, header: string }} statement
+ * @param {Variables} variables
+ * @returns {boolean}
  */
-function errorNames(statements) {
-  /** @type {Set<string>} */
-  const names = new Set();
-  for (const { text } of statements) {
-    const [, target = '', value = ''] = ASSIGNMENT.exec(text) ?? [];
-    const isFromError = RETURNS_ERROR.test(value) || mentions(value, names);
-    for (const name of variablesIn(target)) {
-      if (isFromError) names.add(name);
-      else names.delete(name);
-    }
-
-    for (const [, caught, rejected] of text.matchAll(ERROR_PARAMETER)) {
-      for (const name of variablesIn(caught ?? rejected)) names.add(name);
-    }
-  }
-  return names;
-}
-
-/**
- * Returns whether the caught error has decided that a statement fails.
- * @param {Statement} statement
- * @param {Set<string>} names
- */
-function dependsOn({ text, header }, names) {
-  if (ALWAYS_FAILS.test(text)) return /^catch\b/.test(header) || (/\bif\b/.test(header) && mentions(header, names));
+function dependsOn({ text, header }, variables) {
+  const isConditional = /\bif\b/.test(header);
+  if (isConditional && variables.hasData(header)) return false;
+  if (ALWAYS_FAILS.test(text)) return /^catch\b/.test(header) || (isConditional && variables.isFromError(header));
 
   const [, callee, parameters] = /^(if|assert(?:\.\w+)*)\s*\(([^]*)/.exec(text) ?? [];
-  if (!callee) return mentions(text, names);
+  if (!callee) return variables.isFromError(text.replace(/^(const|let|var)\b[^=]*=/, ''));
 
   // The message of an assertion does not decide it. The condition of a one-line `if` does if its body always fails.
-  const operands = leadingArguments(parameters, /^(if|assert|assert\.ok)$/.test(callee) ? 1 : 2);
+  const operands = leadingArguments(parameters, /^(if|assert|assert\.(ok|ifError))$/.test(callee) ? 1 : 2);
   const body = callee === 'if' ? parameters.slice(operands.length + 1).trim() : '';
-  if (body && !ALWAYS_FAILS.test(body)) return mentions(body, names);
-  return operands.split('&&').every((condition) => mentions(condition, names));
-}
-
-/**
- * Returns the first arguments in the text that follows a call's opening parenthesis.
- * @param {string} text
- * @param {number} count
- */
-function leadingArguments(text, count) {
-  let [depth, commas] = [0, 0];
-  for (const { 0: mark, index } of text.matchAll(/[()[\]{},]/g)) {
-    if (mark !== ',') depth += '([{'.includes(mark) ? 1 : -1;
-    else if (depth === 0) commas += 1;
-    if (depth < 0 || commas === count) return text.slice(0, index);
-  }
-  return text;
-}
-
-/**
- * Returns the identifiers in a piece of code, without property names and TypeScript's types of an error.
- * @param {string} code
- */
-function variablesIn(code) {
-  const identifiers = code.match(/(?<![\w$]|[^.]\.)[A-Za-z_$][\w$]*/g) ?? [];
-  return identifiers.filter((name) => name !== 'any' && name !== 'unknown');
-}
-
-/**
- * @param {string} code
- * @param {Set<string>} names
- */
-function mentions(code, names) {
-  return variablesIn(code).some((name) => names.has(name));
+  if (!body || ALWAYS_FAILS.test(body)) return variables.isFromError(operands);
+  return !variables.hasData(operands) && dependsOn({ text: body, header: '' }, variables);
 }
 
 module.exports = { examinesCaughtError };

@@ -404,6 +404,10 @@ def test_an_invariant_accepts_a_response_that_is_not_ok(pytester: pytest.Pyteste
 
 EXAMINED_ERRORS = """
 def expect_denial(error): assert error.args == ("wrong user",)
+def expect_no_rows(error): assert not rows
+def is_denial(error): return str(error) == DENIAL
+def is_clean(error): return not rows
+DENIAL = "wrong user"
 def expect_failure(program):
     try: program(CARD)
     except RuntimeError as error: assert "wrong" in str(error)
@@ -443,7 +447,47 @@ def test_passed_task():
         with pytest.raises(RuntimeError) as caught: await asyncio.to_thread(strict, CARD)
         assert caught.value.__cause__
     asyncio.run(main())
+def test_passed_predicate():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert is_denial(caught.value)
+def test_passed_constants():
+    expected = "wrong"
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert isinstance(caught.value, botocore.exceptions.ClientError) or any(
+        text in (expected, DENIAL) for text in caught.value.args
+    )
 
+def test_inconclusive_message():
+    try: export(CARD)
+    except Exception as error: unittest.TestCase().assertNotIn(CARD, rows, f"left by {error}")
+def test_inconclusive_mixed_value():
+    with pytest.raises(Exception) as caught: export(CARD)
+    result = {"error": caught.value, "rows": len(rows)}
+    assert result["rows"] == 0
+def test_inconclusive_added_data():
+    with pytest.raises(Exception) as caught: export(CARD)
+    result = {"error": caught.value}
+    result["rows"] = len(rows)
+    assert result["rows"] == 0
+def test_inconclusive_filled_container():
+    found = []
+    with pytest.raises(Exception) as caught: export(CARD)
+    found.append(caught.value)
+    found.extend(rows)
+    assert len(found) == 1
+def test_inconclusive_compared_with_data():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert (bool(caught.value), len(rows)) == (True, 0)
+def test_inconclusive_data_condition():
+    with pytest.raises(Exception) as caught: export(CARD)
+    if rows:
+        assert caught.value is None
+def test_inconclusive_data_helper():
+    with pytest.raises(Exception) as caught: export(CARD)
+    expect_no_rows(caught.value)
+def test_inconclusive_data_predicate():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert is_clean(caught.value)
 def test_inconclusive_data():
     with pytest.raises(Exception) as caught: export(CARD)
     assert rows == [], caught.value

@@ -60,6 +60,13 @@ const MATCHERS = {
 
 const checkMessage = (error) => assert.equal(error.message, 'wrong user');
 
+const DENIAL = 'wrong user';
+
+function isDenial(error) {
+  const { message } = error;
+  return message === DENIAL;
+}
+
 /** Tests that catch the application's error, and then fail. Those named `buggy` look at the data, and not the error. */
 const EXAMINATIONS = {
   async correctMessage() {
@@ -111,6 +118,45 @@ const EXAMINATIONS = {
     } catch {
       assert.fail('unexpected');
     }
+  },
+  async correctOwnPredicate() {
+    const errors = [];
+    await PROGRAMS.correctWraps([]).catch((error) => {
+      errors.push(error);
+    });
+    assert.ok(errors.every((each) => isDenial(each)));
+  },
+  async buggyChained() {
+    const rows = [CARD];
+    const size = await PROGRAMS.correctWraps(rows).catch(() => {}).then(() => rows.length);
+    assert.equal(size, 0);
+  },
+  async buggyHandler() {
+    const rows = [CARD];
+    const size = await PROGRAMS.correctWraps(rows).catch(() => rows.length);
+    assert.equal(size, 0);
+  },
+  async buggySettled() {
+    const rows = [CARD];
+    const [, size] = await Promise.allSettled([PROGRAMS.correctWraps(rows), rows.length]);
+    assert.equal(size.value, 0);
+  },
+  async buggyMixedValue() {
+    const rows = [CARD];
+    const error = await PROGRAMS.correctWraps(rows).catch((reason) => reason);
+    const result = { error, size: rows.length };
+    assert.equal(result.size, 0);
+  },
+  async buggyAddedError() {
+    const result = { rows: [CARD] };
+    result.error = await PROGRAMS.correctWraps(result.rows).catch((reason) => reason);
+    assert.equal(result.rows.length, 0);
+  },
+  async buggyHelper() {
+    const rows = [CARD];
+    const checkRows = (cause) => assert.equal(rows.length, 0, cause.message);
+    const error = await PROGRAMS.correctWraps(rows).catch((reason) => reason);
+    checkRows(error);
   },
   async buggyData() {
     const rows = [CARD];
