@@ -2,6 +2,7 @@
 'use strict';
 
 const { selectedIdentity, selectedProvider } = require('./identity.js');
+const { issuedPath, kmsEndpoint } = require('./role-url.js');
 const { Roles, selectedCredentials } = require('./roles.js');
 
 /** @typedef {(options?: object) => Promise<any>} Provider */
@@ -26,8 +27,11 @@ function expireSessions() {
 
 /**
  * Makes a client ask for its credentials before each request, instead of keeping its first ones.
+ *
+ * Returns a function that gives the path of `environmentOf` that applies to a request, from the client's own URL.
  * @param {any} config
  * @param {() => Promise<{ endpoint?: string, isRedirected: boolean, hasFixture: boolean }>} destination
+ * @returns {(url: string) => string}
  */
 function adjustCredentials(config, destination) {
   const { get, set, value } = Object.getOwnPropertyDescriptor(config, 'credentials') ?? {};
@@ -37,6 +41,7 @@ function adjustCredentials(config, destination) {
   /** @type {{ identity: string, provider: Provider } | undefined} */
   let selected;
   let hasReadVariables = false;
+  let hasOwnCredentials = false;
 
   /** @type {Provider} */
   const provider = async (options) => {
@@ -54,7 +59,8 @@ function adjustCredentials(config, destination) {
       const isConfigured = isFromVariables || /ENV_VARS|PROFILE|SSO|PROCESS|HTTP|IMDS/.test(sources.join());
       return supplied?.accessKeyId.startsWith('ASIA') && !isConfigured ? supplied : { ...(await roles.session()) };
     }
-    if (config.profile || (supplied && !isFromVariables)) return supplied ?? own(options);
+    hasOwnCredentials = Boolean(config.profile || (supplied && !isFromVariables));
+    if (hasOwnCredentials) return supplied ?? own(options);
     if (keepsIdentity) {
       const first = await own(options);
       // A session of `asRole` still ends with its scope.
@@ -69,6 +75,12 @@ function adjustCredentials(config, destination) {
   const { signer } = config;
   config.signer = async (/** @type {unknown[]} */ ...args) =>
     Object.assign(await signer(...args), get ? {} : { credentialProvider: provider });
+
+  return (url) => {
+    if (config.isCustomEndpoint && issuedPath(url)) return issuedPath(url);
+    // The URL in the environment applies only together with the credentials there.
+    return hasOwnCredentials ? '' : issuedPath(keepsIdentity ? url : kmsEndpoint(process.env));
+  };
 }
 
 /**

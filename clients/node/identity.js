@@ -81,7 +81,7 @@ function childVariables(pairs) {
       if (env[name] === realProcess.env[name]) env[name] = process.env[name];
     }
   }
-  Object.assign(env, Roles.at(kmsEndpoint(env))?.childVariables(env));
+  Object.assign(env, Roles.at(kmsEndpoint(env))?.childVariables(env) ?? Roles.suspendedUrls(env));
   const entries = Object.entries(preferSelected(env));
   return entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
 }

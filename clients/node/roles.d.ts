@@ -28,6 +28,17 @@ export class Roles {
      */
     static currentUrl(endpoint: string): string;
     /**
+     * Returns the changes that remove the role URLs from an environment while `asRole(null)` is in effect.
+     * @param {Environment} env
+     * @returns {Record<string, string>}
+     */
+    static suspendedUrls(env: Environment): Record<string, string>;
+    /**
+     * Returns whether `asRole(null)` is in effect at an endpoint, which also overrides the URL of `environmentOf`.
+     * @param {string | undefined} url
+     */
+    static "__#private@#isSuspended"(url: string | undefined): boolean;
+    /**
      * @param {(role: string, sourceArn?: string) => Promise<Issued>} createSession
      * @param {Selection} initial
      */

@@ -9,7 +9,15 @@
 'use strict';
 
 const { profileSettings } = require('./aws-config.js');
-const { ENDPOINT_VARIABLES, kmsEndpoint, plainUrl, withPath } = require('./role-url.js');
+const {
+  ENDPOINT_VARIABLES,
+  issueSelectionPath,
+  issuedPath,
+  kmsEndpoint,
+  plainUrl,
+  selectionPaths,
+  withPath,
+} = require('./role-url.js');
 const { Override } = require('./variables.js');
 
 /** @import { Session } from './index.js' */
@@ -69,7 +77,26 @@ class Roles {
   static currentUrl(endpoint) {
     const roles = Roles.at(endpoint);
     const path = roles && roles.#current.latest?.path;
-    return path ? withPath(endpoint, path) : plainUrl(endpoint);
+    if (path) return withPath(endpoint, path);
+    return selectionPaths.has(issuedPath(endpoint)) || Roles.#isSuspended(endpoint) ? plainUrl(endpoint) : endpoint;
+  }
+
+  /**
+   * Returns the changes that remove the role URLs from an environment while `asRole(null)` is in effect.
+   * @param {Environment} env
+   * @returns {Record<string, string>}
+   */
+  static suspendedUrls(env) {
+    const names = ENDPOINT_VARIABLES.filter((name) => issuedPath(env[name] ?? '') && Roles.#isSuspended(env[name]));
+    return Object.fromEntries(names.map((name) => [name, plainUrl(env[name] ?? '')]));
+  }
+
+  /**
+   * Returns whether `asRole(null)` is in effect at an endpoint, which also overrides the URL of `environmentOf`.
+   * @param {string | undefined} url
+   */
+  static #isSuspended(url) {
+    return [...running].some((roles) => roles.#serves(url) && roles.selections.length > 1 && !roles.#current.role);
   }
 
   /** @param {string | undefined} url */
@@ -165,6 +192,7 @@ class Roles {
   export() {
     this.withdraw();
     const { env } = process;
+    this.#override.set(Roles.suspendedUrls(env));
     if (!this.isActive || !this.#serves(kmsEndpoint(env))) return;
     const region = profileSettings(env).get('region');
     const regions = { AWS_REGION: env.AWS_REGION || region, AWS_DEFAULT_REGION: env.AWS_DEFAULT_REGION || region };
@@ -188,8 +216,8 @@ class Roles {
   async #renew(selection) {
     if (selection.role == null) return undefined;
     try {
-      selection.latest = await (selection.valid ??= this.#createSession(selection.role, selection.sourceArn));
-      const { session } = selection.latest;
+      const { session, path } = await (selection.valid ??= this.#createSession(selection.role, selection.sourceArn));
+      selection.latest = { session, path: issueSelectionPath(path) };
       selectedCredentials.add(session.accessKeyId).add(session.sessionToken);
       return session;
     } catch (error) {

@@ -9,7 +9,7 @@
 
 const { adjustCredentials } = require('./credentials.js');
 const { recordFailure } = require('./failed-calls.js');
-const { plainUrl } = require('./role-url.js');
+const { plainUrl, withPath } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 
 const SERVICES = ['KMS', 'STS', 'IAM'];
@@ -83,12 +83,13 @@ function adjust(client) {
   config.endpointProvider = (/** @type {any} */ parameters, /** @type {unknown} */ context) => {
     const own = unlessAws(parameters.Endpoint);
     const target = redirect?.(config.serviceId, own, config.isCustomEndpoint);
-    const Endpoint = target ? Roles.currentUrl(target) : own && Roles.currentUrl(parameters.Endpoint);
+    const url = target ? withPath(target, rolePath(parameters.Endpoint ?? '')) : own && parameters.Endpoint;
+    const Endpoint = url && Roles.currentUrl(url);
     // The SDK rejects an endpoint URL together with either setting.
     const settings = target && { UseFIPS: false, UseDualStack: false };
     return endpointProvider({ ...parameters, ...settings, ...(Endpoint && { Endpoint }) }, context);
   };
-  adjustCredentials(config, async () => {
+  const rolePath = adjustCredentials(config, async () => {
     const own = config.isCustomEndpoint && (await config.endpoint());
     const url = unlessAws(own && (own.url ?? `${own.protocol}//${own.hostname}:${own.port ?? ''}${own.path ?? ''}`));
     const target = redirect?.(config.serviceId, url, config.isCustomEndpoint);

@@ -62,7 +62,7 @@ test('no client is root by accident', async (context) => {
   const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
   fs.writeFileSync(AWS_CONFIG_FILE, CONFIG);
   const ways = ['asRole', 'asRole(null)', 'flags', 'KEYRUM_ROLE', 'environmentOf', 'AWS_PROFILE', 'none'];
-  for (const way of ways) {
+  for (const way of [...ways, 'environmentOf, asRole(null)']) {
     const variables = { AWS_CONFIG_FILE, KEYRUM_ROLE: way === 'KEYRUM_ROLE' ? 'app' : '' };
     const { status, output } = await run(process.execPath, ['test/frameworks/role-table.js', way], variables);
     assert.equal(status, 0, `${way}: ${output}`);

@@ -18,9 +18,15 @@ from typing import Any
 
 from ._environment import DefaultIdentity, identity_variables, selects_identity
 from ._program import KeyrumError
-from ._role_url import plain_url
+from ._role_url import issued_path, kms_endpoint, plain_url
 from ._roles import AMBIENT_METHODS, CONFIGURED_METHODS, SIGN_IN_METHODS
 from .cluster import Cluster
+
+
+class ConfiguredUrl(str):
+    """An endpoint URL that a client has read from the environment or a profile, as opposed to its arguments."""
+
+    __slots__ = ()
 
 
 class ClusterCredentials:
@@ -46,6 +52,16 @@ class ClusterCredentials:
             return self._usable(own, unusable, is_async=is_async)
         selected = self._usable(self._from_environment(), SIGN_IN_METHODS, is_async=False).get_frozen_credentials()
         return _classes(is_async=is_async)[0](selected.access_key, selected.secret_key, selected.token)
+
+    def role_path(self, client: Any) -> str:
+        """Return the path of `environment_of` that applies to a client's request, or an empty string."""
+        url, own = client.meta._endpoint_url, client._request_signer._credentials
+        if issued_path(url) and not isinstance(url, ConfiguredUrl):
+            return issued_path(url)
+        # The URL in the environment applies only together with the credentials there.
+        if not (own is None or own.method == "env" or self._follows_environment(own, AMBIENT_METHODS)):
+            return ""
+        return issued_path(url if self._keeps_identity else kms_endpoint(os.environ))
 
     def _follows_environment(self, own: Any, unusable: tuple[str, ...]) -> bool:
         if self._keeps_identity:

@@ -21,7 +21,7 @@ import urllib.parse
 from collections.abc import Iterator
 from typing import Any, Callable
 
-from ._credentials import ClusterCredentials
+from ._credentials import ClusterCredentials, ConfiguredUrl
 from ._environment import ROOT_KEYS, DefaultIdentity, Override
 from ._role_url import plain_url
 from ._roles import SERVICES, child_variables
@@ -33,6 +33,9 @@ AWS_HOST = re.compile(
 
 # The member of botocore's request context that marks a request as redirected.
 REDIRECTED = "keyrum_redirected"
+
+# botocore's method that chooses between a client's `endpoint_url` and the configured one.
+CHOOSE_URL = "_compute_configured_endpoint_url"
 
 # The functions that start a child process. asyncio and `os.popen` use the first.
 PROCESS_STARTERS = ((subprocess.Popen, "__init__"), (multiprocessing.process.BaseProcess, "start"), (os, "system"))
@@ -72,11 +75,13 @@ def redirect_clients(
     endpoint: Callable[[], str], is_replaced: Callable[[str, str], bool], credentials: ClusterCredentials
 ) -> Iterator[None]:
     """Send the requests of `SERVICES` to `endpoint()` if `is_replaced(service, url)`."""
+    from botocore.args import ClientArgsCreator
     from botocore.client import BaseClient, ClientMeta
     from botocore.httpsession import ProxyConfiguration
 
     convert, proxy_url_for = BaseClient._convert_to_request_dict, ProxyConfiguration.proxy_url_for
     initialize = ClientMeta.__init__
+    choose_url: Any = vars(ClientArgsCreator).get(CHOOSE_URL)
     targets: set[str] = set()
     patched_async: set[type] = set()
 
@@ -90,8 +95,8 @@ def redirect_clients(
     def redirect(client: Any, request: Any) -> Any:
         if is_redirected(client.meta):
             target = endpoint()
-            request["url"], request["context"][REDIRECTED] = f"{target}/", True
-            targets.add(request["url"])
+            request["url"], request["context"][REDIRECTED] = f"{target}{credentials.role_path(client)}/", True
+            targets.add(f"{target}/")
             request["context"].setdefault("signing", {})["request_credentials"] = credentials.for_client(client, target)
         return request
 
@@ -101,6 +106,10 @@ def redirect_clients(
     def proxy_url(configuration: Any, url: str) -> Any:
         # The client chose its HTTP proxy for its own endpoint.
         return None if plain_url(url) in targets else proxy_url_for(configuration, url)
+
+    def mark_configured_url(creator: Any, client_config: Any, endpoint_url: str | None) -> Any:
+        url = choose_url(creator, client_config, endpoint_url)
+        return ConfiguredUrl(url) if url and endpoint_url is None else url
 
     def patch_async_clients() -> None:
         async_client = _async_class("client", "AioBaseClient")
@@ -124,6 +133,9 @@ def redirect_clients(
         patches.enter_context(_patched(ClientMeta, "endpoint_url", property(endpoint_url)))
         patches.enter_context(_patched(BaseClient, "_convert_to_request_dict", convert_request))
         patches.enter_context(_patched(ProxyConfiguration, "proxy_url_for", proxy_url))
+        # An older botocore reads no endpoint from the environment.
+        if choose_url:
+            patches.enter_context(_patched(ClientArgsCreator, CHOOSE_URL, mark_configured_url))
         patch_async_clients()
         yield
 

@@ -22,7 +22,16 @@ from typing import Any
 
 from ._environment import ROOT_KEYS, Override, profile_settings, session_variables
 from ._program import KeyrumError
-from ._role_url import ENDPOINT_VARIABLES, issued_paths, kms_endpoint, plain_url, with_path
+from ._role_url import (
+    ENDPOINT_VARIABLES,
+    issued_path,
+    issued_paths,
+    kms_endpoint,
+    plain_url,
+    selection_path,
+    selection_paths,
+    with_path,
+)
 from ._scope import Scope
 from ._types import Credentials
 
@@ -98,6 +107,11 @@ class Roles:
             selection.is_stale = True
         self.export()
 
+    @property
+    def is_suspended(self) -> bool:
+        """Whether `as_role(None)` is in effect, which also overrides the URL of `environment_of`."""
+        return len(self.selections) > 1 and self.selections[-1].role is None
+
     def serves(self, url: str) -> bool:
         """Return whether a URL leads to the cluster."""
         given, own = (f"{each}/".replace("//localhost:", "//127.0.0.1:") for each in (url, self.endpoint))
@@ -127,12 +141,17 @@ class Roles:
     def variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return the variables that give an environment the URL and the latest session of the role in effect."""
         selection = self.selections[-1]
+        if self.is_suspended:
+            urls = {name: environment.get(name, "") for name in ENDPOINT_VARIABLES}
+            return {name: plain_url(url) for name, url in urls.items() if self.serves(url) and issued_path(url)}
         if selection.session is None:
             return {}
         return {**self.urls(environment, selection.path), **session_variables(selection.session)}
 
     def child_variables(self, environment: Mapping[str, str]) -> Mapping[str, str | None]:
         """Return the changes to a child's environment, which may be older than the selection or have been edited."""
+        if self.is_suspended:
+            return self.variables(environment)
         path, endpoint = self.selections[-1].path, kms_endpoint(environment)
         if not path or not self.serves(endpoint):
             return {}
@@ -153,7 +172,9 @@ class Roles:
             # A reset may have deleted the role. The next request reports that, unless the test creates it again.
             with contextlib.suppress(KeyrumError):
                 self._renew(self.selections[-1])
-            if self.serves(kms_endpoint(os.environ)) and (variables := self.variables(os.environ)):
+            if self.is_suspended:
+                self._override = Override(self.variables(os.environ))
+            elif self.serves(kms_endpoint(os.environ)) and (variables := self.variables(os.environ)):
                 if region := profile_settings().get("region"):
                     variables |= {name: os.environ.get(name) or region for name in ("AWS_REGION", "AWS_DEFAULT_REGION")}
                 # Some SDKs prefer these variables to the session's.
@@ -169,8 +190,10 @@ class Roles:
         with self._lock:
             if selection.role is None or not selection.is_stale:
                 return False
-            session, selection.path = self.issue(selection.role, selection.source_arn, "--survive-reset")
-            selection.session, selection.is_stale = session, False
+            session, path = self.issue(selection.role, selection.source_arn, "--survive-reset")
+            selection.session, selection.path, selection.is_stale = session, selection_path(path), False
+            issued_paths.add(selection.path)
+            selection_paths.add(selection.path)
             self.issued |= {session["AccessKeyId"], session["SessionToken"]}
             return True
 
@@ -195,8 +218,10 @@ def _patch_signer(library: str, prefix: str) -> None:
         # Under the explorer, several clusters have the same endpoint.
         serving = [roles for roles in list(_all_roles) if roles.serves(request.url)]
         if serving and signer.signing_name in SERVICES:
-            path = next(filter(None, (roles.selections[-1].path for roles in serving)), None)
-            request.url = with_path(request.url, path) if path else plain_url(request.url)
+            if path := next(filter(None, (roles.selections[-1].path for roles in serving)), None):
+                request.url = with_path(request.url, path)
+            elif issued_path(request.url) in selection_paths or any(roles.is_suspended for roles in serving):
+                request.url = plain_url(request.url)
 
         for roles in serving:
             if roles.replaces(signer._credentials) and (session := roles.session()):

@@ -47,11 +47,11 @@ def child_caller(env: Mapping[str, str] | None = None, **settings: str) -> str:
     return name_in(subprocess.check_output([sys.executable, "-c", code], env=env, text=True))
 
 
-def child_caller_after(variables: Mapping[str, str]) -> str:
+def after(variables: Mapping[str, str], find: Callable[[], str] = child_caller) -> str:
     with pytest.MonkeyPatch.context() as patch:
         for name, value in variables.items():
             patch.setenv(name, value)
-        return child_caller()
+        return find()
 
 
 def unsigned_caller() -> str:
@@ -83,7 +83,13 @@ class Clients:
         }
         self.at_url: dict[str, Callable[[], str]] = {
             "child with keys in its code": lambda: child_caller(None, **KEYS),
-            "child after moto's fixture": lambda: child_caller_after(MOTO_VARIABLES),
+            "child after moto's fixture": lambda: after(MOTO_VARIABLES),
+            "earlier after moto's fixture": lambda: after(MOTO_VARIABLES, lambda: caller(earlier)),
+            "new after moto's fixture": lambda: after(MOTO_VARIABLES, lambda: caller(boto3.Session().client("sts"))),
+            "aiobotocore after moto's fixture": lambda: after(MOTO_VARIABLES, lambda: asyncio.run(async_caller())),
+            "new with keys and the variable's URL": lambda: caller(
+                boto3.client("sts", endpoint_url=os.environ["AWS_ENDPOINT_URL_STS"], **KEYS)
+            ),
             "unsigned request": unsigned_caller,
         }
         self.explicit: dict[str, Callable[[], str]] = {
@@ -95,7 +101,7 @@ class Clients:
             "aiobotocore with keys": lambda: asyncio.run(async_caller(**KEYS)),
             "child with a copied environment": lambda: child_caller({**copied, **KEY_VARIABLES}),
             "child with cluster.environment": lambda: child_caller({**copied, **cluster.environment, **KEY_VARIABLES}),
-            "child after a fixture with the endpoint": lambda: child_caller_after(
+            "child after a fixture with the endpoint": lambda: after(
                 {**MOTO_VARIABLES, "AWS_ENDPOINT_URL_STS": cluster.endpoint}
             ),
         }
@@ -137,6 +143,26 @@ def test_environment_of(keyrum_cluster: keyrum.Cluster, clients: Clients, monkey
     for name, value in keyrum_cluster.environment_of("app").items():
         monkeypatch.setenv(name, value)
     clients.check(default="app", at_url="app", explicit="root")
+
+
+def test_environment_of_under_as_role_none(
+    keyrum_cluster: keyrum.Cluster, clients: Clients, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in keyrum_cluster.environment_of("app").items():
+        monkeypatch.setenv(name, value)
+    earlier = dict(os.environ)
+    with keyrum_cluster.as_role(None):
+        clients.check(default="app", at_url="root", explicit="root")
+        assert child_caller(earlier, **KEYS) == "root"
+    assert unsigned_caller() == "app"
+
+
+def test_only_the_url_of_a_selection_ends(keyrum_cluster: keyrum.Cluster) -> None:
+    url = keyrum_cluster.environment_of("app")["AWS_ENDPOINT_URL_STS"]
+    lasting = boto3.client("sts", endpoint_url=url, **KEYS)
+    with keyrum_cluster.as_role("app"):
+        scoped = boto3.client("sts", endpoint_url=os.environ["AWS_ENDPOINT_URL_STS"], **KEYS)
+    assert (caller(lasting), caller(scoped)) == ("app", "root")
 
 
 def test_profile(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:

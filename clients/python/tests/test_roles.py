@@ -140,7 +140,7 @@ def test_no_client_is_root_by_accident(
     project.makepyfile(test_table=Path(__file__).with_name("role_table.py").read_text())
     is_for_suite = bool(arguments or variable)
     result = project.runpytest_subprocess(*arguments, "-k", "suite" if is_for_suite else "not suite")
-    result.assert_outcomes(passed=1 if is_for_suite else 5)
+    result.assert_outcomes(passed=1 if is_for_suite else 7)
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ const { execFileSync } = require('node:child_process');
 const { test } = require('node:test');
 
 const { useCluster } = require('../../node-test.js');
+const { Override } = require('../../variables.js');
 const { callerOf } = require('../caller.js');
 const { STACK } = require('../isolation.js');
 
@@ -22,13 +23,16 @@ const KEY_VARIABLES = { AWS_ACCESS_KEY_ID: 'made-up', AWS_SECRET_ACCESS_KEY: 'ma
 const way = process.argv[2];
 const cluster = useCluster({ enforceIam: true, seedFiles: [STACK], flags: way === 'flags' ? ['--role', 'app'] : [] });
 
+const exportRole = async () => Object.assign(process.env, await cluster.environmentOf('app'));
+
 /** The columns: how to select, and the expected callers of the three groups of clients. */
 const SELECTIONS = {
   asRole: [() => cluster.asRole('app'), 'app', 'app', 'app'],
   'asRole(null)': [() => cluster.asRole('app').then(() => cluster.asRole(null)), 'root', 'root', 'root'],
   flags: [() => {}, 'app', 'app', 'app'],
   KEYRUM_ROLE: [() => {}, 'app', 'app', 'app'],
-  environmentOf: [async () => Object.assign(process.env, await cluster.environmentOf('app')), 'app', 'app', 'root'],
+  environmentOf: [exportRole, 'app', 'app', 'root'],
+  'environmentOf, asRole(null)': [() => exportRole().then(() => cluster.asRole(null)), 'app', 'root', 'root'],
   AWS_PROFILE: [() => (process.env.AWS_PROFILE = 'app'), 'app', 'root', 'root'],
   none: [() => cluster.asRole('app', () => {}), 'root', 'root', 'root'],
 };
@@ -50,6 +54,13 @@ function childCaller(options, env) {
   return String(execFileSync(process.execPath, [require.resolve('../caller.js'), JSON.stringify(options)], { env }));
 }
 
+/** Returns the caller of a client with default credentials, after a fixture has set made-up keys. */
+async function callerAfterFixture() {
+  const override = new Override();
+  override.set({ ...KEY_VARIABLES, AWS_SESSION_TOKEN: 'made-up', AWS_PROFILE: undefined });
+  return callerOf(new (sdk().KMS)()).finally(() => override.undo());
+}
+
 test(way, async () => {
   const [select, ...expected] = SELECTIONS[way];
   const copied = await cluster.asRole(null, () => ({ ...process.env }));
@@ -60,7 +71,10 @@ test(way, async () => {
     bundled: () => callerOf(new (bundledSdk().KMS)()),
     child: () => childCaller({}),
   };
-  const unpatched = {
+  const atUrl = {
+    'lazily loaded with keys in the environment': callerAfterFixture,
+    "lazily loaded with keys and the variable's URL": () =>
+      callerOf(new (sdk().KMS)({ credentials, endpoint: process.env.AWS_ENDPOINT_URL_KMS })),
     'bundled with keys': () => callerOf(new (bundledSdk().KMS)({ credentials })),
     'child with keys in its code': () => childCaller({ credentials }),
     'child with keys in its environment': () =>
@@ -77,8 +91,16 @@ test(way, async () => {
 
   const found = {};
   const wanted = {};
-  for (const [index, rows] of [withDefaultCredentials, unpatched, explicit].entries()) {
+  for (const [index, rows] of [withDefaultCredentials, atUrl, explicit].entries()) {
     for (const [row, find] of Object.entries(rows)) [found[row], wanted[row]] = [await find(), expected[index]];
   }
   assert.deepEqual(found, wanted);
+
+  // Only the URL of a selection ends, even if `environmentOf` has the same role.
+  if (way === 'none') {
+    const clientAt = (env) => new (sdk().KMS)({ credentials, endpoint: env.AWS_ENDPOINT_URL_KMS });
+    const lasting = clientAt(await cluster.environmentOf('app'));
+    const scoped = await cluster.asRole('app', () => clientAt(process.env));
+    assert.deepEqual([await callerOf(lasting), await callerOf(scoped)], ['app', 'root']);
+  }
 });
