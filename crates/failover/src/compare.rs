@@ -43,7 +43,7 @@ pub(crate) struct Use {
     /// The operations for which the decisions hold.
     pub(crate) operations: Operations,
     pub(crate) probe: Probe,
-    /// Whether the decisions hold whether the request names the key by ID or by alias.
+    /// Whether the decisions are the same for the key's ID and all its aliases, because no rule tests the alias.
     pub(crate) is_for_any_name: bool,
     /// If set, this is not one request, but stands for all that the probes may have missed.
     pub(crate) doubt: Option<Doubt>,
@@ -226,7 +226,7 @@ impl Comparison<'_> {
     /// Returns the use that stands for all requests that the probes may have missed because of a doubt.
     fn doubtful_use(&self, operations: Operations, doubt: Doubt) -> Use {
         let decide = |side| {
-            if doubt != Doubt::SessionPolicy && self.dispels(&doubt, side, operations.first()) {
+            if self.dispels(&doubt, side, operations.first()) {
                 Decision::Allowed
             } else {
                 Decision::Undecided(doubt.clone())
@@ -244,15 +244,15 @@ impl Comparison<'_> {
 
         // `equivalent_probe` rewrites the lost Region's name in the request, as a client that fails over would.
         let is_allowed = |probe: &&Probe| side.allows(operation, &side.equivalent_probe(probe, &self.lost));
-        let allowed = from_locations.iter().filter(is_allowed).count();
-        if allowed == 0 {
+        let allowed_count = from_locations.iter().filter(is_allowed).count();
+        if allowed_count == 0 {
             let doubt = from_locations.iter().find_map(|probe| self.doubt_about_resource(side, operation, probe));
             return doubt.map_or(Decision::Denied, Decision::Undecided);
         }
 
         // If only some locations are allowed, the outcome depends on where the client runs after the failover.
         match location_key(side, operation) {
-            Some(key) if allowed < from_locations.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
+            Some(key) if allowed_count < from_locations.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
             _ => Decision::Allowed,
         }
     }
@@ -284,7 +284,8 @@ impl Comparison<'_> {
         None
     }
 
-    /// Returns whether the principal exists in the lost Region, but not on `side`.
+    /// Returns whether the principal exists in the lost Region, but not on `side`. A side with another principal, such
+    /// as a standby role, never counts as lacking it.
     pub(crate) fn lacks_identity(&self, side: &Side<'_>) -> bool {
         let lost = &self.lost.actor;
         lost.id == side.actor.id && lost.policies == Policies::Known && side.actor.policies != Policies::Known
@@ -311,6 +312,10 @@ impl Comparison<'_> {
     /// Returns whether a doubt is irrelevant on `side`, because that side allows every request that the lost one does.
     /// That is so if it allows all requests, or if it has every Allow of the lost side and no further Deny.
     fn dispels(&self, doubt: &Doubt, side: &Side<'_>, operation: GrantOperation) -> bool {
+        // The record omits the session policies, which could deny the request whatever the side's rules allow.
+        if *doubt == Doubt::SessionPolicy {
+            return false;
+        }
         if allows_every_request(side, operation) {
             return true;
         }
@@ -329,6 +334,7 @@ impl Comparison<'_> {
         // Equal rules decide equally only if they see equal values. `tested_properties` are the properties of the key
         // that the rules read and that can differ between Regions, such as its tags and aliases.
         let lost = &self.lost;
+        // A service is the same principal even if its name, which can contain the Region, differs.
         let is_same_principal = lost.actor.id == side.actor.id || side.actor.is_service();
         let sees_same_values = is_same_principal
             && location_key(side, operation).is_none()

@@ -28,7 +28,8 @@ const COMBINATIONS_MAX: usize = 4096;
 
 /// The probes for one operation. Each request is to be tried from each location.
 pub(crate) struct Probes {
-    /// The combinations of all fields but [`Field::Location`], simplest first.
+    /// The combinations of all fields but [`Field::Location`], simplest first. With [`Doubt::Combinations`], these
+    /// are only a few requests, or none.
     pub(crate) requests: Vec<Probe>,
     /// The combinations of the fields that depend on where the client runs, as `aws:SourceVpce` does. There is at least
     /// one, which may be empty.
@@ -150,17 +151,11 @@ impl Derivation<'_> {
             }
 
             // These have a fixed set of values, whatever the condition names.
-            ValueSource::RequestAlias => self.vary(Field::Alias, self.lost.member.aliases.clone()),
+            ValueSource::RequestAlias => self.vary_with(Field::Alias, self.lost.member.aliases.clone()),
             ValueSource::OperationParameter => self.add_parameter_values(key),
 
-            // The condition's values are the names of context pairs, and each name becomes a field.
-            ValueSource::ContextPairNames => {
-                self.check_coverage(self.lost, condition, &own_field);
-                let names = self.named_values(self.lost, condition, &own_field);
-                for name in names.into_iter().chain([OTHER.to_owned()]) {
-                    self.vary(Field::ContextPair(name), Vec::new());
-                }
-            }
+            // This one names fields, and not their values.
+            ValueSource::ContextPairNames => self.add_context_pair_names(condition),
 
             // Only `aws:userid` gets here, and no probe varies its session name. That is harmless if every value
             // accepts any session, as `AROA...:*` does.
@@ -183,15 +178,30 @@ impl Derivation<'_> {
         if helps_witness && let Some(value) = values.first() {
             witness.set(&field, value);
         }
-        self.vary(field, values);
+        self.vary_with(field, values);
+    }
+
+    /// Varies each context pair that a condition on `kms:EncryptionContextKeys` names, and one that no rule names.
+    ///
+    /// A failover can change the Region in a pair's value, but never in its name (see [`Probe::moved`]). The condition
+    /// is therefore read as one of the lost side, whichever side has it, so that its names are not translated.
+    fn add_context_pair_names(&mut self, condition: &Condition) {
+        // No probe has this field. It only groups the patterns that `check_coverage` compares.
+        let names_field = Field::ConditionKey(condition.key.clone());
+        self.check_coverage(self.lost, condition, &names_field);
+
+        let names = self.named_values(self.lost, condition, &names_field);
+        for name in names.into_iter().chain([OTHER.to_owned()]) {
+            self.vary(Field::ContextPair(name));
+        }
     }
 
     /// Adds the requests that have a source ARN, which are those by or through an AWS service.
     fn add_calls_with_a_source(&mut self) {
         if !self.lost.actor.is_service() {
-            self.vary(Field::ViaService, Vec::new());
+            self.vary(Field::ViaService);
         }
-        self.vary(Field::SourceArn, Vec::new());
+        self.vary(Field::SourceArn);
     }
 
     /// Adds every valid value of a parameter such as the algorithm, which can be neither absent nor invented.
@@ -201,20 +211,26 @@ impl Derivation<'_> {
         }
     }
 
-    /// Makes the probes try a field with each of `values`, with its unmatched value, and without any value.
-    fn vary(&mut self, field: Field, values: Vec<String>) {
-        let unmatched = self.unmatched_value(&field);
-        let choices = self.choices.entry(field).or_insert_with(|| [None, unmatched].into());
-        choices.extend(values.into_iter().map(Some));
+    /// Makes the probes try a field both without a value and with its [`Self::sample_value`].
+    fn vary(&mut self, field: Field) {
+        let sample = self.sample_value(&field);
+        self.choices.entry(field).or_insert_with(|| [None, sample].into());
     }
 
-    /// Returns a well-formed value of a field that is meant to match no rule. An alias has none, because a request can
-    /// use only those that the key has.
-    fn unmatched_value(&self, field: &Field) -> Option<String> {
+    /// Varies a field, and also makes the probes try each of `values`.
+    fn vary_with(&mut self, field: Field, values: Vec<String>) {
+        self.vary(field.clone());
+        self.choices.entry(field).or_default().extend(values.into_iter().map(Some));
+    }
+
+    /// Returns a well-formed value of a field that is tried whatever the rules name. Where possible, it is one that no
+    /// rule names. An alias has none, because a request can use only those that the key has.
+    fn sample_value(&self, field: &Field) -> Option<String> {
         match field {
             Field::Alias => None,
             Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.member.region().partition())),
             Field::ConditionKey(key) if key == "aws:sourceaccount" => Some(OTHER_ACCOUNT.to_owned()),
+            // A Boolean has no value that rules cannot name. These two are never true unless the probe sets them.
             Field::ConditionKey(key)
                 if matches!(key.as_str(), "aws:securetransport" | "aws:multifactorauthpresent") =>
             {
@@ -288,29 +304,32 @@ impl Derivation<'_> {
         }
     }
 
-    /// Combines the values into probes. If there are too many combinations, uses the witnesses instead.
+    /// Combines the values into probes. If there are too many combinations, the result has a doubt, and at most the
+    /// witnesses.
     fn finish(mut self) -> Probes {
         self.add_spellings();
 
-        let count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
+        let combination_count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
         let (location_choices, request_choices): (Choices, Choices) =
             self.choices.into_iter().partition(|(field, _)| matches!(field, Field::Location(_)));
-        let empty = || vec![Probe::default()];
+        let one_empty_probe = || vec![Probe::default()];
 
-        let mut probes = if count <= COMBINATIONS_MAX {
+        let mut probes = if combination_count <= COMBINATIONS_MAX {
             Probes {
-                requests: combine(empty(), &request_choices),
-                locations: combine(empty(), &location_choices),
+                requests: combine(one_empty_probe(), &request_choices),
+                locations: combine(one_empty_probe(), &location_choices),
                 doubt: self.doubt,
             }
-        } else {
-            // The witnesses do not vary the location. If a rule tests it, a witness could be denied only for lack of
-            // the right location, so drop all witnesses.
-            let witnesses = if location_choices.is_empty() { Vec::from_iter(self.witnesses) } else { Vec::new() };
-            // Each witness still needs the fields that a request cannot omit.
+        } else if location_choices.is_empty() {
+            // Try only the witnesses. Each still needs the fields that a request cannot omit.
             let required =
                 Choices::from_iter(request_choices.into_iter().filter(|(_, values)| !values.contains(&None)));
-            Probes { requests: combine(witnesses, &required), locations: empty(), doubt: Some(Doubt::Combinations) }
+            let requests = combine(Vec::from_iter(self.witnesses), &required);
+            Probes { requests, locations: one_empty_probe(), doubt: Some(Doubt::Combinations) }
+        } else {
+            // A rule tests the location. Witnesses have none, so one could be denied only for that reason. Try no
+            // request at all, and leave only the doubt.
+            Probes { requests: Vec::new(), locations: one_empty_probe(), doubt: Some(Doubt::Combinations) }
         };
         probes.requests.retain(Probe::is_possible);
         probes
@@ -325,6 +344,9 @@ fn takes_attestation(operation: GrantOperation) -> bool {
 
 /// Returns whether a condition tests a Boolean that is true if a probe has the field, and false otherwise. The probes
 /// try both in any case, so the condition's own values add nothing.
+///
+/// The field of `aws:viaawsservice` is [`Field::ViaService`], which holds a service's name and not `true`.
+/// `aws:multifactorauthpresent` is not such a flag: a user's request lacks it, which differs from `false`.
 fn is_presence_flag(condition: &Condition) -> bool {
     matches!(condition.key.as_str(), "aws:securetransport" | "aws:viaawsservice")
 }

@@ -116,11 +116,13 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
 
     let operations = Vec::from_iter(affected.operations.iter().map(|operation| operation.to_string()));
     let mut principals = Vec::from_iter(affected.principals);
+    // Put root users last, because `list` shortens a long list from the end.
     principals.sort_by_key(|name| name.ends_with(":root"));
     let actions = actions(&operations);
 
     // The default reads like `role/orders cannot Decrypt in eu-west-1 (also Encrypt)`. The root user of `OTHER_ACCOUNT`
-    // stands for every account that no policy names.
+    // stands for every account that no policy names. Only `Findings::add` gets diagnoses without a problem, and it
+    // records at least one action.
     let problem = diagnosis.problem.unwrap_or_else(|| {
         let who = list(&principals).replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts");
         let region = diagnosis.region.as_ref().map_or("another Region", Region::as_str);
@@ -161,7 +163,7 @@ pub(crate) fn unreachable(region: &Region, problem: String) -> Diagnosis {
     }
 }
 
-/// Returns the result for a lost Region whose state could not be read.
+/// Returns the result for a lost Region whose state could not be read. [`Report::conclude`] fills in its summary.
 pub(crate) fn unreadable_outage(lost: &Region) -> Outage {
     let diagnosis = unreachable(lost, format!("the keys of {lost} could not be read"));
     Outage {
@@ -200,9 +202,10 @@ impl Report {
         };
 
         for outage in &mut self.outages {
+            let new_finding_index = outage.findings.len();
             let mut affected = Affected::default();
             for key in outage.keys.iter_mut().filter(|key| !key.is_accepted && affects(key)) {
-                key.findings.push(outage.findings.len());
+                key.findings.push(new_finding_index);
                 key.survivors.clear();
                 affected.keys.insert(key.arn.clone());
             }

@@ -51,7 +51,7 @@ struct Survivor<'s> {
 }
 
 /// A principal that can use the key, with its uses.
-pub(crate) struct KeyClient<'s> {
+pub(crate) struct PrincipalUses<'s> {
     /// The principal's *sides*. A `Side` is one principal's access to the key in one Region.
     comparison: Comparison<'s>,
     uses: Rc<[Use]>,
@@ -147,7 +147,11 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns those of the principals that can use the key before the outage.
-    pub(crate) fn clients(&self, actors: impl Iterator<Item = Rc<Actor>>, cache: &mut Cache) -> Vec<KeyClient<'_>> {
+    pub(crate) fn principals_with_uses(
+        &self,
+        actors: impl Iterator<Item = Rc<Actor>>,
+        cache: &mut Cache,
+    ) -> Vec<PrincipalUses<'_>> {
         let key = self.lost.key;
         // A key that is already unusable, such as a disabled one, has no uses to lose.
         if check_state(self.lost.site.state, key).is_err() {
@@ -157,17 +161,17 @@ impl<'s> KeyCheck<'s> {
         // Check the selected operations that suit this kind of key. `may_allow` cheaply rules out most principals.
         let possible = Operations::from_iter(grant_operations_for(key.spec, key.usage));
         let operations = possible & self.outage.selection.operations;
-        let mut clients = Vec::new();
+        let mut principals = Vec::new();
         for lost in actors.map(|actor| Side::new(&self.lost, actor)).filter(|lost| lost.may_allow(operations)) {
             let survivors = self.surviving_sides(&lost.actor);
             let calls = self.outage.calls.of(&self.lost.arn, &lost.actor.name);
             let comparison = Comparison { lost, survivors, calls };
             let uses = comparison.uses(operations, cache);
             if !uses.is_empty() {
-                clients.push(KeyClient { comparison, uses });
+                principals.push(PrincipalUses { comparison, uses });
             }
         }
-        clients
+        principals
     }
 
     /// Returns a side for each survivor and each principal that can make `actor`'s requests there.
@@ -184,7 +188,7 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Adds the report's notes on what a failover cannot do and what was not checked, if the key has a survivor.
-    pub(crate) fn add_notes(&self, clients: &[KeyClient<'_>], notes: &mut BTreeSet<String>) {
+    pub(crate) fn add_notes(&self, principals: &[PrincipalUses<'_>], notes: &mut BTreeSet<String>) {
         if self.survivors.is_empty() {
             return;
         }
@@ -192,15 +196,15 @@ impl<'s> KeyCheck<'s> {
             notes.insert(PRIMARY_NOTE.to_owned());
         }
         let is_other_account = |side: &Side<'_>| side.actor.kind == PrincipalKind::Root && side.is_cross_account();
-        if clients.iter().any(|client| is_other_account(&client.comparison.lost)) {
+        if principals.iter().any(|principal| is_other_account(&principal.comparison.lost)) {
             notes.insert(OTHER_ACCOUNTS_NOTE.to_owned());
         }
     }
 
     /// Returns an attempt for each use, and one for each alias that the use could name instead.
-    fn attempts<'a>(&'a self, clients: &'a [KeyClient<'a>]) -> Vec<Attempt<'a>> {
+    fn attempts<'a>(&'a self, principals: &'a [PrincipalUses<'a>]) -> Vec<Attempt<'a>> {
         let mut attempts = Vec::new();
-        for KeyClient { comparison, uses } in clients {
+        for PrincipalUses { comparison, uses } in principals {
             for usage in uses.iter() {
                 attempts.push(Attempt { comparison, usage, alias: usage.probe.alias.as_ref() });
                 // The use's decisions hold however the request names the key, so a caller may be using any alias.
@@ -213,11 +217,11 @@ impl<'s> KeyCheck<'s> {
         attempts
     }
 
-    /// Returns the attempts that no survivor serves, and how many attempts each survivor fails.
-    fn failures<'a>(&'a self, clients: &'a [KeyClient<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
+    /// Returns the attempts that no survivor serves, and how many attempts each of `self.survivors` fails.
+    fn failures<'a>(&'a self, principals: &'a [PrincipalUses<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
         let mut failed = Vec::new();
         let mut failure_counts = vec![0; self.survivors.len()];
-        for attempt in self.attempts(clients) {
+        for attempt in self.attempts(principals) {
             let mut survives = false;
             for (survivor, failure_count) in self.survivors.iter().zip(&mut failure_counts) {
                 if attempt.reaches(survivor) && attempt.is_allowed(survivor) {
@@ -234,13 +238,13 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Records the key's findings, and returns its entry in the report.
-    pub(crate) fn judge(&self, clients: &[KeyClient<'_>], findings: &mut Findings) -> KeyResult {
+    pub(crate) fn judge(&self, principals: &[PrincipalUses<'_>], findings: &mut Findings) -> KeyResult {
         let key = self.lost.key;
         let selection = self.outage.selection;
         let state = self.lost.site.state;
 
-        // Find the failed attempts, and the survivor that fails the fewest.
-        let (failed, failure_counts) = self.failures(clients);
+        // Find the failed attempts, and the survivor that fails the fewest. A tie goes to one without an obstacle.
+        let (failed, failure_counts) = self.failures(principals);
         let with_counts = || self.survivors.iter().zip(&failure_counts);
         let best = with_counts()
             .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
@@ -254,9 +258,9 @@ impl<'s> KeyCheck<'s> {
         }
 
         // Build the result. If the key has findings, `Report::conclude` later replaces its status and summary.
-        let serving_all = with_counts().filter(|(_, count)| **count == 0 && !clients.is_empty());
-        let survivors = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
-        let (status, summary) = self.verdict(clients, &survivors, !failed.is_empty());
+        let serving_all = with_counts().filter(|(_, count)| **count == 0 && !principals.is_empty());
+        let serving_regions = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
+        let (status, summary) = self.verdict_without_findings(principals, &serving_regions, !failed.is_empty());
         let logical_id = || state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
         KeyResult {
             arn: self.lost.arn.clone(),
@@ -265,7 +269,7 @@ impl<'s> KeyCheck<'s> {
             name: self.lost.aliases.first().cloned().or_else(logical_id).unwrap_or_else(|| key.id.to_string()),
             status,
             summary,
-            survivors,
+            survivors: serving_regions,
             is_accepted: selection.accepts_key(key),
             findings: indexes.into_iter().collect(),
         }
@@ -301,20 +305,25 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns the status and the summary of a key without findings, all of whose failures were therefore accepted.
-    /// `survivors` are the Regions that serve every attempt.
-    fn verdict(&self, clients: &[KeyClient<'_>], survivors: &[Region], has_failures: bool) -> (Status, String) {
+    /// Each of `serving_regions` serves every attempt.
+    fn verdict_without_findings(
+        &self,
+        principals: &[PrincipalUses<'_>],
+        serving_regions: &[Region],
+        has_failures: bool,
+    ) -> (Status, String) {
         let state = self.lost.site.state;
         let key = self.lost.key;
         if check_state(state, key).is_err() {
             (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))
-        } else if clients.is_empty() {
+        } else if principals.is_empty() {
             (Status::Unused, "not in use: none of the checked principals may use it".to_owned())
         } else if has_failures {
             (Status::Accepted, "accepted: not every use survives".to_owned())
-        } else if survivors.is_empty() {
-            (Status::Ok, format!("ok for {}, but no single Region serves all uses; see --to", describe(clients)))
+        } else if serving_regions.is_empty() {
+            (Status::Ok, format!("ok for {}, but no single Region serves all uses; see --to", describe(principals)))
         } else {
-            (Status::Ok, format!("ok in {}, for {}", list(survivors), describe(clients)))
+            (Status::Ok, format!("ok in {}, for {}", list(serving_regions), describe(principals)))
         }
     }
 
@@ -395,7 +404,7 @@ impl<'s> KeyCheck<'s> {
 }
 
 /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is alone.
-fn describe(clients: &[KeyClient<'_>]) -> String {
+fn describe(principals: &[PrincipalUses<'_>]) -> String {
     let noun = |side: &Side<'_>| match side.actor.kind {
         PrincipalKind::Root if !side.is_cross_account() => None,
         PrincipalKind::Root => Some("other account"),
@@ -404,7 +413,7 @@ fn describe(clients: &[KeyClient<'_>]) -> String {
         PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => Some("user"),
     };
     let counts = ["role", "user", "service", "other account"].into_iter().filter_map(|kind| {
-        let number = clients.iter().filter(|client| noun(&client.comparison.lost) == Some(kind)).count();
+        let number = principals.iter().filter(|principal| noun(&principal.comparison.lost) == Some(kind)).count();
         (number > 0).then(|| count(number, kind))
     });
 

@@ -114,6 +114,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     }
     notes.extend(cluster.calls.gap.clone());
 
+    // `conclude` replaces the placeholders in `result` and `text`.
     let mut report = Report {
         result: Status::Ok,
         regions: cluster.regions.clone(),

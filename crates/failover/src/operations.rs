@@ -28,7 +28,8 @@ impl Operations {
         GrantOperation::ALL.iter().copied().filter(move |operation| self.has(*operation))
     }
 
-    /// Returns the first action of a set that is not empty.
+    /// Returns the first action of a set that is not empty. An action's bit is its discriminant, which is also its
+    /// index in [`GrantOperation::ALL`].
     pub(crate) fn first(self) -> GrantOperation {
         GrantOperation::ALL[self.0.trailing_zeros() as usize]
     }

@@ -3,11 +3,14 @@
 //! This module chooses the keys and, for each key, the principals. `key_check` then finds each principal's *uses*, the
 //! requests that succeed in the lost Region, and reports those that no other Region serves. All keys share one list of
 //! findings, so that a policy which breaks ten keys is reported once.
+//!
+//! A *declared* principal is a user or role that exists in the lost Region's state. An [`Actor`] is any principal as
+//! one Region knows it, with its policies.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use keyrum_types::Region;
+use keyrum_types::{PrincipalName, Region};
 
 use crate::compare::Cache;
 use crate::findings::Findings;
@@ -39,27 +42,38 @@ impl OutageCheck<'_> {
         let mut findings = Findings::default();
         let mut cache = Cache::default();
         let mut keys = Vec::new();
-        let declared_names = BTreeSet::from_iter(self.lost.state.principal_arns());
-        // The users and roles that the Region's state defines, each as an `Actor`: a principal as one Region knows it.
-        // They are the same for all keys, so they are looked up only for the first.
-        let mut declared: Option<Vec<Rc<Actor>>> = None;
+        let declared_arns = BTreeSet::from_iter(self.lost.state.principal_arns());
+        let declared_actors = self.selected_actors(&declared_arns);
 
         for key in self.lost.state.all_keys().filter(|key| self.selection.includes_key(key)) {
-            // Choose the principals to check: the declared ones, and those that only this key's rules or calls name.
+            // Check the declared principals, and those that only this key's rules or calls name. The latter include
+            // services, which have no account of their own, and act in the key's.
             let check = KeyCheck::new(self, key);
-            let select =
-                |name: &String| self.selection.includes_principal(name).then(|| self.lost.actor(name, key.account));
-            let declared = declared.get_or_insert_with(|| declared_names.iter().filter_map(select).collect());
             let named = check.named_principals();
-            let actors = declared.iter().cloned().chain(named.difference(&declared_names).filter_map(select));
+            let undeclared_actors = named
+                .difference(&declared_arns)
+                .filter(|name| self.selection.includes_principal(name))
+                .map(|name| self.lost.actor(name, key.account));
+            let actors = declared_actors.iter().cloned().chain(undeclared_actors);
 
-            // Find their uses, and report those that no other Region serves.
-            let clients = check.clients(actors, &mut cache);
-            keys.push(check.judge(&clients, &mut findings));
-            check.add_notes(&clients, notes);
+            // Keep the principals that can use the key, and report the uses that no other Region serves.
+            let principals = check.principals_with_uses(actors, &mut cache);
+            keys.push(check.judge(&principals, &mut findings));
+            check.add_notes(&principals, notes);
         }
 
-        // The summary is filled in later.
+        // `Report::conclude` fills in the summary.
         Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings: findings.finish() }
+    }
+
+    /// Looks up the selected ones of the users and roles with these ARNs, each in the account that its ARN names.
+    fn selected_actors(&self, arns: &BTreeSet<String>) -> Vec<Rc<Actor>> {
+        arns.iter()
+            .filter(|arn| self.selection.includes_principal(arn))
+            .map(|arn| {
+                let (account, _) = PrincipalName::split_account(arn).expect("a user's or role's ARN has an account");
+                self.lost.actor(arn, account)
+            })
+            .collect()
     }
 }

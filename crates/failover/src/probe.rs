@@ -58,6 +58,7 @@ impl Probe {
     /// Returns whether a real request could have these values. No value of the encryption context may be empty. The
     /// probe may set `aws:SourceAccount` only if its source ARN has no account, as with an S3 bucket.
     pub(crate) fn is_possible(&self) -> bool {
+        // The layout is `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`.
         let account_in_arn = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
         let has_valid_source = account_in_arn == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT);
         has_valid_source && self.encryption_context.values().all(|value| !value.is_empty())

@@ -138,8 +138,8 @@ impl Rule {
                 continue;
             }
 
-            // Build the rule. Its `terms` include the policy's `Version`, which
-            // decides whether `${...}` is a variable or literal text.
+            // Build the rule. Its `terms` include the policy's `Version`, which decides whether `${...}` is a variable
+            // or literal text.
             let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
             let is_deny = statement.is_deny();
             let condition_json = json["Condition"].to_string();
@@ -156,6 +156,7 @@ impl Rule {
                 operations,
                 conditions: conditions_of(json),
                 resources: json.get("Resource").map(texts),
+                // One entry without a key ID makes this `None`. So does a missing `Resource`, whose one item is null.
                 key_ids: items(&json["Resource"]).iter().map(key_id_in).collect(),
                 variables: variables_in(&condition_json).chain(variables_in(&resource_json)).collect(),
                 has_variable_resource: resource_json.contains("${"),
@@ -196,6 +197,7 @@ impl Rule {
             // The issuer, the account that created the grant, affects whether the grantee needs its own permission too.
             terms_id: interner.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
             place: Place::of(key_arn),
+            // Beside a name, the first eight characters of the ID are enough.
             title: match &grant.terms.name {
                 Some(name) => format!("the grant {name} ({:.8})", grant.id.to_string()),
                 None => format!("the grant {}", grant.id),

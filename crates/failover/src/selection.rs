@@ -115,9 +115,9 @@ impl Request {
 
 /// A request whose selectors are resolved. Principals are ARNs or service names.
 pub(crate) struct Selection {
-    /// Empty for all keys.
+    /// The selected keys. Empty if the request has no key selector, and so selects all.
     keys: BTreeSet<KeyRef>,
-    /// Empty for all principals.
+    /// The selected principals. Empty if the request has no principal selector, and so selects all.
     principals: BTreeSet<String>,
     pub(crate) operations: Operations,
     accepted_keys: BTreeSet<KeyRef>,
@@ -134,19 +134,19 @@ impl Selection {
     /// has recorded, whose callers can be selected too.
     pub(crate) fn resolve(request: &Request, sites: &[Site<'_>], calls: &RecordedCalls) -> Result<Self, CheckError> {
         // Listing the principals reads every key's rules, so do it only if a selector needs them.
-        let known = std::cell::LazyCell::new(|| known_principals(sites, calls));
-        let principals = |selector: &str| select_principals(selector, &known, sites);
+        let selectable = std::cell::LazyCell::new(|| selectable_principals(sites, calls));
+        let principals = |selector: &str| select_principals(selector, &selectable, sites);
         let keys = |selector: &str| select_keys(selector, sites);
         // Each half of a standby mapping must match exactly one role or user. Sessions are dropped first. Of the
         // remaining names, only those of roles and users have a slash.
         let one_principal = |selector: &str| {
-            let mut found = principals(selector)?;
-            found.retain(|name| !name.contains(":assumed-role/"));
-            match &found[..] {
+            let mut matched = principals(selector)?;
+            matched.retain(|name| !name.contains(":assumed-role/"));
+            match &matched[..] {
                 [only] if only.contains('/') => Ok(only.clone()),
                 _ => Err(invalid(format!(
                     "a standby mapping needs one role or user, but {selector:?} matches {}",
-                    list(&found)
+                    list(&matched)
                 ))),
             }
         };
@@ -231,21 +231,21 @@ fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>
         "reencrypt" => "reencrypt*",
         pattern => pattern,
     };
-    let found = Vec::from_iter(
+    let matched = Vec::from_iter(
         Operations::all().iter().filter(|operation| matches_wildcards(pattern, &operation.name().to_ascii_lowercase())),
     );
-    if found.is_empty() {
+    if matched.is_empty() {
         return Err(invalid(format!(
             "{selector:?} matches no cryptographic operation; use a name such as Decrypt or Sign"
         )));
     }
-    Ok(found)
+    Ok(matched)
 }
 
 /// Returns the keys that a selector matches in any Region, by ID, ARN, alias, alias ARN or *logical ID* (a resource's
 /// name in a CloudFormation template).
 fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckError> {
-    let mut found = Vec::new();
+    let mut matched = Vec::new();
     let mut all_aliases = BTreeSet::new();
     for site in sites {
         let state = site.state;
@@ -259,12 +259,12 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
                 all_aliases.insert(alias.as_str());
             }
             if by_logical_id == Some(key.id) || names.iter().any(|name| matches_wildcards(selector, name)) {
-                found.push(key.reference());
+                matched.push(key.reference());
             }
         }
     }
 
-    if found.is_empty() {
+    if matched.is_empty() {
         let alias = format!("alias/{}", selector.trim_start_matches("alias/"));
         let hint = match &similar_names(&alias, all_aliases)[..] {
             [] => "use a key ID, an ARN, alias/NAME or a logical ID".to_owned(),
@@ -272,7 +272,7 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
         };
         return Err(invalid(format!("{selector:?} matches no key; {hint}")));
     }
-    Ok(found)
+    Ok(matched)
 }
 
 fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
@@ -280,33 +280,34 @@ fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, Che
         .iter()
         .flat_map(|site| site.state.all_keys().flat_map(|key| site.state.aliases_of(key.reference(), None)));
     let names = aliases.map(|(name, _)| name.as_str().to_owned());
-    let found = Vec::from_iter(names.filter(|name| matches_wildcards(selector, name)));
-    if found.is_empty() {
+    let matched = Vec::from_iter(names.filter(|name| matches_wildcards(selector, name)));
+    if matched.is_empty() {
         return Err(invalid(format!("{selector:?} matches no alias; use alias/NAME")));
     }
-    Ok(found)
+    Ok(matched)
 }
 
 /// Returns the principals that a selector can match: the existing users and roles, those that a key's policy or grants
 /// name, and the other recorded callers of a key (root users, services and roles that nobody has created).
-fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
-    let mut known = BTreeSet::new();
+fn selectable_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
+    let mut names = BTreeSet::new();
     for site in sites {
-        known.extend(site.state.principal_arns());
+        names.extend(site.state.principal_arns());
         for member in site.state.all_keys().map(|key| Member::new(site, key)) {
-            known.extend(member.principals(|_| true));
-            known.extend(calls.other_callers(&member.arn));
+            names.extend(member.principals(|_| true));
+            names.extend(calls.other_callers(&member.arn));
         }
     }
-    known.into_iter().collect()
+    names.into_iter().collect()
 }
 
-/// Returns those of the `known` principals that a selector matches.
-fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
+/// Returns those of the `selectable` principals that a selector matches.
+fn select_principals(selector: &str, selectable: &[String], sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
     // Read the selector as an exact name. If it is the logical ID of a role or user, `expand` gives the real name.
+    // Ask the first Region, because one that joined after the templates were loaded has no logical IDs.
     let mut name = selector.parse::<PrincipalName>().ok();
     if let Some(site) = sites.first() {
-        name = name.map(|name| site.state.stacks().expand(name, known)).transpose().map_err(invalid)?;
+        name = name.map(|name| site.state.stacks().expand(name, selectable)).transpose().map_err(invalid)?;
     }
 
     // Match it as that name, or as a pattern. The `forms` that a pattern can match are, in order, the ARN,
@@ -317,11 +318,11 @@ fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Re
         name.as_ref().is_some_and(|name| name.matches(principal))
             || forms.into_iter().flatten().any(|form| matches_wildcards(selector, form))
     };
-    let found = Vec::from_iter(known.iter().filter(is_selected).cloned());
+    let matched = Vec::from_iter(selectable.iter().filter(is_selected).cloned());
 
-    if found.is_empty() {
+    if matched.is_empty() {
         // Resolve the name only for the similar names in its error.
-        let hint = match name.map(|name| name.resolve(known)) {
+        let hint = match name.map(|name| name.resolve(selectable)) {
             Some(Err(PrincipalError::Unknown(_, similar))) if !similar.is_empty() => {
                 format!("did you mean {}?", similar.join(" or "))
             }
@@ -329,5 +330,5 @@ fn select_principals(selector: &str, known: &[String], sites: &[Site<'_>]) -> Re
         };
         return Err(invalid(format!("{selector:?} matches no principal; {hint}")));
     }
-    Ok(found)
+    Ok(matched)
 }

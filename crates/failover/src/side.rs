@@ -111,7 +111,7 @@ impl<'s> Side<'s> {
 
     /// Returns the member's values for those condition keys that the rules read and that can differ between Regions:
     /// its aliases, its type (primary or replica), its Region and its tags. For example, `aws:resourcetag/team` maps to
-    /// the value of the tag `team`.
+    /// the value of the tag `team`. The values serve only to compare sides, and need not be spelled as in a request.
     pub(crate) fn tested_properties(&self) -> BTreeMap<&str, String> {
         let member = self.member;
         let mut properties = BTreeMap::new();
@@ -141,7 +141,7 @@ impl<'s> Side<'s> {
         let properties_id =
             if properties.is_empty() { usize::MAX } else { self.member.site.interner.id(format!("{properties:?}")) };
         signature.extend([self.member.kind_id, self.actor.id, properties_id, self.rules.len()]);
-        // Rules share an `terms_id` if they act alike on the principals and keys that they cover.
+        // Rules share a `terms_id` if they act alike on the principals and keys that they cover.
         signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.terms_id, *named as usize]));
     }
 

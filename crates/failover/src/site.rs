@@ -53,6 +53,7 @@ pub(crate) struct Actor {
     pub(crate) name: String,
     /// The interner's number for `name`.
     pub(crate) id: usize,
+    /// `name` in parsed form. A name that cannot be parsed is `Bare`.
     pub(crate) parsed: PrincipalName,
     /// The caller that the authorizer receives for this principal.
     pub(crate) caller: Caller,
@@ -80,8 +81,8 @@ impl<'s> Site<'s> {
         self.state.region()
     }
 
-    /// Returns the principal with an ARN or a service name. A service acts in `account`, so it is looked up again if
-    /// the account changes.
+    /// Returns the principal with an ARN or a service name. An ARN names its own account, and `account` is then
+    /// ignored. A service acts in `account`, so it is looked up again if the account changes.
     pub(crate) fn actor(&self, name: &str, account: AccountId) -> Rc<Actor> {
         if let Some(actor) = self.actors.borrow().get(name)
             && (!actor.is_service() || actor.caller.account == account)
@@ -118,6 +119,8 @@ impl<'s> Site<'s> {
                 (Some(_), Some(_)) => Policies::AssumedAllowAll,
                 (Some(_), None) => Policies::Known,
             },
+            // A principal that does not exist has no kind. This placeholder is not a root user, role or service, each
+            // of which the check treats specially.
             kind: requester.map_or(PrincipalKind::FederatedUser, |requester| requester.kind),
             role_arn: requester.and_then(|requester| requester.role_arn.map(str::to_owned)),
             unique_id: requester.map_or("", |requester| requester.unique_id).to_owned(),
@@ -197,6 +200,7 @@ impl<'s> Site<'s> {
     /// Adds the rules of the permissions boundary, if it has a document. `owner` is the ARN of the user or role.
     fn add_boundary(&self, actor: &mut Actor, owner: &str, inline: Option<&StoredPolicy>, iam: &IamSettings) {
         let state = self.state;
+        // The outer `None` means no boundary, and the inner one that the boundary's managed policy is missing.
         if let Some(Some(document)) = state.boundary_of(inline, iam) {
             let (place, title) = match &iam.boundary_arn {
                 Some(arn) => (Place::of(arn), format!("the permissions boundary {}", resource(arn))),

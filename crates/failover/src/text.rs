@@ -48,7 +48,8 @@ impl Report {
 
 impl Outage {
     fn conclude(&mut self) {
-        // A key takes the status of its first finding, in the order of their causes.
+        // A key takes the status of its first finding, in the order of their causes. That is its worst, because `Cause`
+        // lists the causes that break a key before those that leave it unchecked.
         for key in &mut self.keys {
             key.findings.sort_by_key(|index| (self.findings[*index].cause, *index));
             if let Some(worst) = key.findings.first().map(|index| &self.findings[*index]) {

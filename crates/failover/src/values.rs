@@ -34,9 +34,8 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
         ("kms:encryptionalgorithm", _) => names(spec.encryption_algorithms()),
         ("kms:signingalgorithm", Sign | Verify) => names(spec.signing_algorithms()),
         ("kms:messagetype", Sign | Verify) => {
-            let is_accepted = |kind: &&MessageType| {
-                spec.signing_algorithms().iter().any(|algorithm| algorithm.accepts_in_partition(**kind, "aws"))
-            };
+            let is_accepted =
+                |kind: &&MessageType| spec.signing_algorithms().iter().any(|algorithm| algorithm.accepts(**kind));
             names(&Vec::from_iter(MessageType::ALL.iter().filter(is_accepted)))
         }
         ("kms:macalgorithm", _) => names(spec.mac_algorithms()),
@@ -51,6 +50,7 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
 
 /// Returns a text that matches a pattern, and as few other patterns as possible. An ARN stays well-formed.
 pub(crate) fn matching_text(pattern: &str, region: &Region, account: &str) -> String {
+    // An ARN has six parts: `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`. A final `*` may stand for several.
     let mut parts = Vec::from_iter(pattern.splitn(6, ':'));
     if parts[0] == "arn" {
         if pattern.ends_with('*') {
@@ -70,10 +70,12 @@ pub(crate) fn matching_text(pattern: &str, region: &Region, account: &str) -> St
 /// first one matches `value`. A pattern with wildcards yields one [`matching_text`] for each of `accounts`.
 pub(crate) fn values_to_try(condition: &Condition, value: &str, region: &Region, accounts: &[String]) -> Vec<String> {
     if condition.operator_has("null") {
+        // `Null` tests only whether there is a value, and `derive` tries both cases anyway.
         Vec::new()
     } else if condition.operator_has("bool") {
         vec![value.to_ascii_lowercase(), "true".to_owned(), "false".to_owned()]
     } else if condition.operator_has("ipaddress") {
+        // Take the address of a CIDR block, such as `10.0.0.0` of `10.0.0.0/8`.
         value.split('/').take(1).map(str::to_owned).collect()
     } else if condition.operator_has("numeric")
         && let Ok(number) = value.parse::<i64>()
@@ -88,7 +90,7 @@ pub(crate) fn values_to_try(condition: &Condition, value: &str, region: &Region,
     }
 }
 
-/// Returns whether two patterns may share a text that is an [`matching_text`] of neither, as `a*` and `*z` share `az`.
+/// Returns whether two patterns may share a text that is the [`matching_text`] of neither, as `a*` and `*z` share `az`.
 pub(crate) fn may_overlap_partly(one: &str, other: &str) -> bool {
     /// Returns the texts before a pattern's first wildcard and after its last one.
     fn ends(pattern: &str) -> (&str, &str) {

@@ -170,6 +170,7 @@ impl Denial<'_> {
         let has_other_purpose =
             |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.terms_id == rule.terms_id);
 
+        // Search the member's rules, because the side's rules omit a statement whose resources exclude the key.
         let candidates = member.rules.iter().map(|rule| &**rule).filter(|rule| {
             !rule.is_deny
                 && rule.statement().is_some()
@@ -213,7 +214,8 @@ impl Denial<'_> {
         let actor = &self.survivor.actor;
         // A stored grant can name its principals by their unique IDs. Turn those back into ARNs.
         let terms = self.lost.member.site.state.unbind_grant(&grant.terms);
-        // Keep the grantee if the principal is the same in both Regions. Otherwise, name the surviving Region's.
+        // Keep the grantee if the principal is the same in both Regions. Otherwise, and for a service, whose stored
+        // name may contain the lost Region, name the surviving Region's principal.
         let grantee = match &terms.grantee {
             GrantPrincipal::Aws(arn) if actor.id == self.lost.actor.id => arn,
             _ => &actor.name,
@@ -256,14 +258,14 @@ impl Denial<'_> {
                 .iter()
                 .filter(|rule| rule.layer == layer && !rule.is_deny && rule.operations.has(self.operation))
         };
-        let same = allows().find(|rule| model.is_some_and(|model| model.place == rule.place));
-        let similar = || {
+        let model_statement = allows().find(|rule| model.is_some_and(|model| model.place == rule.place));
+        let covering_either_key = || {
             allows().find(|rule| {
                 rule.may_cover(survivor.member.key.id, &survivor.member.arn)
                     || rule.may_cover(self.lost.member.key.id, &self.lost.member.arn)
             })
         };
-        if let Some(rule) = same.or_else(similar) {
+        if let Some(rule) = model_statement.or_else(covering_either_key) {
             return self.near_miss(rule);
         }
 
@@ -345,7 +347,8 @@ impl Denial<'_> {
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
     }
 
-    /// Returns the tags and aliases that a condition reads, and that differ between the two members.
+    /// Returns a cause for each tag that a condition reads and that differs between the two members, or for each alias
+    /// that it names and that only the lost member has.
     fn key_differences(&self, condition: &Condition) -> Causes {
         let lost = self.lost.member;
         let member = self.survivor.member;
@@ -367,7 +370,7 @@ impl Denial<'_> {
     /// Describes the tag that a lowercase condition key refers to, if it differs between the two members.
     fn tag_difference(&self, key: &str) -> Option<Diagnosis> {
         let member = self.survivor.member;
-        let (state, fix) = match (self.lost.member.tag(key), member.tag(key)) {
+        let (difference, fix) = match (self.lost.member.tag(key), member.tag(key)) {
             (Some((name, value)), None) => (format!("lacks the tag {name}"), format!("Tag it with {name}={value}.")),
             (Some((_, value)), Some((name, other))) if value != other => {
                 (format!("has the tag {name}={other}"), format!("Tag it with {name}={value}."))
@@ -377,7 +380,7 @@ impl Denial<'_> {
         };
 
         let title = member.title();
-        let reason = format!("{title} {state}, which a policy tests.");
+        let reason = format!("{title} {difference}, which a policy tests.");
         Some(diagnosis(self.survivor, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)))
     }
 }

@@ -80,7 +80,8 @@ fn condition_reason(
     (rule.place.clone(), format!("{} depends on {name}, {problem}.", rule.title))
 }
 
-/// Returns the reason and the fix for a principal whose policies Keyrum does not have.
+/// Returns the reason and the fix for a principal whose policies Keyrum does not have. The caller completes the fix's
+/// sentence with ", or use --accept-principal."
 fn unknown_policy(
     lost: &Side<'_>,
     side: &Side<'_>,

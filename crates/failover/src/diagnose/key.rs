@@ -48,7 +48,8 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
     }
 }
 
-/// Describes a key that awaits its first import, as every key of origin `EXTERNAL` in a template does.
+/// Describes a key that awaits its first import, as every key of origin `EXTERNAL` in a template does. Returns `None`
+/// for any other key, and for a replica, so that a multi-Region key gets this finding only at its primary.
 pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
     let key = lost.key;
     let is_replica = key.multi_region.is_some() && !lost.is_primary();
@@ -124,6 +125,7 @@ pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -
         None => Diagnosis {
             cause: Cause::AliasMissing,
             region: Some(region.clone()),
+            // The surviving Region has no alias to point to, so the place is the alias that exists.
             place: place(lost.region()),
             problem: Some(format!("{alias} does not exist in {region}")),
             reason: format!("The alias in {} is not replicated with its key.", lost.region()),
