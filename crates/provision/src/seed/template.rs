@@ -92,7 +92,7 @@ const TYPES: [(&str, &str); 12] = [
 
 /// Returns the properties of a resource type, if Keyrum loads it.
 fn properties_of(kind: &str) -> Option<&'static str> {
-    TYPES.iter().find(|(known, _)| *known == kind).map(|(_, properties)| *properties)
+    TYPES.iter().find(|(loaded_kind, _)| *loaded_kind == kind).map(|(_, properties)| *properties)
 }
 
 /// A seed file that is a template or a `cdk.out` directory.
@@ -107,6 +107,7 @@ type Translation = (Vec<(Position, KeySeed)>, StackContents);
 
 /// Removes the roles that SAM generates for state machines, and returns whether the stacks had any.
 fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> bool {
+    // `count` drives the iterator to its end, which removes every role. `any` would stop after the first.
     let is_role = |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
     stacks.flat_map(|stack| stack.resources.extract_if(.., is_role)).count() > 0
 }
@@ -198,6 +199,7 @@ fn load_stacks(
             )));
         } else {
             loader.add_assembly(file, &target, &start)?;
+            // The stacks that follow belong to another `--seed-file`.
             loader.seed_file += 1;
         }
     }
@@ -335,7 +337,7 @@ fn evaluate_resource<'a>(
         return sam::role(scope, resource, owner, report);
     }
     resource::check_attributes(resource, report)?;
-    properties_of(&resource.kind).map(|known| Evaluated::new(scope, resource, known)).transpose()
+    properties_of(&resource.kind).map(|property_names| Evaluated::new(scope, resource, property_names)).transpose()
 }
 
 /// As a dry run, creates the identities in an empty state, and returns that state. Fails if one is rejected.

@@ -10,7 +10,7 @@ pub(super) type Graph<T> = BTreeMap<T, BTreeSet<T>>;
 /// Returns cycles that share no vertex, and at least one if the graph has any. Each ends with its first vertex.
 pub(super) fn find_cycles<T: Ord + Copy>(graph: &Graph<T>) -> Vec<Vec<T>> {
     let mut unvisited: BTreeMap<_, _> = graph.iter().map(|(from, to)| (*from, to.iter())).collect();
-    let mut found = Vec::new();
+    let mut cycles = Vec::new();
 
     // A depth-first search with an explicit path, because a chain of resources can be longer than the call stack.
     while let Some((start, edges)) = unvisited.pop_first() {
@@ -30,12 +30,12 @@ pub(super) fn find_cycles<T: Ord + Copy>(graph: &Graph<T>) -> Vec<Vec<T>> {
                 for vertex in &cycle {
                     depths.remove(vertex);
                 }
-                found.push(cycle);
+                cycles.push(cycle);
             } else if let Some(edges) = unvisited.remove(next) {
                 depths.insert(*next, path.len());
                 path.push((*next, edges));
             }
         }
     }
-    found
+    cycles
 }

@@ -55,14 +55,14 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
         let imports = check_stack(scope, report);
         for name in imports {
             // An import that no loaded stack exports adds no dependency.
-            let Some(found) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
+            let Some(exporter_indexes) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
                 continue;
             };
             // Exporters in different seed files make the import ambiguous, unless the user supplies its value with
             // `--seed-parameter`.
-            let first = &stacks[found[0]];
+            let first = &stacks[exporter_indexes[0]];
             let in_other_file =
-                found.iter().map(|&other| &stacks[other]).find(|other| other.seed_file != first.seed_file);
+                exporter_indexes.iter().map(|&other| &stacks[other]).find(|other| other.seed_file != first.seed_file);
             if let Some(other) = in_other_file
                 && scope.supplied(&name).is_none()
             {
@@ -72,7 +72,7 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
                 )));
             }
             // Of several exporters, the import takes the first. `find_exporters` has warned about the others.
-            graph.entry(index).or_default().insert(found[0]);
+            graph.entry(index).or_default().insert(exporter_indexes[0]);
         }
     }
 

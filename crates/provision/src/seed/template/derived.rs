@@ -24,6 +24,7 @@
 use keyrum_types::KeyId;
 
 use super::node::Result;
+use super::references::REF;
 use super::stacks::{Resource, Target};
 
 const TABLE: &str = include_str!("derived_values.txt");
@@ -36,7 +37,7 @@ fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
 
     // A row is `TYPE NAME_PROPERTY COLUMN...`, with `-` if no property names the resource. Each column is
     // `ATTRIBUTE,ATTRIBUTE=PATTERN`, as in `Athena::WorkGroup Name Ref={name}`.
-    let attribute = if attribute.is_empty() { "Ref" } else { attribute };
+    let attribute = if attribute == REF { "Ref" } else { attribute };
     let (_, pattern) = columns
         .split(' ')
         .filter_map(|column| column.split_once('='))
@@ -49,8 +50,8 @@ fn last_part(text: &str) -> String {
     text.rsplit(':').next().unwrap_or(text).to_owned()
 }
 
-/// Returns an attribute of a resource, or its `Ref` if `attribute` is empty. Returns `None` if it cannot be derived.
-/// `property` evaluates a property of the resource.
+/// Returns an attribute of a resource, or its `Ref` if `attribute` is [`REF`]. Returns `None` if it cannot be
+/// derived. `property` evaluates a property of the resource.
 pub(super) fn derive(
     target: &Target,
     resource: &Resource,
@@ -66,6 +67,7 @@ pub(super) fn derive(
     let hash = target.hash(&resource.id);
     // The name is evaluated only if the pattern has it, because it may need a missing value.
     let name = || -> Result<String> {
+        // If `name_property` is `-`, no such property exists, and so the name is generated.
         if let Some(name) = property(name_property)?.filter(|name| !name.is_empty()) {
             return Ok(name);
         }

@@ -63,7 +63,7 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
 
     // Without a top-level `keys`, the text is a template if it has a marker at the top level, or `AWS::` anywhere. The
     // latter covers a syntax error that ends the scan before the marker.
-    let mut has_marker = text.contains("AWS::");
+    let mut looks_like_template = text.contains("AWS::");
     let mut depth = 0;
     let mut is_name = false;
     for (event, _) in Parser::new_from_str(text).map_while(|event| event.ok()) {
@@ -79,11 +79,11 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
             Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }
-            Event::Scalar(name, ..) if depth == 1 => has_marker |= MARKERS.contains(&&*name),
+            Event::Scalar(name, ..) if depth == 1 => looks_like_template |= MARKERS.contains(&&*name),
             _ => {}
         }
     }
-    has_marker
+    looks_like_template
 }
 
 /// Returns the text of a file. `named_at` is the line that refers to the file, for the error if it is unreadable.

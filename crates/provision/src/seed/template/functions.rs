@@ -232,13 +232,13 @@ impl Scope<'_> {
             ("Fn::FindInMap", [map, first, second, options @ ..]) => {
                 let [map, first, second] = self.operands([map, first, second])?;
                 let (map, first, second) = (map.text()?, first.text()?, second.text()?);
-                let found = self
+                let value = self
                     .stack
                     .template
                     .find(&["Mappings", map, first, second])
                     .or_else(|| options.first()?.find(&["DefaultValue"]))
                     .ok_or_else(|| at.problem(format!("the mapping {map} has no value for {first} and {second}")))?;
-                self.evaluate(found)
+                self.evaluate(value)
             }
             ("Fn::Base64", [text]) => Ok(at.text(STANDARD.encode(self.text(text)?))),
             ("Fn::Length", _) => Ok(at.text(self.evaluate(argument)?.list()?.len().to_string())),
@@ -303,6 +303,7 @@ fn function_call(fields: &Map) -> Result<Option<(&String, &Node)>> {
 fn with_need_for_import(problem: Problem) -> Problem {
     let mut needs = Needs::default();
     if let Some(missing) = &problem.missing {
+        // The import's name is not known yet, so its need is listed under the name's pattern, such as `${Stage}-key`.
         let reason = "is an import, which a loaded stack may export";
         needs.add(&problem.at.missing(&missing.pattern, reason));
     }

@@ -35,6 +35,10 @@ const HOLDERS: [(&str, &str, &str); 3] =
 /// The placeholder for the creation time of an identity that `install.rs` has not created in the cluster yet.
 const UNSET: UnixMillis = UnixMillis(0);
 
+/// How much of an inline policy's name is kept in a member's copy, `GROUP@POLICY`. IAM allows a policy's name 128
+/// characters, so this leaves 64 for the group's name.
+const GROUP_POLICY_NAME_CHARS: usize = 63;
+
 /// Identifies a role, user or group.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct HolderName {
@@ -166,28 +170,29 @@ impl Translation<'_> {
     fn use_managed_policy(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
         let target = &item.scope.stack.target;
         let arn = node.text()?.to_owned();
-        let parts = PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
+        let parsed = PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
 
-        if parts.account.is_none() {
+        if parsed.account.is_none() {
             // An AWS managed policy. If Keyrum has its document, the path and the case must match exactly. Otherwise
             // accept it, and tell the user that it is not evaluated.
-            match aws_policies().iter().find(|known| known.name.eq_ignore_ascii_case(parts.name)) {
-                Some(known) if (known.path, known.name) != (parts.path, parts.name) => {
-                    return Err(node.expected(&format!("an ARN that ends in policy{}{}", known.path, known.name)));
+            match aws_policies().iter().find(|aws_policy| aws_policy.name.eq_ignore_ascii_case(parsed.name)) {
+                Some(aws_policy) if (aws_policy.path, aws_policy.name) != (parsed.path, parsed.name) => {
+                    let form = format!("an ARN that ends in policy{}{}", aws_policy.path, aws_policy.name);
+                    return Err(node.expected(&form));
                 }
                 Some(_) => {}
                 None => {
-                    self.report.unevaluated.insert(parts.name.to_owned());
+                    self.report.unevaluated.insert(parsed.name.to_owned());
                 }
             }
-        } else if parts.account != Some(target.account) {
+        } else if parsed.account != Some(target.account) {
             return Err(node.expected("a policy of the stack's account; choose the account with --account"));
         } else if !self.policies.contains_key(&arn) {
             // No template defines the policy, so the user must supply its document.
             let supplied = item.scope.supplied(&arn).ok_or_else(|| missing_policy(&arn, &node.at))?;
             let name = IamName {
-                name: parts.name.to_owned(),
-                path: parts.path.to_owned(),
+                name: parsed.name.to_owned(),
+                path: parsed.path.to_owned(),
                 arn: arn.clone(),
                 // `ANPA` is IAM's prefix for the IDs of managed policies.
                 unique_id: target.unique_id("ANPA", &arn),
@@ -252,7 +257,7 @@ impl Translation<'_> {
     ///
     /// If no template defines the holder, reports it as skipped and returns `None`. That is an error instead if
     /// `may_deny` says that `item` may carry a Deny, because skipping a Deny would allow more than AWS does.
-    fn apply_to_holder(
+    fn find_and_report_holder(
         &mut self,
         item: &Evaluated<'_>,
         kind: &'static str,
@@ -283,7 +288,7 @@ impl Translation<'_> {
         for user in item.properties.items_of("Users")? {
             // Assume that the group has a Deny, because its policies may not all be attached yet.
             let may_deny = true;
-            if let Some(permissions) = self.apply_to_holder(item, USER, user, may_deny)? {
+            if let Some(permissions) = self.find_and_report_holder(item, USER, user, may_deny)? {
                 permissions.groups.push(group.clone());
             }
         }
@@ -301,7 +306,7 @@ impl Translation<'_> {
         for (kind, one, several) in HOLDERS {
             for name in properties.items_of(several)?.iter().chain(properties.get(one)?) {
                 has_holder = true;
-                let Some(permissions) = self.apply_to_holder(item, kind, name, may_deny)? else {
+                let Some(permissions) = self.find_and_report_holder(item, kind, name, may_deny)? else {
                     continue;
                 };
                 if item.resource.kind == MANAGED_POLICY {
@@ -329,10 +334,9 @@ impl Translation<'_> {
             let of_group = &self.holders[group];
             all.iam.attached.extend(of_group.iam.attached.iter().cloned());
             for (name, document) in &of_group.inline {
-                // Count each copy toward the size limit. Cut its name, because IAM limits the length of a policy's
-                // name.
+                // Count each copy toward the size limit.
                 item.scope.charge(&item.properties.at, document.policy.text().len())?;
-                all.inline.insert(format!("{}@{name:.63}", group.name), document.clone());
+                all.inline.insert(format!("{}@{name:.GROUP_POLICY_NAME_CHARS$}", group.name), document.clone());
             }
         }
         Ok(all)

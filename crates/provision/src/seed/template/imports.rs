@@ -25,6 +25,7 @@ impl<'a> Scope<'a> {
             return Ok(name.strip_prefix("ssm:").and_then(|path| self.stored_parameter(path, name)));
         };
 
+        // Without a dot, the output's name is empty, which is reported below as an output that the stack lacks.
         let (stack, output) = output.split_once('.').unwrap_or((output, ""));
         let is_named = |scope: &Scope<'_>| {
             let target = &scope.stack.target;
@@ -46,7 +47,7 @@ impl<'a> Scope<'a> {
         if was_searching {
             return None;
         }
-        let found = Vec::from_iter(self.evaluator.resources().filter(|(scope, resource)| {
+        let candidates = Vec::from_iter(self.evaluator.resources().filter(|(scope, resource)| {
             resource.kind == "AWS::SSM::Parameter"
                 && scope.stack.target.place() == self.stack.target.place()
                 && scope.text_property(resource, "Name").is_ok_and(|name| name.as_deref() == Some(path))
@@ -54,7 +55,7 @@ impl<'a> Scope<'a> {
         }));
         self.evaluator.is_searching_parameter_store.set(false);
 
-        let [(scope, resource)] = found[..] else {
+        let [(scope, resource)] = candidates[..] else {
             return None;
         };
         let text = scope.text_property(resource, "Value").ok().flatten()?;

@@ -99,7 +99,8 @@ struct InstalledIdentity {
     differences: Differences,
 }
 
-/// Waits until every Region has the latest feature level, for at most [`FEATURE_LEVEL_WAIT`].
+/// Waits until every Region has the latest feature level, for at most [`FEATURE_LEVEL_WAIT`]. After that, the
+/// installation proceeds with the levels that the Regions have.
 async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
     let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
     let is_behind = |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
@@ -119,11 +120,11 @@ async fn earlier_resources(regions: &Regions<'_>, catalog: &Catalog, wanted: &St
 
     // Search the cluster for the templates' resources. Use them in place of a missing record, or of an entry without a
     // `root`.
-    let (found, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
-    for resource in found.iter() {
+    let (in_cluster, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
+    for resource in in_cluster.iter() {
         let is_needed = match earlier.get(&resource.arn) {
             // Today's templates may reveal a stack that an earlier start could not determine.
-            Some(known) => known.root.is_none(),
+            Some(entry) => entry.root.is_none(),
             None => has_no_record,
         };
         if is_needed {
@@ -183,10 +184,11 @@ impl<'a> Installation<'a> {
         regions.record(&recorded).await?;
 
         // Note what is absent now, so that `finish` can report what this start has added.
+        let had_stacks = !earlier.is_empty();
         let absent_at_begin = wanted
             .iter()
             .map(|resource| resource.arn.clone())
-            .filter(|arn| !earlier.is_empty() && regions.find(arn).is_none())
+            .filter(|arn| had_stacks && regions.find(arn).is_none())
             .collect();
         Ok(Self {
             contents,
@@ -299,13 +301,13 @@ impl<'a> Installation<'a> {
     /// Creates, compares or updates one identity, in a transaction of its own.
     async fn install_identity(&self, identity: &Identity, ids: &ChangedIds) -> Result<InstalledIdentity, String> {
         let entry = ownership::identity_entry(&self.recorded, identity);
-        let parts = entry.map(Provenance::of).unwrap_or_default().parts;
+        let template_parts = entry.map(Provenance::of).unwrap_or_default().parts;
         // The transaction applies whatever `run` leaves in its `put` and `delete` fields.
         let run = |transaction: &mut IamTransaction<'_>| {
             let wanted = identity_update::prepare(transaction.state, identity, ids, transaction.now());
             match transaction.get(identity.name()) {
                 None => self.create_identity(transaction, wanted),
-                Some(existing) => self.update_identity(transaction, existing, &wanted, &parts),
+                Some(existing) => self.update_identity(transaction, existing, &wanted, &template_parts),
             }
         };
         self.regions.transact(identity, run).await
@@ -324,21 +326,22 @@ impl<'a> Installation<'a> {
             }
         }
 
+        // Each change noted above is an obstacle that only an update may pass.
         let is_created = self.update || differences.changes.is_empty();
         transaction.put = is_created.then_some(wanted);
         InstalledIdentity { is_created, differences }
     }
 
-    /// Compares an identity with its template. An update also changes it, if a template has created it. `parts` names
-    /// the tags and policies that templates have set. An update removes no others.
+    /// Compares an identity with its template. An update also changes it, if a template has created it.
+    /// `template_parts` names the tags and policies that templates have set. An update removes no others.
     fn update_identity(
         &self,
         transaction: &mut IamTransaction<'_>,
         existing: &Identity,
         wanted: &Identity,
-        parts: &BTreeSet<String>,
+        template_parts: &BTreeSet<String>,
     ) -> InstalledIdentity {
-        let (updated, mut differences) = identity_update::update(transaction.state, existing, wanted, parts);
+        let (updated, mut differences) = identity_update::update(transaction.state, existing, wanted, template_parts);
         let differs = !differences.changes.is_empty();
 
         if differs && !is_from_template(existing) {
@@ -375,14 +378,15 @@ impl<'a> Installation<'a> {
             return Ok(Vec::new());
         };
 
-        // Describe the key as the template wants it. `parts` names the tags that an update may remove.
+        // Describe the key as the template wants it. `template_parts` names the tags that an update may remove.
         let seed = self
             .seeds
             .iter()
             .find(|seed| seed.key == *key && seed.regions().any(|own| own == region))
             .expect("every key of a template has a seed");
-        let parts = &self.recorded.get(&arn).map(Provenance::of).unwrap_or_default().parts;
-        let wanted = WantedKey { seed, policy: ids.apply(&settings.policy), is_enabled: settings.is_enabled, parts };
+        let template_parts = &self.recorded.get(&arn).map(Provenance::of).unwrap_or_default().parts;
+        let wanted =
+            WantedKey { seed, policy: ids.apply(&settings.policy), is_enabled: settings.is_enabled, template_parts };
 
         // An unfinished key gets its settings even without an update, and they do not count as differences.
         let mut compared = Vec::new();
@@ -420,7 +424,10 @@ impl<'a> Installation<'a> {
             let exists = self.regions.find(&resource.arn).is_some();
             let is_key = resource.key_id().is_some();
             let label = label(resource);
-            if exists && self.absent_at_begin.contains(&resource.arn) && !self.notice.changes.contains_key(&label) {
+            let is_new = exists && self.absent_at_begin.contains(&resource.arn);
+            // An identity that an update has created again is already listed, with its deletion as a change.
+            let is_in_notice = self.notice.changes.contains_key(&label);
+            if is_new && !is_in_notice {
                 self.notice.created.push(label);
             } else if !exists && is_key {
                 // Only a replica can still be missing.

@@ -40,16 +40,16 @@ impl Scope<'_> {
 
         // If all items are known, so is the result. It is *derived* if an item is, which means that Keyrum computed the
         // item for a resource that it does not create, such as a queue's ARN.
-        let name = items.first_missing_or_derived();
+        let first_missing_or_derived = items.first_missing_or_derived();
         let Err(mut problem) = items.require_known() else {
-            return Ok(Node { derived_from: name.map(Into::into), ..items.at.text(joined) });
+            return Ok(Node { derived_from: first_missing_or_derived.map(Into::into), ..items.at.text(joined) });
         };
 
         // The result is unknown. Once it is known, the dynamic references in it will need values too.
         let later_needs = self.needs_of_dynamic_references(&joined, &items.at);
         // `problem` describes only the first unknown item. Make it describe the whole text.
         if let Some(missing) = &mut problem.missing {
-            missing.name = name.unwrap_or_default().to_owned();
+            missing.name = first_missing_or_derived.unwrap_or_default().to_owned();
             missing.prefix = known_prefix.unwrap_or_default();
             missing.pattern = joined;
         }
@@ -113,7 +113,8 @@ impl Scope<'_> {
             rest = after;
         }
 
-        if parts.is_empty() {
+        let has_no_reference = parts.is_empty();
+        if has_no_reference {
             return Ok(node);
         }
         parts.push(at.text(rest));

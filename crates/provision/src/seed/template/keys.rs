@@ -89,7 +89,7 @@ impl Keys {
     /// Adds the seed of an `AWS::KMS::Key`.
     fn add_key(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let properties = &item.properties;
-        let (key, settings) = self.add_key_or_replica(item, report)?;
+        let (key, settings) = self.add_final_settings(item, report)?;
         let mut seed = symmetric_seed(item.scope.stack.target.region.clone(), key);
         seed.settings = settings;
 
@@ -117,7 +117,7 @@ impl Keys {
     fn add_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let region = &item.scope.stack.target.region;
         // A replica takes its key ID from `PrimaryKeyArn`, so `key` also identifies the primary's seed.
-        let (key, settings) = self.add_key_or_replica(item, report)?;
+        let (key, settings) = self.add_final_settings(item, report)?;
 
         let arn = item.properties.require("PrimaryKeyArn")?;
         let expected = || arn.expected("the ARN of a key in another Region of this stack's account");
@@ -153,8 +153,9 @@ impl Keys {
         Ok(())
     }
 
-    /// Adds the final settings of a key or replica key, and returns the key with the settings for its seed.
-    fn add_key_or_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
+    /// Adds the final settings of a key or replica key, and reports it as loaded. Returns the key, with the other
+    /// settings, which go into its seed.
+    fn add_final_settings(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
         let properties = &item.properties;
         let target = &item.scope.stack.target;
         let key = KeyRef { account: target.account, id: item.scope.key_id(item.resource)? };

@@ -21,7 +21,7 @@ use super::report::Report;
 use super::resource::Evaluated;
 use super::stacks::{MANAGED_POLICY, Resource};
 
-/// The properties that may stay unknown.
+/// The properties that may stay unknown, because the translation does without their values.
 const OPTIONAL: &str = "BypassPolicyLockoutSafetyCheck Description LoginProfile PendingWindowInDays";
 
 /// Extends the error about one missing value to all of them. Any other error is returned unchanged.
@@ -59,9 +59,15 @@ pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Prob
 /// Returns the values that a resource lacks. `defined_policies` has the ARNs of the templates' managed policies.
 fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, defined_policies: &BTreeSet<String>) -> Needs {
     let mut needs = Needs::default();
-    let evaluated = super::evaluate_resource(scope, resource, &mut Report::default());
-    let Ok(Some(Evaluated { properties, .. })) = evaluated.inspect_err(|problem| needs.add(problem)) else {
-        return needs;
+    // Only the needs matter here, so the report is discarded.
+    let properties = match super::evaluate_resource(scope, resource, &mut Report::default()) {
+        Ok(Some(Evaluated { properties, .. })) => properties,
+        // This is a role that SAM turns out not to generate.
+        Ok(None) => return needs,
+        Err(problem) => {
+            needs.add(&problem);
+            return needs;
+        }
     };
 
     for (name, value) in properties.map().into_iter().flatten() {
@@ -111,6 +117,7 @@ pub(super) fn unused_override<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a st
     // There is nothing to search for if the translation has used every value.
     evaluator.overrides.unused()?;
 
+    // A stack's `template` lacks the `Resources` section, so search the resources separately.
     for scope in evaluator.scopes() {
         look_up_all(scope, &scope.stack.template);
     }

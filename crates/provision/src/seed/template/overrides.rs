@@ -26,7 +26,10 @@ impl<'a> Overrides<'a> {
             self.used.borrow_mut().insert(name.clone());
             Some(value.as_str())
         };
-        find(&format!("{stack}:{name}")).or(find(name))
+        // Look up both, so that a `NAME` which this stack replaces is not reported as unused.
+        let for_stack = find(&format!("{stack}:{name}"));
+        let for_all_stacks = find(name);
+        for_stack.or(for_all_stacks)
     }
 
     /// Returns a name that no template has used, which is probably misspelled.

@@ -52,6 +52,7 @@ impl Scope<'_> {
 
     /// Returns the value of a parameter that does not have a Parameter Store type.
     fn ordinary_value(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
+        // A supplied value precedes the default, and is taken by the last arm.
         match (self.passed_by_parent(name)?, definition.get("Default")?) {
             (Some(passed), _) => Ok(passed),
             (None, Some(default)) if self.supplied(name).is_none() => Ok(at.text(default.text()?)),

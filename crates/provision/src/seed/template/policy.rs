@@ -103,6 +103,7 @@ pub(super) fn may_deny(text: &str) -> bool {
     let policy: Json = serde_json::from_str(text).unwrap_or_default();
     json_items(&policy["Statement"]).iter().any(|statement| {
         let is_deny = statement["Effect"] != "Allow";
+        // With `NotAction`, the absent `Action` reads as one null item, which is not another service's action.
         is_deny && !json_items(&statement["Action"]).iter().all(is_other_action)
     })
 }
@@ -155,7 +156,8 @@ fn insert_placeholders(statement: &mut Node, placeholders: &mut BTreeSet<String>
     }
 }
 
-/// Returns whether a statement has only actions that Keyrum never decides.
+/// Returns whether a statement has only actions of other services, which Keyrum never decides. `iam:PassRole` counts as
+/// one of them, although Keyrum's AddRoleToInstanceProfile checks it.
 fn never_applies(statement: &Node) -> bool {
     let is_other_action = |action: &Node| {
         let action = action.text().unwrap_or_default();

@@ -74,6 +74,7 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
                 note_unknown_principals(statement, at, &accounts, identities, report);
             }
 
+            // A bypass flag that is unknown or invalid may be true, so it suppresses the warning too.
             let bypass = item.properties.flag("BypassPolicyLockoutSafetyCheck");
             let has_lockout_check = kind == PolicyKind::Key && matches!(bypass, Ok(None | Some(false)));
             if has_lockout_check && locks_out_deployer(item, statements, report) == Some(true) {
@@ -137,14 +138,17 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
             _ => PrincipalKind::AssumedRole,
         };
         let role_arn = (kind == PrincipalKind::AssumedRole).then_some(arn.as_str());
+        // The deployer is judged by its ARN alone, so it has no unique ID.
         let request = AuthorizationRequest {
             requester: Requester { kind, account, arn, role_arn, unique_id: "" },
             service: "kms",
             action: "PutKeyPolicy",
             resource: &key_arn,
             context: &EmptyContext,
+            // Evaluate by the current rules, and not by those kept for replaying old logs.
             revised_rules: true,
         };
+        // The deployer's own policies are unknown too, so assume that they allow everything, as for the root user.
         locks_out(&policy, &request, &IdentitySide::of_root())
     };
 

@@ -22,7 +22,7 @@ use super::node::{Node, Position, Problem, Result, Value};
 use super::stacks::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, Resource, SamOwner, USER};
 
 /// Stands for the attribute in a plain `Ref`, which names none.
-const REF: &str = "";
+pub(super) const REF: &str = "";
 
 /// The name and ARN of a role, user, group or managed policy.
 pub(super) struct IamName {
@@ -202,21 +202,21 @@ impl<'a> Scope<'a> {
         }
 
         // Derive the value from the resource's properties, or report it as missing.
-        let missing = self.missing_attribute(resource, attribute, name, at);
+        let attribute_problem = self.missing_attribute(resource, attribute, name, at);
         match derive(&self.stack.target, resource, attribute, |name| self.text_property(resource, name)) {
             Ok(Some(text)) => Ok(Node { derived_from: Some(name.into()), ..at.text(text) }),
             // A property is itself missing, as with `QueueName: !Ref Name`. Ask the user for `Name`, as a deployment
             // would, but let the error describe the unknown value as this attribute, `Queue.Arn`.
             Err(mut cause) if cause.missing.is_some() => {
-                if let (Some(cause), Some(own)) = (&mut cause.missing, missing.missing) {
-                    cause.name = own.name;
-                    cause.prefix = own.prefix;
-                    cause.pattern = own.pattern;
+                if let (Some(missing), Some(of_attribute)) = (&mut cause.missing, attribute_problem.missing) {
+                    missing.name = of_attribute.name;
+                    missing.prefix = of_attribute.prefix;
+                    missing.pattern = of_attribute.pattern;
                 }
                 Err(cause)
             }
             // No derivation is known, or a property uses a function that Keyrum lacks. Ask for the attribute itself.
-            Ok(None) | Err(_) => Err(missing),
+            Ok(None) | Err(_) => Err(attribute_problem),
         }
     }
 
@@ -225,6 +225,7 @@ impl<'a> Scope<'a> {
     fn missing_attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Problem {
         // A resource's own ARN names its service, even if the rest is unknown. A custom resource can return any ARN.
         let prefix = match resource.kind.split("::").collect::<Vec<_>>()[..] {
+            // This covers `AWS::CloudFormation::CustomResource`. An empty prefix means that nothing is known.
             ["AWS", "CloudFormation", _] => String::new(),
             ["AWS", service, kind] if attribute == "Arn" || attribute == format!("{kind}Arn") => {
                 format!("arn:{}:{}:", self.stack.target.region.partition(), service.to_lowercase())

@@ -37,11 +37,12 @@ fn offset(text: &str, error: &ScanError) -> Option<usize> {
 /// Indents the continuation lines of a quoted text, which does not change its value. `before` is the start of `text`,
 /// up to an error inside the quotes.
 fn indent_quoted(text: &str, before: &str, bytes_max: usize) -> Option<String> {
-    // Find the opening quote, which the parser reports if the document ends inside a quoted text.
+    // Find the opening quote, which the parser reports if the document ends inside a quoted text. Drop a
+    // trailing backslash, so that the shortened document does not end inside an escape.
     let before = before.trim_end().trim_end_matches('\\');
     let unclosed = Parser::new_from_str(before).find_map(Result::err)?;
     let start = offset(text, &unclosed)?;
-    let end = start + quoted_length(&text[start..])?;
+    let end = start + closing_quote_offset(&text[start..])?;
 
     let quoted = &text[start..end];
     let spaces = unclosed.marker().col() + 1;
@@ -51,11 +52,12 @@ fn indent_quoted(text: &str, before: &str, bytes_max: usize) -> Option<String> {
 
     let indented = quoted.replace('\n', &format!("\n{}", " ".repeat(spaces)));
     let repaired = [&text[..start], &indented, &text[end..]].concat();
+    // A quoted text on one line has nothing to indent, and parsing it again would give the same error.
     (repaired != text).then_some(repaired)
 }
 
 /// Returns the offset of the quote that closes the one with which `text` starts.
-fn quoted_length(text: &str) -> Option<usize> {
+fn closing_quote_offset(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let quote = *bytes.first().filter(|quote| b"'\"".contains(quote))?;
 

@@ -50,7 +50,8 @@ impl Report {
     pub(super) fn define(&mut self, resource: &Resource, arn: &str) {
         self.note_loaded(resource, arn);
 
-        // A `DeletionPolicy` that is a function counts as Retain, because keeping a resource by mistake is harmless.
+        // Every `DeletionPolicy` but `Delete` counts as Retain, even a function, because keeping a resource by mistake
+        // is harmless.
         let policy = resource.node.find(&["DeletionPolicy"]);
         let loaded = LoadedResource {
             is_retained: policy.is_some_and(|policy| !matches!(policy.text(), Ok("Delete"))),

@@ -48,8 +48,9 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
         report.warn(at, format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits"));
     }
 
-    let parts = Vec::from_iter(kind.split("::"));
-    let is_valid_type = parts[0] == "Custom" || (parts.len() >= 3 && parts.into_iter().all(is_word));
+    // A type is `Custom::NAME`, or has at least three words, as in `AWS::KMS::Key`.
+    let segments = Vec::from_iter(kind.split("::"));
+    let is_valid_type = segments[0] == "Custom" || (segments.len() >= 3 && segments.into_iter().all(is_word));
     if !is_valid_type {
         let text = format!(
             "{id} is not loaded, and CloudFormation would reject its type {kind:?}; write a type such as AWS::KMS::Key"
@@ -85,7 +86,7 @@ impl<'a> Evaluated<'a> {
         Ok(Self { scope, resource, properties })
     }
 
-    /// Returns the description. It is empty if it is unknown, because no policy can test it.
+    /// Returns the description, if there is one. An unknown one becomes empty, because no policy can test it.
     pub(super) fn description(&self) -> Option<String> {
         Some(self.properties.find(&["Description"])?.text().unwrap_or_default().to_owned())
     }

@@ -114,16 +114,18 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
     let entries = scope.property(resource, "Policies")?;
     for entry in entries.iter().flat_map(Node::one_or_many) {
         match &entry.value {
+            // The kind of an unknown entry is unknown too. It is kept, so that reading the ARNs reports it as missing.
             Value::Unknown(_) => attached.push(entry.clone()),
             Value::Text(arn) if arn.starts_with("arn:") => attached.push(entry.clone()),
             Value::Text(name) => {
-                let known = aws_policies().iter().find(|known| known.name == name);
-                let path = known.map_or("/", |known| known.path);
+                // The path of a policy that Keyrum does not have is a guess. Such a policy allows nothing anyway.
+                let aws_policy = aws_policies().iter().find(|policy| policy.name == name);
+                let path = aws_policy.map_or("/", |policy| policy.path);
                 let partition = scope.stack.target.region.partition();
                 attached.push(entry.at.text(format!("arn:{partition}:iam::aws:policy{path}{name}")));
             }
             _ if entry.get("Statement")?.is_some() => documents.push(entry.clone()),
-            _ => documents.extend(expand_template(scope, entry.map()?)?),
+            _ => documents.extend(expand_policy_templates(scope, entry.map()?)?),
         }
     }
 
@@ -135,7 +137,8 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
         }
     }
 
-    // Name the inline policies by position, as in `WorkerRolePolicy0`.
+    // Name the inline policies by position, as in `WorkerRolePolicy0`. Cut the logical ID to 100 characters, so that
+    // the name fits IAM's 128.
     let inline = documents.into_iter().enumerate().map(|(index, document)| {
         let at = document.at.clone();
         let name = at.text(format!("{:.100}Policy{index}", resource.id));
@@ -145,7 +148,7 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
 }
 
 /// Expands the policy templates in one entry of `Policies`.
-fn expand_template(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
+fn expand_policy_templates(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
     let mut documents = Vec::new();
     for (name, parameters) in entry {
         let actions = match name.as_str() {

@@ -169,7 +169,7 @@ impl StackFiles {
         &self.guesses
     }
 
-    /// Stores the record in the data directory, once per start. The guessed names are known names from then on.
+    /// Stores the record in the data directory, once per start. The names are no longer guesses from then on.
     pub(in crate::seed) fn write(&self) -> Result<(), String> {
         if !self.is_written.load(Ordering::Relaxed) {
             self.write_file().map_err(|cause| {
@@ -212,7 +212,7 @@ impl StackFiles {
 
         // Note which names are guesses. This reads the entries of earlier starts, which the next step replaces.
         for (claim, target) in claims.iter().zip(&targets) {
-            if self.known_name(claim).is_none() {
+            if self.given_name(claim).is_none() {
                 let earlier_file = self.earlier_file(claim, target, &targets);
                 self.guesses.push(Guess { file: claim.file.to_owned(), target: target.clone(), earlier_file });
             }
@@ -227,7 +227,7 @@ impl StackFiles {
 
     /// Returns the stack name for one of the `claims`.
     fn choose_name(&self, claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
-        self.known_name(claim)
+        self.given_name(claim)
             .or_else(|| self.moved_name(claim, claims))
             .unwrap_or_else(|| distinct_name(claim, claims))
     }
@@ -263,7 +263,7 @@ impl StackFiles {
     }
 
     /// Returns the name that the user or an earlier start has given to this very file.
-    fn known_name(&self, claim: &Claim<'_>) -> Option<String> {
+    fn given_name(&self, claim: &Claim<'_>) -> Option<String> {
         if claim.is_named {
             return Some(claim.target.name.clone());
         }
@@ -367,5 +367,6 @@ fn distinct_name(claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
     }
 
     let is_distinct = |name: &String| !rival_projects.iter().any(|rival| is_qualified(name, default, rival));
+    // If no name is distinct, keep the default. Should two files end up with one name, `stacks` rejects them.
     qualified_names(default, &own_project).find(is_distinct).unwrap_or_else(|| default.clone())
 }

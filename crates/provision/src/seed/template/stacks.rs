@@ -355,8 +355,8 @@ impl NestedTemplate {
 
         // CDK names the local file in the metadata, so that comes first. Otherwise a stack names its template in
         // `TemplateURL`, and a SAM application in `Location`. The path is relative to the parent's template.
-        let places = [["Metadata", "aws:asset:path"], ["Properties", "TemplateURL"], ["Properties", "Location"]];
-        let path = places.iter().find_map(|place| resource.node.find(place))?;
+        let field_paths = [["Metadata", "aws:asset:path"], ["Properties", "TemplateURL"], ["Properties", "Location"]];
+        let path = field_paths.iter().find_map(|field_path| resource.node.find(field_path))?;
         let file = match &path.value {
             Value::Text(text) if !text.contains("://") => path.at.file.with_file_name(text),
             _ => return None,

@@ -49,6 +49,7 @@ pub(super) fn protect(
             if update {
                 return reject("belongs to", &companion(root));
             }
+            // The absent stack stays the owner, so the entry keeps that stack's provenance too.
             recorded.insert(StackResource { root: old.root.clone(), parts: old.parts.clone(), ..new.clone() });
         }
 

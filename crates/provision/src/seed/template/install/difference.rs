@@ -22,8 +22,8 @@ pub(super) struct Differences {
 }
 
 impl Differences {
-    /// Sets a property to the template's value, and notes a change if it had another.
-    pub(super) fn set<T: PartialEq + Clone>(&mut self, property: &str, current: &mut T, wanted: &T) {
+    /// If a property's `current` value is not the template's, notes a change, and overwrites `current` with `wanted`.
+    pub(super) fn note_and_overwrite<T: PartialEq + Clone>(&mut self, property: &str, current: &mut T, wanted: &T) {
         if current != wanted {
             self.differs(property);
             current.clone_from(wanted);
@@ -36,7 +36,7 @@ impl Differences {
     }
 
     /// Returns the template's tags or policies, together with the current ones that no template has set, and notes each
-    /// difference. `parts` names those that a template has set, now or earlier, as in `tag team`.
+    /// difference. `template_parts` names those that a template has set, now or earlier, as in `tag team`.
     ///
     /// For example, a template once set the tag `old` and now sets `team`, and a user has added `owner`. The result has
     /// `team` and `owner`.
@@ -45,7 +45,7 @@ impl Differences {
         kind: PartKind,
         current: &BTreeMap<String, V>,
         wanted: &BTreeMap<String, V>,
-        parts: &BTreeSet<String>,
+        template_parts: &BTreeSet<String>,
     ) -> BTreeMap<String, V> {
         let mut merged = wanted.clone();
         for name in BTreeSet::from_iter(current.keys().chain(wanted.keys())) {
@@ -54,7 +54,7 @@ impl Differences {
                 (current, wanted) if current == wanted => {}
                 (Some(_), Some(_)) => self.differs(&part),
                 (None, _) => self.changes.push(format!("the {part} is only in the template")),
-                (Some(_), None) if parts.contains(&part) => {
+                (Some(_), None) if template_parts.contains(&part) => {
                     self.changes.push(format!("the {part} is no longer in the template"))
                 }
                 (Some(value), None) => {

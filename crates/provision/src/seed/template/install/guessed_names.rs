@@ -33,6 +33,7 @@ fn has_keys_as(root_name: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) 
         let mut target = stack.target();
         target.name = stack.name.replacen(current_root_name, root_name, 1);
 
+        // Try every logical ID as both kinds of key. The hash of a resource that is not a key matches nothing.
         stack
             .resources
             .keys()
@@ -75,11 +76,12 @@ struct Mismatch<'a> {
 /// Returns a mismatch if `earlier` and `stacks` each have an alias or identity that the other lacks, and share no name.
 /// A generated name does not count as shared, because two services may use one logical ID.
 fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) -> Option<Mismatch<'a>> {
-    let mut unmatched = named_resources(stacks);
+    let mut only_in_template = named_resources(stacks);
     let mut only_earlier = None;
     for resource in earlier.iter().filter(|resource| resource.key_id().is_none()) {
-        match unmatched.remove(&CanonicalName::of_arn(&resource.arn)) {
+        match only_in_template.remove(&CanonicalName::of_arn(&resource.arn)) {
             Some(shared) if shared.has_generated_name => {}
+            // A name that both chose shows that they are the same service.
             Some(_) => return None,
             // The earlier file itself no longer had a leftover.
             None if resource.is_leftover => {}
@@ -88,7 +90,7 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
     }
 
     // Version 1.4 generated no roles for state machines, so a stack that it created may lack one that its file has.
-    let only_new = unmatched.into_values().find(|named| !named.resource.is_state_machine_role)?;
+    let only_new = only_in_template.into_values().find(|named| !named.resource.is_state_machine_role)?;
     Some(Mismatch { old: only_earlier?, new: &only_new.resource.arn })
 }
 

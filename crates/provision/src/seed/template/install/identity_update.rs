@@ -14,6 +14,11 @@ use keyrum_types::UnixMillis;
 use super::difference::Differences;
 use super::provenance::PartKind;
 
+/// The length of a template identity's unique ID: a prefix such as `AROA`, and 17 hexadecimal digits of a hash.
+const UNIQUE_ID_CHARS: usize = 21;
+/// How many digits at the end of a unique ID [`successor_id`] replaces.
+const REVISION_DIGITS: usize = 9;
+
 /// The identities whose unique ID is not the one that the templates assume, as after a deletion and a new creation.
 ///
 /// Templates are evaluated without the cluster, so `!GetAtt Role.RoleId` yields an *assumed* ID, computed from the
@@ -44,10 +49,11 @@ impl ChangedIds {
 
 /// Returns a template's identity as it would be created now.
 pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now: UnixMillis) -> Identity {
-    let deletion = state.deletion_revision(&identity.name());
+    let deletion_revision = state.deletion_revision(&identity.name());
     let mut identity = identity.clone();
 
-    // A stored trust policy names its principals by their unique IDs.
+    // *Bind* the trust policy: replace the ARN of each user or role that exists now by its unique ID. Any other ARN
+    // stays, such as that of a role which is created later.
     if let Identity::Role(role) = &mut identity {
         role.trust = StoredPolicy::new(state.bind_policy(&ids.apply(role.trust.text())));
     }
@@ -61,6 +67,7 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
             versions.values_mut().for_each(|version| version.created = now);
             (id, created, versions.values_mut().map(|version| &mut version.document).collect())
         }
+        // Templates define no other kind of identity.
         _ => return identity,
     };
     *created = now;
@@ -68,75 +75,104 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
         *document = StoredPolicy::new(ids.apply(document.text()));
     }
 
-    // The sessions and grants of a deleted identity must not work for its successor. The ID's last 9 digits therefore
-    // become the deletion's *revision*, its number among the changes to identities.
-    if let Some(revision) = deletion {
-        *id = format!("{id:.12}{revision:09X}");
+    if let Some(revision) = deletion_revision {
+        *id = successor_id(id, revision);
     }
     identity
 }
 
-/// Returns `existing` with the properties of `wanted`, and the differences. `parts` are those that a template has set.
+/// Returns the unique ID for an identity that is created again after a deletion.
+///
+/// The sessions and grants of the deleted identity must not work for its successor. The end of the assumed ID therefore
+/// becomes the deletion's *revision*, its number among the changes to identities. The digits must stay hexadecimal,
+/// because `canonical_name::is_from_template` recognizes a template's identity by that.
+fn successor_id(assumed_id: &str, deletion_revision: u64) -> String {
+    let kept_chars = UNIQUE_ID_CHARS - REVISION_DIGITS;
+    format!("{assumed_id:.kept_chars$}{deletion_revision:0REVISION_DIGITS$X}")
+}
+
+/// Returns `existing` with the properties of `wanted`, which comes from [`prepare`], and the differences between them.
+/// `template_parts` names the parts that a template has set on this identity, now or earlier.
 pub(super) fn update(
     state: &State,
     existing: &Identity,
     wanted: &Identity,
-    parts: &BTreeSet<String>,
+    template_parts: &BTreeSet<String>,
 ) -> (Identity, Differences) {
     let mut updated = existing.clone();
-    let mut found = Differences::default();
+    let mut differences = Differences::default();
     // A permissions boundary is either a document (`boundary`) or a managed policy (`boundary_arn`). A template can
     // only set the latter, so `boundary` is cleared here, and `update_settings` compares the ARN.
     match (&mut updated, wanted) {
         (Identity::Role(role), Identity::Role(wanted)) => {
-            found.set("name", &mut role.name, &wanted.name);
-            found.set("path", &mut role.path, &wanted.path);
-            found.set("maximum session duration", &mut role.session_seconds_max, &wanted.session_seconds_max);
-            if state.bind_policy(role.trust.text()) != wanted.trust.text() {
-                found.set("trust policy", &mut role.trust, &wanted.trust);
-            }
-            role.tags = found.merge(PartKind::Tag, &role.tags, &wanted.tags, parts);
-            role.policies = found.merge(PartKind::InlinePolicy, &role.policies, &wanted.policies, parts);
-            found.set("permissions boundary", &mut role.boundary, &None);
-            update_settings(&mut found, &mut role.iam, &wanted.iam, parts);
+            differences.note_and_overwrite("name", &mut role.name, &wanted.name);
+            differences.note_and_overwrite("path", &mut role.path, &wanted.path);
+            differences.note_and_overwrite(
+                "maximum session duration",
+                &mut role.session_seconds_max,
+                &wanted.session_seconds_max,
+            );
+            update_trust_policy(&mut differences, state, &mut role.trust, &wanted.trust);
+            role.tags = differences.merge(PartKind::Tag, &role.tags, &wanted.tags, template_parts);
+            role.policies = differences.merge(PartKind::InlinePolicy, &role.policies, &wanted.policies, template_parts);
+            differences.note_and_overwrite("permissions boundary", &mut role.boundary, &None);
+            update_settings(&mut differences, &mut role.iam, &wanted.iam, template_parts);
         }
         (Identity::User(user), Identity::User(wanted)) => {
-            found.set("name", &mut user.name, &wanted.name);
-            found.set("path", &mut user.path, &wanted.path);
-            user.tags = found.merge(PartKind::Tag, &user.tags, &wanted.tags, parts);
-            user.policies = found.merge(PartKind::InlinePolicy, &user.policies, &wanted.policies, parts);
-            found.set("permissions boundary", &mut user.boundary, &None);
-            update_settings(&mut found, &mut user.iam, &wanted.iam, parts);
+            differences.note_and_overwrite("name", &mut user.name, &wanted.name);
+            differences.note_and_overwrite("path", &mut user.path, &wanted.path);
+            user.tags = differences.merge(PartKind::Tag, &user.tags, &wanted.tags, template_parts);
+            user.policies = differences.merge(PartKind::InlinePolicy, &user.policies, &wanted.policies, template_parts);
+            differences.note_and_overwrite("permissions boundary", &mut user.boundary, &None);
+            update_settings(&mut differences, &mut user.iam, &wanted.iam, template_parts);
             for group in state.groups_of(&user.iam) {
-                found.remarks.push(format!("the user was added to the group {} outside the template", group.name));
+                let remark = format!("the user was added to the group {} outside the template", group.name);
+                differences.remarks.push(remark);
             }
         }
-        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(&mut found, policy, wanted),
+        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(&mut differences, policy, wanted),
+        // The caller found `existing` by the name of `wanted`, which includes the kind, so no other pair occurs.
         _ => {}
     }
-    (updated, found)
+    (updated, differences)
+}
+
+/// Replaces a role's `stored` trust policy, unless it differs from `wanted` only in which principals are bound.
+fn update_trust_policy(differences: &mut Differences, state: &State, stored: &mut StoredPolicy, wanted: &StoredPolicy) {
+    // `stored` still has the ARN of any principal that did not exist when it was written. If that principal exists now,
+    // `wanted` has its unique ID instead. Bind `stored` again, so that this does not count as an edit of the template.
+    let is_equivalent = state.bind_policy(stored.text()) == wanted.text();
+    if !is_equivalent {
+        differences.note_and_overwrite("trust policy", stored, wanted);
+    }
 }
 
 /// Updates the settings that roles and users have in common.
-fn update_settings(found: &mut Differences, iam: &mut IamSettings, wanted: &IamSettings, parts: &BTreeSet<String>) {
-    found.set("description", &mut iam.description, &wanted.description);
-    found.set("permissions boundary", &mut iam.boundary_arn, &wanted.boundary_arn);
+fn update_settings(
+    differences: &mut Differences,
+    iam: &mut IamSettings,
+    wanted: &IamSettings,
+    template_parts: &BTreeSet<String>,
+) {
+    differences.note_and_overwrite("description", &mut iam.description, &wanted.description);
+    differences.note_and_overwrite("permissions boundary", &mut iam.boundary_arn, &wanted.boundary_arn);
 
     // `merge` compares mappings, so each ARN gets an empty value.
     let attached = |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
-    iam.attached =
-        found.merge(PartKind::AttachedPolicy, &attached(iam), &attached(wanted), parts).into_keys().collect();
+    let merged = differences.merge(PartKind::AttachedPolicy, &attached(iam), &attached(wanted), template_parts);
+    iam.attached = merged.into_keys().collect();
 }
 
-/// As in CloudFormation, a new document becomes the default version, and displaces the oldest if there are too many.
-fn update_policy(found: &mut Differences, policy: &mut ManagedPolicy, wanted: &ManagedPolicy) {
-    found.set("name", &mut policy.name, &wanted.name);
-    found.set("path", &mut policy.path, &wanted.path);
-    found.set("description", &mut policy.description, &wanted.description);
+/// Updates a managed policy. As in CloudFormation, a new document becomes the default version, and displaces the oldest
+/// if there are too many.
+fn update_policy(differences: &mut Differences, policy: &mut ManagedPolicy, wanted: &ManagedPolicy) {
+    differences.note_and_overwrite("name", &mut policy.name, &wanted.name);
+    differences.note_and_overwrite("path", &mut policy.path, &wanted.path);
+    differences.note_and_overwrite("description", &mut policy.description, &wanted.description);
 
     let version = &wanted.versions[&wanted.default_version];
     if policy.versions.get(&policy.default_version).is_none_or(|current| current.document != version.document) {
-        found.differs("policy document");
+        differences.differs("policy document");
         policy.last_version += 1;
         policy.default_version = policy.last_version;
         policy.versions.insert(policy.last_version, version.clone());

@@ -25,7 +25,7 @@ pub(super) struct WantedKey<'a> {
     pub(super) policy: String,
     pub(super) is_enabled: bool,
     /// The part names of the tags that a template has set, now or earlier. An update removes no other tags.
-    pub(super) parts: &'a BTreeSet<String>,
+    pub(super) template_parts: &'a BTreeSet<String>,
 }
 
 /// The differences of a key or alias, and the commands that resolve them, in order.
@@ -49,9 +49,11 @@ impl KeyUpdate {
             update.push(command::UpdateKeyDescription { key, description });
         }
 
-        update.compare_tags(existing, &settings.tags, wanted.parts);
+        update.compare_tags(existing, &settings.tags, wanted.template_parts);
 
         // The policy comes last, because it marks a new key as finished.
+        // Compare both policies as PutKeyPolicy would store them now: normalized, and with unique IDs in place of the
+        // ARNs of users and roles.
         let normalize = |text| normalize_policy(&state.bind_policy(text), state.region().partition());
         if existing.policy.as_ref().is_none_or(|stored| normalize(stored.text()) != normalize(&wanted.policy)) {
             update.differences.differs("key policy");
@@ -61,11 +63,11 @@ impl KeyUpdate {
         update
     }
 
-    /// Compares the tags. A tag that no template has set, and that is therefore not in `parts`, stays.
-    fn compare_tags(&mut self, existing: &Key, wanted: &[(String, String)], parts: &BTreeSet<String>) {
+    /// Compares the tags. A tag that no template has set, and that is therefore not in `template_parts`, stays.
+    fn compare_tags(&mut self, existing: &Key, wanted: &[(String, String)], template_parts: &BTreeSet<String>) {
         let key = existing.reference();
         let current = &existing.tags;
-        let merged = self.differences.merge(PartKind::Tag, current, &wanted.iter().cloned().collect(), parts);
+        let merged = self.differences.merge(PartKind::Tag, current, &wanted.iter().cloned().collect(), template_parts);
 
         let removed = Vec::from_iter(current.keys().filter(|name| !merged.contains_key(*name)).cloned());
         if !removed.is_empty() {
@@ -96,6 +98,7 @@ impl KeyUpdate {
 
         // This is the state after the commands so far. CancelKeyDeletion leaves a key disabled.
         let mut is_enabled = !is_pending_deletion && existing.state != KeyState::Disabled;
+        // A pending deletion was noted above, and is not noted again as a different key state.
         if is_enabled != wanted.is_enabled && !is_pending_deletion {
             self.differences.differs(&format!("key state ({})", existing.state));
         }

@@ -16,7 +16,8 @@ use super::difference::{Differences, Notice, label};
 use super::regions::{Existing, Regions};
 use crate::seed::template::catalog::Catalog;
 
-/// Adds each leftover in `stacks` to the notice. An `update` also removes it from the cluster and from `stacks`.
+/// Adds each leftover in `stacks` to the notice. An `update` also removes it from `stacks`, and from the cluster
+/// unless there is a [`reason_to_keep`] it.
 pub(super) async fn handle(
     regions: &Regions<'_>,
     catalog: &Catalog,
@@ -24,6 +25,7 @@ pub(super) async fn handle(
     notice: &mut Notice,
     update: bool,
 ) {
+    // Decide against the record as it is now, so that an alias still finds its key after the key's entry is removed.
     let recorded = stacks.clone();
     let mut leftovers: Vec<_> = recorded
         .iter()

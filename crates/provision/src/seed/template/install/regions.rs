@@ -43,6 +43,7 @@ pub(super) enum Existing<'a> {
 impl<'a> Regions<'a> {
     /// Reads the state of each Region.
     pub(super) async fn read(nodes: &'a BTreeMap<Region, &'a Service>) -> Result<Self, String> {
+        // Any node can name the home Region.
         let home = nodes
             .values()
             .next()
@@ -76,13 +77,13 @@ impl<'a> Regions<'a> {
     /// Returns the resource with an ARN, if it exists. An identity counts only if a template has created it.
     pub(super) fn find(&self, arn: &str) -> Option<Existing<'_>> {
         // `Arn` parses only the ARNs of keys and aliases.
-        let Some(parts) = Arn::parse(arn) else {
+        let Some(kms_arn) = Arn::parse(arn) else {
             return self.identities.get(&CanonicalName::of_arn(arn)).map(Existing::Identity);
         };
 
-        let (region, state) = self.states.get_key_value(&parts.region.parse::<Region>().ok()?)?;
-        let account = parts.account.parse().ok()?;
-        Some(match parts.resource {
+        let (region, state) = self.states.get_key_value(&kms_arn.region.parse::<Region>().ok()?)?;
+        let account = kms_arn.account.parse().ok()?;
+        Some(match kms_arn.resource {
             Resource::Key(id) => Existing::Key(region, state.key(KeyRef { account, id: id.parse().ok()? })?),
             Resource::Alias(name) => {
                 let name = AliasName::new(name).ok()?;
@@ -138,7 +139,9 @@ impl<'a> Regions<'a> {
         let context = self.home.seed_context(account);
 
         let run = move |transaction: &mut IamTransaction<'_>| Ok::<_, Infallible>(run(transaction));
-        let result = self.home.identities().run_iam_request(&context, None, run).await;
+        // No client signed this request, so it sees ARNs in the home Region's partition.
+        let signed_for = None;
+        let result = self.home.identities().run_iam_request(&context, signed_for, run).await;
         let Ok(result) = result.map_err(|error| error.to_string())?;
         Ok(result)
     }

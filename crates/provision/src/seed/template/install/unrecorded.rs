@@ -23,6 +23,9 @@ use super::provenance::{PartKind, parts_of};
 use super::regions::Regions;
 use crate::seed::template::catalog::{Catalog, RootStack};
 
+/// The request ID in the history of a command that no API request caused.
+const NO_REQUEST_ID: [u8; 16] = [0; 16];
+
 /// One Region's keys, aliases and identities that no API request created.
 #[derive(Default)]
 struct Seeded {
@@ -34,9 +37,9 @@ struct Seeded {
 
 /// What the history shows about the creation of a resource.
 struct Creation {
-    /// The key, or an alias's target.
+    /// The key, or an alias's target. An identity has none.
     key: Option<KeyRef>,
-    /// The node that loaded the template, and its start number.
+    /// The node that loaded the template, and its start number, if the history has them.
     start: Option<(NodeId, u64)>,
     /// The names of the tags and policies with which the resource was created.
     parts: BTreeSet<String>,
@@ -52,7 +55,7 @@ impl Creation {
 }
 
 /// A resource whose stack is known.
-struct Known<'a> {
+struct WithRoot<'a> {
     arn: &'a String,
     creation: &'a Creation,
     root: RootStack,
@@ -100,7 +103,7 @@ impl Seeded {
         // An entry's *origin* names the node and the request that caused it. The first keys may have none, because a
         // new Region stores origins only from a later feature level.
         let origin = entry.origin.as_ref();
-        let has_request_id = origin.is_some_and(|origin| origin.details.request != [0; 16]);
+        let has_request_id = origin.is_some_and(|origin| origin.details.request != NO_REQUEST_ID);
         if has_request_id {
             return;
         }
@@ -111,7 +114,8 @@ impl Seeded {
                 let parts = key.tags.keys().map(|name| PartKind::Tag.part(name)).collect();
                 (key_arn(region, key.account, key.id), Creation { key: Some(key.reference()), start, parts })
             }
-            // Only a template sets a key policy without an API request. The start that did so replaces the key's own.
+            // Only a template sets a key policy without an API request. Without an origin, and so without a `start`, a
+            // request cannot be ruled out. The start that set the policy replaces the one that created the key.
             Event::KeyPolicyPut { key, .. } if start.is_some() => {
                 self.template_keys.insert(*key);
                 if let Some(creation) = self.creations.get_mut(&key_arn(region, key.account, key.id)) {
@@ -123,6 +127,7 @@ impl Seeded {
                 (alias_arn(region, target.account, alias), Creation { key: Some(*target), start, parts: [].into() })
             }
             Event::IdentityPut { record } if undated_id(&record.identity).is_some() => {
+                // An undated identity that no template created gets an empty ARN, which names no resource.
                 let arn = arn_if_from_template(&record.identity, region.partition()).unwrap_or_default();
                 (arn, Creation { key: None, start, parts: parts_of(&record.identity) })
             }
@@ -137,14 +142,14 @@ impl Seeded {
         // Forget the keys of other seed files, and their aliases.
         self.creations.retain(|_, creation| creation.key.is_none_or(|key| self.template_keys.contains(&key)));
 
-        let known = Vec::from_iter(self.creations.iter().filter_map(|(arn, creation)| {
+        let with_roots = Vec::from_iter(self.creations.iter().filter_map(|(arn, creation)| {
             let root = wanted.get(arn).or(found.get(arn))?.root.clone()?;
-            Some(Known { arn, creation, root })
+            Some(WithRoot { arn, creation, root })
         }));
 
         for (arn, creation) in &self.creations {
             // A resource whose own stack is known keeps it.
-            let related = || known.iter().filter(|other| other.creation.is_related_to(creation));
+            let related = || with_roots.iter().filter(|other| other.creation.is_related_to(creation));
             let source = related().find(|other| other.arn == arn).or_else(|| related().next());
             found.insert(StackResource {
                 arn: arn.clone(),
@@ -181,6 +186,7 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
         let has_keys = state.total_keys() > 0;
         if has_keys || !found.is_empty() {
             let mut seeded = Seeded::default();
+            // A history that cannot be read counts as incomplete, and the part that was read is still used.
             let is_complete = seeded.read(regions.nodes[region]).await.unwrap_or(false);
             if has_keys && !is_complete {
                 incomplete_regions.push(region.clone());
