@@ -22,8 +22,11 @@ use crate::{API_PORT, PEER_PORT};
 pub(crate) use keyrum_lab::names::{account, region, region_index};
 pub(crate) use keyrum_lab::workload::cluster_map::NodeLocation;
 
-/// The ID of the simulated cluster. It also serves as the admin token.
+/// The ID of the simulated cluster.
 pub(crate) const CLUSTER: &str = "lab";
+
+/// The token that the nodes' admin APIs require.
+pub(crate) const ADMIN_TOKEN: &str = CLUSTER;
 
 /// Returns the address at which peers of every Region reach a node.
 pub(crate) fn peer_addr(location: NodeLocation) -> String {
@@ -116,10 +119,9 @@ pub(crate) fn region_of(host: &str) -> Option<usize> {
 
 /// Returns the name of a host in reports: `REGION/ID` for a node, and the host name for any other machine.
 pub(crate) fn display_name(host: &str) -> String {
-    let node = host.rsplit_once('-').map_or("", |(_, node)| node);
-    match region_of(host) {
-        Some(index) => format!("{}/{node}", region(index)),
-        None => host.to_owned(),
+    match (region_of(host), host.rsplit_once('-')) {
+        (Some(index), Some((_, node_id))) => format!("{}/{node_id}", region(index)),
+        _ => host.to_owned(),
     }
 }
 

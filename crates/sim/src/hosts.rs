@@ -45,7 +45,7 @@ struct PausedRuntime {
     /// Holds the machines' main tasks, which are not `Send`.
     local: LocalSet,
     runtime: Runtime,
-    /// How far the clock moves in the next step.
+    /// How far the clock moves in the next step. Each step resets it to `STEP_MS`.
     next_step_ms: Cell<u64>,
     /// Signals that no task is ready to run. Only a machine with its own clock needs it.
     idle: Arc<Notify>,
@@ -75,8 +75,10 @@ impl Hosts {
         if self.has_own_clocks || self.runtimes.is_empty() {
             self.runtimes.push(paused_runtime(self.rng.number(), self.has_own_clocks));
         }
+        // The last runtime is either the machine's new one, or the only one, which all machines share.
         let host = Host { runtime: self.runtimes.len() - 1, tasks, software: Box::new(software), main: Rc::default() };
         self.hosts.insert(name.to_owned(), host);
+        // A new machine has no tasks to kill, so this is its first start.
         self.restart(name);
     }
 
@@ -89,6 +91,7 @@ impl Hosts {
     /// Drops all tasks of a machine, which closes its sockets.
     pub(crate) fn kill(&self, name: &str) {
         let host = &self.hosts[name];
+        // Destructors may spawn tasks. Run them in the machine's runtime and group, so that those tasks are killed too.
         let _context = self.runtimes[host.runtime].runtime.enter();
         host.tasks.enter(|| drop(host.main.take()));
         host.tasks.kill();
@@ -98,6 +101,7 @@ impl Hosts {
     pub(crate) fn restart(&mut self, name: &str) {
         self.kill(name);
         let host = self.hosts.get_mut(name).expect("`kill` has found the host");
+        // Use a new cell. The previous start's task may not have ended yet, and must keep seeing `None` in the old one.
         host.main = Rc::new(RefCell::new((host.software)()));
 
         // The spawned task polls the main task through a shared cell, so that `kill` can drop the main task
@@ -157,7 +161,7 @@ impl Drop for Hosts {
 }
 
 /// Returns a single-threaded runtime with a paused clock and a seeded scheduler. A panic in any task shuts the runtime
-/// down.
+/// down. With `signals_idle`, the runtime notifies `PausedRuntime::idle` whenever it runs out of work.
 #[cfg_attr(not(tokio_unstable), expect(unused_variables, unused_mut))]
 fn paused_runtime(seed: u64, signals_idle: bool) -> PausedRuntime {
     let mut local = LocalSet::new();

@@ -48,7 +48,9 @@ impl MockKeyStores {
         for (mock, store) in [(&self.proxy, MockStore::Proxy), (&self.hsm, MockStore::Hsm)] {
             let is_hsm = store == MockStore::Hsm;
             if fault.applies_to(is_hsm) && only.is_none_or(|only| only == store) {
-                mock.inject_fault(fault_number as u64, fault, None)
+                // The fault lasts until the run calls `clear`.
+                let duration = None;
+                mock.inject_fault(fault_number as u64, fault, duration)
                     .expect("an in-memory mock has no file writes that could fail");
             }
         }

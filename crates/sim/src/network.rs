@@ -40,7 +40,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::clock_and_entropy::SimTime;
 use crate::fault_effects::EffectCounts;
 use crate::{PEER_PORT, cluster};
-use inbound::{Inbound, InboundFaults};
+use inbound::{Due, Inbound, InboundFaults};
 use message_recorder::MessageRecorder;
 use tcp::{ListenSocket, Stream, Tcp};
 
@@ -55,9 +55,8 @@ pub(crate) struct SharedNetwork {
     limits: Mutex<Limits>,
     /// Decides which data is lost, duplicated or reordered.
     rng: Mutex<SeededRng>,
-    /// How often each fault has acted on traffic, because one that never did has tested nothing. Unlike `link_effects`,
-    /// this only counts, and configures nothing.
-    effects: EffectCounts,
+    /// How often each fault has acted on traffic, because one that never did has tested nothing.
+    effect_counts: EffectCounts,
     /// Records who sent which message when, if the run asks for that.
     pub(crate) message_recorder: MessageRecorder,
     /// Whether TLS encrypts the traffic between nodes. If so, the *frames* (whole RPCs and responses) cannot be
@@ -133,14 +132,15 @@ pub(crate) struct ActiveLinkEffect {
 }
 
 impl SharedNetwork {
-    pub(crate) fn new(seed: u64, time: SimTime, effects: EffectCounts) -> Self {
+    pub(crate) fn new(seed: u64, time: SimTime, effect_counts: EffectCounts) -> Self {
         Self {
             tcp: Tcp::new(seed, time),
             counts: Mutex::default(),
             link_effects: Mutex::default(),
             limits: Mutex::default(),
+            // The label separates these random numbers from others that come from the same seed.
             rng: Mutex::new(SeededRng::new(seed, "wires")),
-            effects,
+            effect_counts,
             message_recorder: MessageRecorder::default(),
             uses_tls: AtomicBool::new(false),
             unseeded_hosts: Mutex::default(),
@@ -178,6 +178,7 @@ impl SharedNetwork {
     /// affected.
     fn half_open_fault(&self, a: &str, b: &str, opened_ms: u64) -> Option<usize> {
         let half_open = lock(&self.half_open);
+        // Every read and write gets here, so avoid the allocations of `host_pair` in the usual case.
         if half_open.is_empty() {
             return None;
         }
@@ -203,8 +204,7 @@ impl SharedNetwork {
             return;
         };
 
-        // Count the segment only for the most severe kind of fault: dropping, then holding, then slowing. `Slow` is the
-        // fallback, and matches no fault below if the link is not slow either.
+        // Count the segment only for the most severe kind of fault: dropping, then holding, then slowing.
         let has = |effect| link_effects.iter().any(|(_, active)| *active == effect);
         let most_severe = if has(LinkEffect::Dropped) {
             counts.lost += 1;
@@ -215,11 +215,14 @@ impl SharedNetwork {
         } else if has(LinkEffect::Held) {
             counts.held += 1;
             LinkEffect::Held
-        } else {
+        } else if has(LinkEffect::Slow) {
             LinkEffect::Slow
+        } else {
+            // The receiver's stream counts the other effects.
+            return;
         };
         for (fault, _) in link_effects.iter().filter(|(_, active)| *active == most_severe) {
-            self.effects.add(*fault, 1);
+            self.effect_counts.add(*fault, 1);
         }
     }
 
@@ -260,7 +263,7 @@ impl SharedNetwork {
     fn receive(&self, inbound: &mut Inbound, bytes: &[u8], faults: InboundFaults) {
         let effective_faults = inbound.receive(bytes, faults, Instant::now(), &mut lock(&self.rng));
         for fault in effective_faults {
-            self.effects.add(fault, 1);
+            self.effect_counts.add(fault, 1);
         }
     }
 }
@@ -364,7 +367,8 @@ struct SimStream {
 }
 
 impl SimStream {
-    /// Reports to the message recorder that this many bytes have been read.
+    /// Reports to the message recorder that this many bytes have been read from TCP. `inbound` and the throttle may
+    /// still delay them.
     fn record_read(&self, bytes: usize) {
         let direction = (self.peer_addr, self.local_addr);
         self.network.message_recorder.record_read(self.time.ms(), direction, bytes);
@@ -390,9 +394,9 @@ impl AsyncRead for SimStream {
         let is_undisturbed = faults == InboundFaults::default() && this.inbound.is_empty();
         let (limiting_faults, limits) = this.network.limits(&this.peer, &this.host);
 
-        // Without faults or buffered data, read directly. Unencrypted traffic between nodes (`between_nodes`) always
-        // goes through `inbound`, which must know where each RPC starts in case a fault begins later.
-        if is_undisturbed && limits.is_empty() && this.throttled.is_empty() && !this.inbound.between_nodes {
+        // Without faults or buffered data, read directly. Unencrypted traffic between nodes always goes through
+        // `inbound`, which must know where each RPC starts in case a fault begins later.
+        if is_undisturbed && limits.is_empty() && this.throttled.is_empty() && !this.inbound.carries_plain_frames {
             let before = buf.filled().len();
             let polled = this.stream.poll_read(cx, buf);
             this.record_read(buf.filled().len() - before);
@@ -411,25 +415,25 @@ impl AsyncRead for SimStream {
                 buf.put_slice(this.throttled.drain(..count).as_slice());
                 this.throttle.consume(count);
                 for fault in limiting_faults {
-                    this.network.effects.add(fault, count as u64);
+                    this.network.effect_counts.add(fault, count as u64);
                 }
                 return Poll::Ready(Ok(()));
             }
 
             // Take the bytes that are due from `inbound`. Under a bandwidth limit, they must pass the throttle first.
-            // `Err(Some(time))` means that data is delayed until then, and `Err(None)` that no data is waiting, which
-            // is the end of the file if the sender has closed the stream.
             let due_at = match this.inbound.read_due(buf.remaining(), Instant::now()) {
-                Ok(bytes) if !limits.is_empty() && !bytes.is_empty() => {
+                Due::Now(bytes) if !limits.is_empty() && !bytes.is_empty() => {
                     this.throttled = bytes;
                     continue;
                 }
-                Ok(bytes) => {
+                Due::Now(bytes) => {
                     buf.put_slice(&bytes);
                     return Poll::Ready(Ok(()));
                 }
-                Err(None) if this.inbound.ended => return Poll::Ready(Ok(())),
-                Err(due_at) => due_at,
+                // Returning without bytes signals the end of the file.
+                Due::Nothing if this.inbound.ended => return Poll::Ready(Ok(())),
+                Due::Nothing => None,
+                Due::At(time) => Some(time),
             };
 
             // Nothing is due, so read from the connection into `inbound`, even while a retransmission is pending.
@@ -470,8 +474,9 @@ impl AsyncWrite for SimStream {
     /// Sends the bytes as one segment. A half-open connection discards them, but still reports success.
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if let Some(fault) = self.half_open_fault() {
-            self.network.effects.add(fault, 1);
+            self.network.effect_counts.add(fault, 1);
         } else if !bytes.is_empty() {
+            // An empty write is skipped, because an empty segment would end the stream.
             self.stream.send(bytes)?;
             let now_ms = self.time.ms();
             let direction = (self.local_addr, self.peer_addr);

@@ -210,8 +210,8 @@ impl Machine {
     /// the node's peers can detect the loss. The domain key file is kept.
     pub(crate) fn replace_disk(&self, disk: SimDisk) {
         self.disk.replace(disk);
-        self.last_start.take();
-        self.audit.take();
+        *self.last_start.borrow_mut() = Arc::default();
+        *self.audit.borrow_mut() = MemoryTrail::default();
     }
 
     /// Returns whether the node has started and has not stopped itself.
@@ -277,6 +277,7 @@ impl Machine {
     /// and reports the problem, so its peers need a whole timeout to notice.
     pub(crate) fn awaits_disk_space(&self) -> bool {
         let process = self.process.borrow();
+        // A node has a restart condition only if it stopped because its files could not grow.
         process.running.as_ref().is_some_and(|running| running.group.restart_condition().is_some())
     }
 
@@ -319,7 +320,7 @@ impl Machine {
                     let advanced = service.scheduler().advance_clock(by_ms).await;
                     advanced.map(|result| format!("{result:?}")).map_err(|error| error.to_string())
                 }
-                AdminAction::FinishRotations(_token) => {
+                AdminAction::FinishRotations(_held_until_finished) => {
                     // The result is ignored, because after a failure or timeout the leader completes them when it can.
                     let finish = service.scheduler().finish_rotations();
                     let _ = tokio::time::timeout(Duration::from_secs(1), finish).await;
@@ -328,8 +329,8 @@ impl Machine {
                 AdminAction::TurnDomainKey => domain_key::destroy_or_rotate(service).await,
                 AdminAction::Propose(command) => {
                     let now = self.clock.now();
-                    // The command has no caller.
-                    let proposed = service.group().propose(None, now, *command).await;
+                    let caller = None;
+                    let proposed = service.group().propose(caller, now, *command).await;
                     proposed.map(|result| format!("{:?}", result.outcome)).map_err(|error| error.to_string())
                 }
             };
@@ -353,16 +354,21 @@ impl Machine {
         let stored = |version| self.domain_keys.get(version).ok().flatten();
 
         // A keyring can neither be empty nor drop its active version. So start with the first version, derived again
-        // from the seed. If the file no longer has it, activate a later version in order to remove it.
+        // from the seed, and add the later ones. Destroyed versions leave gaps, so try every number. Which version is
+        // active does not matter here, because the service activates the one that the Region's state names.
         let keyring = first_domain_key(self.cluster.seed, self.location.region);
+        let mut newest_version = FIRST_DOMAIN_KEY_VERSION;
         for version in FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX {
-            let Some(secret) = stored(version) else {
-                continue;
-            };
-            keyring.add(version, secret.into());
-            if stored(FIRST_DOMAIN_KEY_VERSION).is_none() && keyring.activate(version) {
-                keyring.remove(FIRST_DOMAIN_KEY_VERSION);
+            if let Some(secret) = stored(version) {
+                keyring.add(version, secret.into());
+                newest_version = version;
             }
+        }
+
+        // If the first version has been destroyed, activate another one in order to remove it.
+        if stored(FIRST_DOMAIN_KEY_VERSION).is_none() {
+            keyring.activate(newest_version);
+            keyring.remove(FIRST_DOMAIN_KEY_VERSION);
         }
         keyring
     }

@@ -11,7 +11,7 @@ use keyrum_runtime::World;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::ADMIN_PORT;
-use crate::cluster::{CLUSTER, NodeLocation};
+use crate::cluster::{ADMIN_TOKEN, NodeLocation};
 use crate::hosts::Hosts;
 
 /// The host name of the operator's machine.
@@ -27,9 +27,9 @@ pub(crate) struct Operator {
 
 type Task = LocalBoxFuture<'static, ()>;
 
-/// Returns a client of a node's admin API. In the simulation, the cluster's ID is also the admin token.
+/// Returns a client of a node's admin API.
 pub(crate) fn admin(world: &World, node: NodeLocation) -> AdminClient {
-    AdminClient::with_token(world, format!("{}:{ADMIN_PORT}", node.host()), CLUSTER.to_owned())
+    AdminClient::with_token(world, format!("{}:{ADMIN_PORT}", node.host()), ADMIN_TOKEN.to_owned())
 }
 
 impl Operator {
@@ -45,6 +45,7 @@ impl Operator {
     ) -> oneshot::Receiver<T> {
         let tasks = self.tasks.get_or_insert_with(|| add_machine(hosts));
         let (result_sender, result) = oneshot::channel();
+        // Either send fails only if its receiver is gone, and then nobody needs the task or its result.
         let _ = tasks.send(Box::pin(async move { drop(result_sender.send(task.await)) }));
         result
     }
@@ -55,7 +56,8 @@ fn add_machine(hosts: &mut Hosts) -> mpsc::UnboundedSender<Task> {
     let (sender, mut receiver) = mpsc::unbounded_channel::<Task>();
     hosts.add_client(HOST, async move {
         let tasks = futures_util::stream::poll_fn(|cx| receiver.poll_recv(cx));
-        tasks.for_each_concurrent(None, |task| task).await;
+        let concurrency_limit = None;
+        tasks.for_each_concurrent(concurrency_limit, |task| task).await;
     });
     sender
 }

@@ -78,7 +78,7 @@ impl PlantedBug {
 
     /// Returns the bug with this [`name`](Self::name).
     pub fn from_name(name: &str) -> Option<Self> {
-        NAMES.iter().find(|(known, _)| *known == name).map(|(_, bug)| *bug)
+        NAMES.iter().find(|(bug_name, _)| *bug_name == name).map(|(_, bug)| *bug)
     }
 
     /// Returns the number of Regions that a run needs to trigger the bug.
@@ -105,7 +105,8 @@ impl PlantedBug {
         }
     }
 
-    /// Returns the switches to enable in production code.
+    /// Returns the switches to enable in production code. `digest-skipped` needs damaged snapshots in order to show,
+    /// and a bug that the simulator itself produces has no switch.
     pub(crate) fn switches(self) -> Vec<Bug> {
         match self {
             Self::InCode(bug @ Bug::DigestSkipped) => vec![bug, Bug::DamagedSnapshots],

@@ -156,7 +156,7 @@ pub(crate) struct Run {
     pub(crate) faults_until_ms: u64,
     pub(crate) link_faults: LinkFaultTable,
     /// How often each fault has taken effect, such as how many writes to a connection a partition dropped or held.
-    pub(crate) effects: EffectCounts,
+    pub(crate) effect_counts: EffectCounts,
     /// The machines that are down, each with the number of the fault that caused it.
     pub(crate) down: BTreeMap<NodeLocation, usize>,
     /// The machines whose disk is failing, each with the number of the fault. Their nodes may stop themselves.
@@ -263,6 +263,7 @@ impl Run {
 
     /// Clears the active faults, cancels those that have not begun, and makes the clients stop sending requests.
     fn end_fault_phase(&mut self) {
+        // With a script, the end of the phase was unknown until now.
         self.faults_until_ms = self.faults_until_ms.min(self.time.ms());
         self.schedule.clear();
         let active: Vec<usize> = self.active_faults().map(|(number, _)| number).collect();

@@ -19,7 +19,7 @@ use crate::verdict::{Verdict, write_metrics, write_unchecked};
 #[derive(Debug, Clone, Default)]
 pub struct Series {
     /// The largest number of Regions in a run.
-    regions: usize,
+    regions_max: usize,
     /// The runs by outcome: passed, inconclusive, failed or aborted.
     tally: SeedTally,
     simulated_ms: u64,
@@ -37,7 +37,7 @@ impl Series {
     /// Adds the verdict of a run. If it has *findings* (reasons why the run did not pass), returns a line to print with
     /// the first one and the command that replays the run.
     pub fn add_verdict(&mut self, verdict: &Verdict) -> Option<String> {
-        self.regions = self.regions.max(verdict.regions);
+        self.regions_max = self.regions_max.max(verdict.regions);
         self.simulated_ms += verdict.simulated_ms;
         self.longest_healing_ms = self.longest_healing_ms.max(verdict.healed_after_ms.unwrap_or(0));
         self.metrics = sum(&self.metrics, &verdict.figures);
@@ -58,7 +58,8 @@ impl Series {
 
     /// Adds an *aborted* run: one that ended without a verdict. The JSON lists such runs as `broken`.
     pub fn add_aborted(&mut self, seed: u64) {
-        self.tally.add(seed, None);
+        let status = None;
+        self.tally.add(seed, status);
     }
 
     /// Returns the fault counts of all runs, by kind of fault.
@@ -123,9 +124,9 @@ impl FaultTable {
     fn from_metrics(metrics: &RunMetrics) -> Self {
         let mut rows = Vec::new();
         for (kind, began) in &metrics.faults {
-            let known = FaultKind::ALL.into_iter().find(|known| known.name() == kind);
+            let parsed_kind = FaultKind::ALL.into_iter().find(|candidate| candidate.name() == kind);
             rows.push(FaultRow {
-                component: known.map_or("", |known| known.component().name()),
+                component: parsed_kind.map_or("", |parsed| parsed.component().name()),
                 kind: kind.to_string(),
                 began: *began,
                 took_effect: metrics.took_effect.get(kind).copied().unwrap_or(0),
@@ -167,6 +168,7 @@ fn sum(one: &RunMetrics, other: &RunMetrics) -> RunMetrics {
 }
 
 /// Adds the numbers in `more` to those in `total`, recursing into objects. A number that `total` lacks starts at 0.
+/// Only entries of maps can be lacking, and every metric must be an unsigned integer or a map of those.
 fn add_numbers(total: &mut Value, more: &Value) {
     match (total, more) {
         (Value::Object(total), Value::Object(more)) => {
@@ -192,7 +194,7 @@ impl fmt::Display for Series {
             self.longest_healing_ms,
         )?;
 
-        write_metrics(&self.metrics, self.regions, f)?;
+        write_metrics(&self.metrics, self.regions_max, f)?;
         write_unchecked(&self.unchecked, f)?;
 
         // `replicas` means Raft nodes here, as in the check `replicas-agree`. A digest is a hash of a node's state.

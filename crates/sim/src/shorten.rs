@@ -74,7 +74,7 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
         }
 
         // If a candidate still fails, continue from it with one chunk fewer. Otherwise halve the chunk size, until
-        // chunks are single faults.
+        // chunks are single faults. Keep at least two chunks: one would omit every fault, which the first round tried.
         match shorter {
             Some((verdict, faults)) => {
                 on_smaller(&verdict, runs);

@@ -43,6 +43,7 @@ struct Skips {
 
 impl SwitchedOff {
     pub(crate) fn new(mechanisms: BTreeSet<Mechanism>, script_begins: Option<Duration>, time: SimTime) -> Arc<Self> {
+        // Start every count at 0, so that `skip_counts` also lists a mechanism without skips.
         let counts = mechanisms.iter().map(|mechanism| (*mechanism, 0)).collect();
         Arc::new(Self {
             mechanisms,
@@ -59,11 +60,12 @@ impl SwitchedOff {
 
     /// Returns the switches for one start of a node. They leak a few bytes, in a process that does only one run.
     pub(crate) fn switches(self: &Arc<Self>, node: NodeLocation, limits: NodeLimits) -> Switches {
+        // A switchboard also carries the batch limits, so a node may need one although every mechanism is on.
         if self.is_empty() && limits == NodeLimits::default() {
             return Switches::NONE;
         }
-        let run = self.clone();
-        Switches::simulated(Box::leak(Box::new(NodeSwitchboard { run, node, limits })))
+        let switched_off = self.clone();
+        Switches::simulated(Box::leak(Box::new(NodeSwitchboard { switched_off, node, limits })))
     }
 
     /// Returns each mechanism that is off, with the number of its skips on all nodes.
@@ -79,15 +81,15 @@ impl SwitchedOff {
 
 /// One node's view of the run's switches.
 struct NodeSwitchboard {
-    run: Arc<SwitchedOff>,
+    switched_off: Arc<SwitchedOff>,
     node: NodeLocation,
     limits: NodeLimits,
 }
 
 impl Switchboard for NodeSwitchboard {
     fn is_off(&self, mechanism: Mechanism) -> bool {
-        let has_script_begun = self.run.time.ms() >= self.run.script_begins_ms;
-        self.run.mechanisms.contains(&mechanism) && (is_in_state_machine(mechanism) || has_script_begun)
+        let has_script_begun = self.switched_off.time.ms() >= self.switched_off.script_begins_ms;
+        self.switched_off.mechanisms.contains(&mechanism) && (is_in_state_machine(mechanism) || has_script_begun)
     }
 
     fn batch_max(&self, batch: Batch) -> Option<usize> {
@@ -98,7 +100,7 @@ impl Switchboard for NodeSwitchboard {
     }
 
     fn record_skip(&self, mechanism: Mechanism) {
-        let mut skips = lock(&self.run.skips);
+        let mut skips = lock(&self.switched_off.skips);
         *skips.counts.entry(mechanism).or_default() += 1;
         skips.recent.insert((self.node, mechanism));
     }
@@ -106,7 +108,7 @@ impl Switchboard for NodeSwitchboard {
 
 impl fmt::Debug for NodeSwitchboard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.run.mechanisms.fmt(f)
+        self.switched_off.mechanisms.fmt(f)
     }
 }
 

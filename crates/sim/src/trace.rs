@@ -119,6 +119,7 @@ pub(crate) struct TraceSubscriber(pub(crate) LogBuffer);
 impl TraceSubscriber {
     /// Returns whether this is a log message of Keyrum's own crates, at level info or above. Spans are ignored.
     fn accepts(metadata: &Metadata<'_>) -> bool {
+        // In `tracing`, a more severe level compares as smaller.
         metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("keyrum")
     }
 }
@@ -133,6 +134,7 @@ impl Subscriber for TraceSubscriber {
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        // `accepts` rejects all spans, so any valid ID will do.
         span::Id::from_u64(1)
     }
 

@@ -31,6 +31,7 @@ pub(crate) struct Tuning {
     pub(crate) limits: NodeLimits,
     /// The settings that the seed chose, by name.
     pub(crate) randomized: BTreeMap<String, String>,
+    /// Whether the run measures performance, and so uses the defaults of real nodes.
     measures: bool,
 }
 
@@ -43,28 +44,29 @@ impl Tuning {
         measures: bool,
     ) -> Self {
         // Both are drawn even if they are not used, so the later draws from `rng` do not depend on the settings.
-        let snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
-        let pause_factor = rng.pick(&[1, 1, 3, 8]);
+        let drawn_snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
+        // The factor 1 is listed twice, so that half of the seeds keep the normal pace.
+        let drawn_pause_factor = rng.pick(&[1, 1, 3, 8]);
 
-        let configured = scenario.and_then(|scenario| scenario.topology.snapshot_every());
+        let scenario_snapshot_every = scenario.and_then(|scenario| scenario.topology.snapshot_every());
         let mut tuning = Self {
-            snapshot_every: configured.unwrap_or(DEFAULT_SNAPSHOT_ENTRIES),
+            snapshot_every: scenario_snapshot_every.unwrap_or(DEFAULT_SNAPSHOT_ENTRIES),
             pause_factor: 1,
             limits: scenario.map(Scenario::limits).unwrap_or_default(),
             randomized: BTreeMap::new(),
             measures,
         };
 
-        if !measures && configured.is_none() {
-            tuning.snapshot_every = snapshot_every;
-            tuning.randomized.insert("snapshot_every".to_owned(), snapshot_every.to_string());
+        if !measures && scenario_snapshot_every.is_none() {
+            tuning.snapshot_every = drawn_snapshot_every;
+            tuning.randomized.insert("snapshot_every".to_owned(), drawn_snapshot_every.to_string());
         }
 
         let sets_pause = scenario.into_iter().flat_map(Scenario::workload_tables).any(|table| table.pause.is_some());
         let is_paced = |workload: &Workload| matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families);
         if !measures && !sets_pause && workloads.iter().any(is_paced) {
-            tuning.pause_factor = pause_factor;
-            tuning.randomized.insert("pause_factor".to_owned(), pause_factor.to_string());
+            tuning.pause_factor = drawn_pause_factor;
+            tuning.randomized.insert("pause_factor".to_owned(), drawn_pause_factor.to_string());
         }
         tuning
     }

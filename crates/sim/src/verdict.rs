@@ -78,7 +78,8 @@ pub struct Verdict {
     pub timeline: Vec<String>,
     /// The number of lines in the *trace*, which is the run's log of events, and their checksum. A replay has the same.
     pub trace: (u64, u64),
-    /// Simulated time from the end of the last fault until all Regions had recovered, in milliseconds.
+    /// Simulated time from the end of the last fault until all Regions had recovered, in milliseconds. `None` if the
+    /// run ended before they had.
     pub healed_after_ms: Option<u64>,
     /// The total simulated time, in milliseconds.
     pub simulated_ms: u64,
@@ -130,7 +131,8 @@ impl Verdict {
         for mechanism in self.without.keys() {
             command += &format!(" --without {mechanism}");
         }
-        // Without this flag, the command would fall back to the mixed run.
+        // If the drawn scenario leaves a mechanism unexercised, `keyrum lab sim` discards it and simulates the seed
+        // without a scenario. `--swarm` prevents that.
         if self.swarm && !self.unexercised_mechanisms().is_empty() {
             command += " --swarm";
         }

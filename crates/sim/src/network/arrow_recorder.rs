@@ -21,7 +21,7 @@ use crate::{API_PORT, cluster};
 const ARROWS_MAX: usize = 300_000;
 
 /// The kind of a frame that carries a successful response.
-const RESPONSE: u8 = 0;
+const SUCCESS_RESPONSE: u8 = 0;
 
 /// One complete request or response between nodes.
 pub(super) struct Frame {
@@ -59,22 +59,25 @@ impl ArrowRecorder {
         (from, to): Direction,
         frames: &[Frame],
     ) -> Range<usize> {
-        let first = self.arrows.len();
+        let first_new = self.arrows.len();
         for Frame { number, kind, body } in frames {
             if let Some(kind) = RpcKind::from_byte(*kind) {
+                // This is a request. Its response will travel in the opposite direction.
                 if let Some((topic, label)) = describe_request(kind, body)
                     && self.topics.contains(&topic)
                 {
                     self.open_rpcs.insert(((to, from), *number), topic);
-                    self.add(Arrow { topic: Some(topic), label, ..plain_arrow(at_ms, hosts) });
+                    self.add_unless_full(Arrow { topic: Some(topic), label, ..plain_arrow(at_ms, hosts) });
                 }
             } else if let Some(topic) = self.open_rpcs.remove(&((from, to), *number)) {
-                let description = if *kind == RESPONSE { describe_response(topic, body) } else { None };
+                // This is the response to a recorded request. An error, or a body without a description, is "refused".
+                let description = if *kind == SUCCESS_RESPONSE { describe_response(topic, body) } else { None };
                 let label = description.unwrap_or_else(|| "refused".to_owned());
-                self.add(Arrow { topic: Some(topic), label, is_response: true, ..plain_arrow(at_ms, hosts) });
+                let arrow = Arrow { topic: Some(topic), label, is_response: true, ..plain_arrow(at_ms, hosts) };
+                self.add_unless_full(arrow);
             }
         }
-        first..self.arrows.len()
+        first_new..self.arrows.len()
     }
 
     /// Records a write that begins a request to the KMS API or its response.
@@ -85,19 +88,20 @@ impl ArrowRecorder {
         (from, to): Direction,
         bytes: &[u8],
     ) -> Range<usize> {
-        let first = self.arrows.len();
+        let first_new = self.arrows.len();
         if to.port() == API_PORT && bytes.starts_with(b"POST ") {
+            // Only the first write in the opposite direction counts as the response, however many writes that takes.
             self.open_calls.insert((to, from));
-            self.add(plain_arrow(at_ms, hosts));
+            self.add_unless_full(plain_arrow(at_ms, hosts));
         } else if self.open_calls.remove(&(from, to)) {
-            self.add(Arrow { is_response: true, ..plain_arrow(at_ms, hosts) });
+            self.add_unless_full(Arrow { is_response: true, ..plain_arrow(at_ms, hosts) });
         }
-        first..self.arrows.len()
+        first_new..self.arrows.len()
     }
 
-    /// Records that the receiver has read some messages. `numbers` are the indexes of their arrows, not RPC numbers.
-    pub(super) fn record_arrival(&mut self, at_ms: u64, numbers: Range<usize>) {
-        for arrow in &mut self.arrows[numbers] {
+    /// Records that the receiver has read the messages of these arrows.
+    pub(super) fn record_arrival(&mut self, at_ms: u64, indexes: Range<usize>) {
+        for arrow in &mut self.arrows[indexes] {
             arrow.arrived_ms = Some(at_ms);
         }
     }
@@ -106,7 +110,7 @@ impl ArrowRecorder {
         self.arrows
     }
 
-    fn add(&mut self, arrow: Arrow) {
+    fn add_unless_full(&mut self, arrow: Arrow) {
         if self.arrows.len() < ARROWS_MAX {
             self.arrows.push(arrow);
         }

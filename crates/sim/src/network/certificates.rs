@@ -24,7 +24,7 @@ use crate::cluster::{CLUSTER, Inventory, NodeLocation};
 /// A temporary directory with the certificates and keys of all nodes and of their certificate authority.
 pub(crate) struct Certificates {
     dir: TempDir,
-    /// The planned expiries: a Region's index, and the time in milliseconds.
+    /// The planned expiries: a Region's index, and the time since the start of the run, in milliseconds.
     expiries: BTreeSet<(usize, u64)>,
 }
 
@@ -38,8 +38,10 @@ impl Certificates {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let certificates = Self { dir, expiries };
         for location in inventory.all() {
+            // `ensure` also creates the certificate authority, which `issue` needs to sign a certificate that expires.
             certificates.ensure(location).expect("certificates can be written to the temporary directory");
-            certificates.issue(location, 0);
+            let run_start_ms = 0;
+            certificates.issue(location, run_start_ms);
         }
         Some(Rc::new(certificates))
     }
@@ -50,9 +52,11 @@ impl Certificates {
         certs::ensure(self.dir.path(), CLUSTER, &[name])
     }
 
-    /// Replaces a node's certificate with one that lasts until its Region's first expiry at or after `from_ms`, if any.
+    /// Replaces a node's certificate with one that lasts until its Region's first expiry at or after `from_ms`.
+    /// Without such an expiry, it lasts for the default period.
     fn issue(&self, location: NodeLocation, from_ms: u64) {
         let mut later_expiries = self.expiries.range((location.region, from_ms)..=(location.region, u64::MAX));
+        // `Validity` counts seconds since 1970, and the run begins at `EPOCH_MS`.
         let validity = later_expiries.next().map(|(_, at_ms)| Validity { from: 0, until: (EPOCH_MS + at_ms) / 1000 });
 
         let region = cluster::region(location.region);
@@ -69,9 +73,10 @@ impl Certificates {
     }
 
     /// Replaces the certificates that expired at `expired_ms`, as `keyrum cluster certs rotate` does.
-    /// Returns the number of nodes.
+    /// Returns the number of renewed certificates, which the run counts as the fault's effects.
     pub(crate) fn renew(&self, nodes: &[NodeLocation], expired_ms: u64) -> u64 {
         for location in nodes {
+            // Adding 1 skips the expiry that has just happened.
             self.issue(*location, expired_ms + 1);
         }
         nodes.len() as u64

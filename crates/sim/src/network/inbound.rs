@@ -17,23 +17,24 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use keyrum_lab::seeded_rng::SeededRng;
+use keyrum_peers::RpcKind;
 use tokio::time::Instant;
 
 /// The size of the length field. A frame between nodes begins with the big-endian number of bytes that follow this
 /// field. Then come an 8-byte RPC number, a kind byte and the body. The first frame, the handshake, has only a length
 /// and a body.
 const LENGTH_BYTES: usize = 4;
-/// The position of the kind byte, which says which RPC a frame is. The values below are those of `RpcKind`.
+/// The position of the kind byte, which says which RPC a frame is.
 const KIND_OFFSET: usize = LENGTH_BYTES + 8;
 
 /// The frame kind of AppendEntries, which must stay in order.
-const APPEND: u8 = 1;
+const APPEND: u8 = RpcKind::Append as u8;
 /// The frame kinds of a snapshot transfer, which are neither duplicated nor reordered.
-const SNAPSHOT: std::ops::RangeInclusive<u8> = 5..=7;
+const SNAPSHOT: std::ops::RangeInclusive<u8> = (RpcKind::SnapshotBegin as u8)..=(RpcKind::SnapshotEnd as u8);
 
 /// The frame kind that delivers messages about multi-Region keys from another Region. Its duplicates may arrive much
 /// later than those of other kinds.
-const DELIVER: u8 = 13;
+const DELIVER: u8 = RpcKind::Deliver as u8;
 
 /// TCP's initial retransmission timeout, which doubles with each further loss.
 ///
@@ -55,11 +56,22 @@ pub(crate) struct InboundFaults {
     pub(crate) reorder: Option<(usize, u64)>,
 }
 
+/// The result of [`Inbound::read_due`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// The reader may have these bytes. They are empty only if it asked for none.
+    Now(Vec<u8>),
+    /// A fault delays the data. The reader should try again at this time.
+    At(Instant),
+    /// No data is waiting, so only new input can produce any.
+    Nothing,
+}
+
 /// One direction of a connection, at its receiving end.
 #[derive(Default)]
 pub(crate) struct Inbound {
     /// Whether the connection carries unencrypted frames between two nodes, which can be duplicated and reordered.
-    pub(crate) between_nodes: bool,
+    pub(crate) carries_plain_frames: bool,
     /// Whether the first frame, the handshake, has arrived.
     has_handshake: bool,
     /// The received bytes of an incomplete frame.
@@ -75,8 +87,8 @@ pub(crate) struct Inbound {
 }
 
 impl Inbound {
-    pub(crate) fn new(between_nodes: bool) -> Self {
-        Self { between_nodes, ..Self::default() }
+    pub(crate) fn new(carries_plain_frames: bool) -> Self {
+        Self { carries_plain_frames, ..Self::default() }
     }
 
     /// Returns whether nothing is pending: no buffered data, no retransmission and no end of stream.
@@ -97,7 +109,7 @@ impl Inbound {
         now: Instant,
         rng: &mut SeededRng,
     ) -> Vec<usize> {
-        let mut effects = Vec::new();
+        let mut effective_faults = Vec::new();
 
         // Apply loss, which can hit each retransmission again. A stall that is already pending is never shortened.
         if let Some((fault, per_million)) = faults.lose {
@@ -106,7 +118,7 @@ impl Inbound {
                 lost += 1;
             }
             if lost > 0 {
-                effects.push(fault);
+                effective_faults.push(fault);
                 // The sum of `lost` timeouts, each twice as long as the previous one.
                 let delay = RETRANSMISSION_TIMEOUT * (2_u32.pow(lost) - 1);
                 self.stalled_until = self.stalled_until.max(Some(now + delay));
@@ -114,9 +126,9 @@ impl Inbound {
         }
 
         // Only frames can be duplicated or reordered, so any other traffic passes unchanged.
-        if !self.between_nodes {
+        if !self.carries_plain_frames {
             self.ready.extend(bytes);
-            return effects;
+            return effective_faults;
         }
 
         // Queue the frames that are now complete, and keep the rest.
@@ -124,22 +136,22 @@ impl Inbound {
         let mut complete_bytes = 0;
         while let Some(frame) = first_frame(&self.partial[complete_bytes..]) {
             let end = complete_bytes + frame.len();
-            self.queue_frame(complete_bytes..end, faults, now, rng, &mut effects);
+            self.queue_frame(complete_bytes..end, faults, now, rng, &mut effective_faults);
             complete_bytes = end;
         }
         self.partial.drain(..complete_bytes);
-        effects
+        effective_faults
     }
 
     /// Queues the complete frame at `range` of `partial`, and may duplicate or delay it. Adds the numbers of the faults
-    /// that do so to `effects`.
+    /// that do so to `effective_faults`.
     fn queue_frame(
         &mut self,
         range: std::ops::Range<usize>,
         faults: InboundFaults,
         now: Instant,
         rng: &mut SeededRng,
-        effects: &mut Vec<usize>,
+        effective_faults: &mut Vec<usize>,
     ) {
         let frame = &self.partial[range];
         let is_handshake = !self.has_handshake;
@@ -158,7 +170,7 @@ impl Inbound {
         if let Some((fault, percent)) = faults.duplicate
             && rng.percent(percent)
         {
-            effects.push(fault);
+            effective_faults.push(fault);
             // The delay lets other frames arrive before the duplicate.
             let delay_ms_max = if kind == DELIVER { 3_000 } else { 400 };
             let duplicate_at = now + Duration::from_millis(rng.between(1, delay_ms_max));
@@ -168,7 +180,7 @@ impl Inbound {
         // Hold the original back so that later frames overtake it, or else deliver it now.
         match faults.reorder {
             Some((fault, percent)) if kind != APPEND && rng.percent(percent) => {
-                effects.push(fault);
+                effective_faults.push(fault);
                 let later = now + Duration::from_millis(rng.between(5, 60));
                 self.delayed.push((later, frame.to_vec()));
             }
@@ -187,13 +199,12 @@ impl Inbound {
         self.ready.extend(partial);
     }
 
-    /// Returns up to `max_bytes` bytes that the reader may have at `now`. `Err` is no failure, but means that there are
-    /// none yet. It holds the time at which to try again, or `None` if only new input can produce data.
-    pub(crate) fn read_due(&mut self, max_bytes: usize, now: Instant) -> Result<Vec<u8>, Option<Instant>> {
+    /// Returns up to `max_bytes` bytes that the reader may have at `now`, or else when to try again.
+    pub(crate) fn read_due(&mut self, max_bytes: usize, now: Instant) -> Due {
         // A lost segment blocks the whole stream, including the bytes that were ready before it.
         if let Some(until) = self.stalled_until {
             if now < until {
-                return Err(Some(until));
+                return Due::At(until);
             }
             self.stalled_until = None;
         }
@@ -206,10 +217,10 @@ impl Inbound {
         }
 
         if self.ready.is_empty() {
-            return Err(self.delayed.iter().map(|(when, _)| *when).min());
+            return self.delayed.iter().map(|(when, _)| *when).min().map_or(Due::Nothing, Due::At);
         }
         let count = max_bytes.min(self.ready.len());
-        Ok(self.ready.drain(..count).collect())
+        Due::Now(self.ready.drain(..count).collect())
     }
 }
 
@@ -247,6 +258,12 @@ mod tests {
         numbers
     }
 
+    /// Returns all bytes that are due at `now`. Panics if there are none.
+    fn read_all(inbound: &mut Inbound, now: Instant) -> Vec<u8> {
+        let Due::Now(bytes) = inbound.read_due(usize::MAX, now) else { panic!("no bytes are due") };
+        bytes
+    }
+
     /// Returns a connection between nodes whose handshake is complete.
     fn connection() -> Inbound {
         let mut inbound = Inbound::new(true);
@@ -256,7 +273,7 @@ mod tests {
             InboundFaults { duplicate: Some((DUPLICATE_FAULT, 100)), reorder: Some((REORDER_FAULT, 100)), lose: None };
         let now = Instant::now();
         assert!(inbound.receive(&handshake, faults, now, &mut rng).is_empty());
-        assert_eq!(inbound.read_due(99, now), Ok(handshake));
+        assert_eq!(inbound.read_due(99, now), Due::Now(handshake));
         inbound
     }
 
@@ -275,15 +292,15 @@ mod tests {
         for part in calls.chunks(7) {
             inbound.receive(part, InboundFaults::default(), now, &mut rng);
         }
-        assert_eq!(inbound.read_due(usize::MAX, now), Ok(calls.clone()));
+        assert_eq!(inbound.read_due(usize::MAX, now), Due::Now(calls.clone()));
 
         // With half of the frames reordered, every frame still arrives exactly once.
         let reorder = InboundFaults { reorder: Some((REORDER_FAULT, 50)), ..InboundFaults::default() };
-        let effects = inbound.receive(&calls, reorder, now, &mut rng);
-        assert!(effects.len() > 5 && effects.iter().all(|fault| *fault == REORDER_FAULT));
+        let effective_faults = inbound.receive(&calls, reorder, now, &mut rng);
+        assert!(effective_faults.len() > 5 && effective_faults.iter().all(|fault| *fault == REORDER_FAULT));
         let later = now + Duration::from_secs(1);
-        let first = inbound.read_due(usize::MAX, now).unwrap();
-        let rest = inbound.read_due(usize::MAX, later).unwrap();
+        let first = read_all(&mut inbound, now);
+        let rest = read_all(&mut inbound, later);
         let mut arrived = numbers(&[first, rest].concat());
         assert!(!arrived.is_sorted());
         arrived.sort_unstable();
@@ -295,16 +312,16 @@ mod tests {
         for (kind, is_duplicated) in [(APPEND, true), (snapshot_kind, false)] {
             let calls: Vec<u8> = (1..=3).flat_map(|number| frame(number, kind)).collect();
             inbound.receive(&calls, both, now, &mut rng);
-            let at_once = inbound.read_due(usize::MAX, now).unwrap();
+            let at_once = read_all(&mut inbound, now);
             assert_eq!(numbers(&at_once), [1, 2, 3], "{kind}");
             let duplicates = inbound.read_due(usize::MAX, later);
-            assert_eq!(duplicates.is_ok(), is_duplicated, "{kind}");
+            assert_eq!(matches!(duplicates, Due::Now(_)), is_duplicated, "{kind}");
         }
 
         // At the end of the stream, a delayed frame (kind 2, a vote) and its duplicate both arrive at once.
         inbound.receive(&frame(9, 2), both, now, &mut rng);
         inbound.end();
-        let last = inbound.read_due(usize::MAX, now).unwrap();
+        let last = read_all(&mut inbound, now);
         assert_eq!(numbers(&last), [9, 9]);
     }
 
@@ -317,9 +334,9 @@ mod tests {
         let mut rng = SeededRng::new(1, "test");
 
         assert_eq!(inbound.receive(b"GET /", lose, now, &mut rng), [LOSS_FAULT]);
-        let Err(Some(until)) = inbound.read_due(99, now) else { panic!("the lost segment arrived without delay") };
+        let Due::At(until) = inbound.read_due(99, now) else { panic!("the lost segment arrived without delay") };
         // The segment is lost six times, and the timeout doubles each time: 1 + 2 + ... + 32 = 63.
         assert_eq!(until - now, RETRANSMISSION_TIMEOUT * 63);
-        assert_eq!(inbound.read_due(99, until), Ok(b"GET /".to_vec()));
+        assert_eq!(inbound.read_due(99, until), Due::Now(b"GET /".to_vec()));
     }
 }

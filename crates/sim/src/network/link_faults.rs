@@ -103,14 +103,14 @@ pub(crate) struct LinkFaultTable {
 
 impl LinkFaultTable {
     /// Injects the fault with this number, which is its index in the run's fault plan.
-    pub(crate) fn inject(&mut self, fault: usize, link_faults: Vec<FaultedLink>, network: &SharedNetwork) {
-        self.faults.insert(fault, link_faults);
+    pub(crate) fn inject(&mut self, number: usize, link_faults: Vec<FaultedLink>, network: &SharedNetwork) {
+        self.faults.insert(number, link_faults);
         self.update_network(network);
     }
 
     /// Clears a fault. Does nothing if the fault is not active.
-    pub(crate) fn clear(&mut self, fault: usize, network: &SharedNetwork) {
-        if self.faults.remove(&fault).is_some() {
+    pub(crate) fn clear(&mut self, number: usize, network: &SharedNetwork) {
+        if self.faults.remove(&number).is_some() {
             self.update_network(network);
         }
     }
@@ -126,11 +126,11 @@ impl LinkFaultTable {
     fn update_network(&mut self, network: &SharedNetwork) {
         let mut routes = BTreeMap::<_, Route>::new();
         let mut effects = Vec::new();
-        for (&fault, links) in &self.faults {
+        for (&number, links) in &self.faults {
             for link in links {
                 let effect = link.fault.effect();
                 for (from, to) in link.affected_directions() {
-                    effects.push(ActiveLinkEffect { from: from.clone(), to: to.clone(), fault, effect });
+                    effects.push(ActiveLinkEffect { from: from.clone(), to: to.clone(), fault: number, effect });
                     link.fault.add_to(routes.entry((from.clone(), to.clone())).or_default());
                 }
             }

@@ -35,6 +35,9 @@ const MESSAGES_MAX: usize = 150_000;
 const HEADER_BYTES: usize = 13;
 const LENGTH_BYTES: usize = 4;
 
+/// The transit time by which the report recognizes a message that was never read.
+const NEVER_READ: i64 = -1;
+
 /// One direction of a connection: the sender's and the receiver's address.
 pub(super) type Direction = (SocketAddr, SocketAddr);
 
@@ -124,18 +127,18 @@ impl MessageRecorder {
             let is_to_node = cluster::region_of(to).is_some();
             let between_nodes = is_from_node && is_to_node;
             let kind = if between_nodes {
-                in_flight.frames.classify(bytes)
+                in_flight.frames.parse_write(bytes)
             } else if is_to_node {
                 MessageKind::ClientRequest
             } else {
                 MessageKind::Response
             };
 
-            // Record its arrows. Between nodes, they come from the frames that `classify` has just completed. Take
-            // these even without a diagram, so that they do not pile up.
+            // Record its arrows. Between nodes, they come from the frames that `parse_write` has just completed.
+            // Take these even without a diagram, so that they do not pile up.
             let frames = std::mem::take(&mut in_flight.frames.complete);
             let arrows = match &mut traffic.arrows {
-                None => 0..0,
+                None => Range::default(),
                 Some(arrows) if between_nodes => arrows.record_frames(at_ms, [from, to], direction, &frames),
                 Some(arrows) => arrows.record_http(at_ms, [from, to], direction, bytes),
             };
@@ -185,7 +188,7 @@ impl MessageRecorder {
     }
 
     /// Ends the recording and returns its data in the report's compact form. A send time is relative to the previous
-    /// message, and a transit time of -1 marks a message that was never read.
+    /// message.
     pub(crate) fn take(&self) -> (Animation, Vec<Arrow>) {
         let Some(traffic) = lock(&self.0).take() else {
             return Default::default();
@@ -197,7 +200,7 @@ impl MessageRecorder {
             messages.since_previous_ms.push(message.at_ms - previous_ms);
             previous_ms = message.at_ms;
             let took_ms = message.took_ms.and_then(|ms| i64::try_from(ms).ok());
-            messages.in_flight_ms.push(took_ms.unwrap_or(-1));
+            messages.in_flight_ms.push(took_ms.unwrap_or(NEVER_READ));
             messages.from.push(message.from);
             messages.to.push(message.to);
             messages.kinds.push(message.kind);
@@ -279,7 +282,7 @@ impl FrameParser {
     /// frame continues the previous write, and gets its category. The handshake counts as `OtherRequest`.
     ///
     /// Also adds the frames that these bytes finish to `complete`.
-    fn classify(&mut self, mut bytes: &[u8]) -> MessageKind {
+    fn parse_write(&mut self, mut bytes: &[u8]) -> MessageKind {
         let mut first_kind = None;
         while !bytes.is_empty() {
             // Consume the body of the current frame, as far as this write has it.
@@ -288,7 +291,7 @@ impl FrameParser {
                 frame.body.extend_from_slice(body);
             }
             self.remaining_bytes -= body.len();
-            self.finish_frame();
+            self.finish_frame_if_complete();
 
             // Collect the next frame's header from what remains, which may be nothing.
             let header_bytes = if self.has_handshake { HEADER_BYTES } else { LENGTH_BYTES };
@@ -322,12 +325,12 @@ impl FrameParser {
         let number = u64::from_be_bytes(number.try_into().expect("the number has 8 bytes"));
         self.current = Some(Frame { number, kind, body: Vec::new() });
         // A frame with an empty body is already complete.
-        self.finish_frame();
+        self.finish_frame_if_complete();
         Some(classify_kind(kind))
     }
 
     /// Moves the current frame to `complete` if all of it has been written.
-    fn finish_frame(&mut self) {
+    fn finish_frame_if_complete(&mut self) {
         if self.remaining_bytes == 0 {
             self.complete.extend(self.current.take());
         }

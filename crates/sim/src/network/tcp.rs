@@ -68,7 +68,7 @@ struct Network {
     listeners: BTreeMap<(usize, u16), mpsc::UnboundedSender<Attempt>>,
     /// The open sockets, by ID. See `other_end`.
     sockets: BTreeMap<u64, Socket>,
-    /// The number of connections that have been accepted.
+    /// The number of connections that have been accepted. It numbers them from 1.
     connections: u64,
 }
 
@@ -230,7 +230,9 @@ impl Tcp {
         match route {
             Route { is_cut: true, .. } => {}
             Route { is_held: true, .. } => network.held.append(&mut affected),
-            _ => affected.into_iter().for_each(|segment| network.schedule(0, segment)),
+            Route { is_cut: false, is_held: false, .. } => {
+                affected.into_iter().for_each(|segment| network.schedule(0, segment));
+            }
         }
     }
 
@@ -355,6 +357,7 @@ impl Stream {
     pub(crate) fn poll_read(&mut self, cx: &Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut network = lock(&self.tcp.0);
         let socket = network.sockets.get_mut(&self.id).expect("a stream has its socket");
+        // After a reset, the writes that have arrived in sequence can still be read before the error.
         match socket.received.front_mut().filter(|(sequence, _)| *sequence == self.segments_read) {
             // Reading no bytes signals the end of the stream. The empty write stays queued for later reads.
             Some((_, bytes)) if bytes.is_empty() => {}
@@ -405,7 +408,8 @@ impl Drop for Stream {
         if socket.received.iter().any(|(_, bytes)| !bytes.is_empty()) {
             network.send(self.direction, Segment::Reset { socket_id: other_end(self.id) });
         } else if !self.is_shut_down {
-            network.send(self.direction, self.next_segment(&[]));
+            let end_of_stream = self.next_segment(&[]);
+            network.send(self.direction, end_of_stream);
         }
     }
 }

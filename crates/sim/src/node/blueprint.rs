@@ -30,7 +30,7 @@ use keyrum_types::NodeId;
 use super::disk_scheduler::ProcessDiskScheduler;
 use super::{Machine, secret_entropy};
 use crate::clock_and_entropy::SeededEntropy;
-use crate::cluster::{CLUSTER, Inventory, NodeLocation, account};
+use crate::cluster::{ADMIN_TOKEN, CLUSTER, Inventory, NodeLocation, account};
 use crate::key_stores::MockKeyStores;
 use crate::network::SimNetwork;
 use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
@@ -40,6 +40,7 @@ use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
 pub(crate) struct LastStart(AtomicU64);
 
 impl StartRecord for LastStart {
+    /// Does nothing. Only the code that inspects a real node's data directory reads this marker.
     fn record_store_exists(&self) -> Result<(), NodeError> {
         Ok(())
     }
@@ -76,6 +77,7 @@ impl Machine {
             name: NodeName { region, id: self.location.node },
             process_id: None,
             storage: Storage::simulated(disk.shared(), host.into(), world.blocking),
+            // A simulated node reaches its peers over the same network as everything else.
             peers_world: world.clone(),
             world,
             store: self.cluster.tuning.store_config(),
@@ -84,6 +86,7 @@ impl Machine {
             start_record: self.last_start.borrow().clone(),
             is_only_node: self.cluster.inventory.nodes_in(self.location.region).len() == 1,
             keyring: self.stored_keyring(),
+            // No such file exists. The name appears only in error messages.
             key_file: "domain-key".into(),
             group,
             links,
@@ -95,12 +98,12 @@ impl Machine {
             console: None,
             api: (
                 listen_on(API_PORT),
-                Options { proxy: Some(ProxyToken::from_admin_token(CLUSTER)), ..Options::default() },
+                Options { proxy: Some(ProxyToken::from_admin_token(ADMIN_TOKEN)), ..Options::default() },
             ),
             admin: (listen_on(ADMIN_PORT), Options::default()),
-            // The cluster's ID also serves as its admin token.
-            admin_token: CLUSTER.to_owned(),
+            admin_token: ADMIN_TOKEN.to_owned(),
             host_routes: None,
+            // There are no ports to wait for, because a crash closes the previous process's sockets at once.
             ports: Vec::new(),
         })
     }
@@ -116,6 +119,7 @@ impl Machine {
             faults: self.cluster.service_faults.get(self.location.region).cloned(),
             domain_keys: Some(self.domain_keys.clone()),
             key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
+            // The first Region manages the users and roles of all Regions.
             identity_home: Some(cluster::region(0)),
             enforcement: if deployment.enforce_iam { Enforcement::AllAccounts } else { Enforcement::DeclaredAccounts },
             hold_transient: deployment.hold_transient.unwrap_or_default(),

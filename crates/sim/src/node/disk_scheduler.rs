@@ -41,7 +41,10 @@ impl DiskScheduler for ProcessDiskScheduler {
                 // `step` returns how long the writer may sleep, or `None` for no limit. `wake_writer` ends the sleep.
                 match wait {
                     Some(Duration::ZERO) => {}
-                    Some(wait) => timeout(wait, has_request.notified()).await.unwrap_or_default(),
+                    Some(wait) => {
+                        // The next round follows whether the writer was woken or the time ran out.
+                        let _ = timeout(wait, has_request.notified()).await;
+                    }
                     None => has_request.notified().await,
                 }
             }
@@ -66,6 +69,7 @@ impl DiskScheduler for ProcessDiskScheduler {
 
     fn delay_if_hung(&self) {
         if self.latency.is_hung() {
+            // On a hung disk, `delay_read` waits until the hang ends, so it serves for any kind of operation.
             self.latency.delay_read();
         }
     }

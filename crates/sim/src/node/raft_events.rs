@@ -19,7 +19,7 @@ pub(crate) struct RaftEvents {
     ballot: Option<Ballot>,
     is_leader: bool,
     /// The number of snapshots that the node has begun to receive.
-    snapshots: u64,
+    snapshots_begun: u64,
     /// The Raft group's nodes. `None` unless this node is the leader and a membership change is in progress.
     members: Option<Members>,
 }
@@ -39,14 +39,14 @@ impl RaftEvents {
     pub(crate) fn poll(&mut self, group: &Group, is_changing_membership: bool) -> Vec<Event> {
         // Read the node's current state.
         let is_leader = group.is_leader();
-        let status = (is_leader && is_changing_membership).then(|| group.status());
+        let status_during_change = (is_leader && is_changing_membership).then(|| group.status());
         let ballot = group.ballot();
         let now = Self {
             is_restart: false,
             ballot: Some(ballot),
             is_leader,
-            snapshots: group.snapshots_begun(),
-            members: status.map(|status| Members { voters: status.voters, learners: status.learners }),
+            snapshots_begun: group.snapshots_begun(),
+            members: status_during_change.map(|status| Members { voters: status.voters, learners: status.learners }),
         };
 
         // Compare it with `self`, the state at the previous poll.
@@ -54,6 +54,7 @@ impl RaftEvents {
         if self.is_restart {
             events.push(Event::NodeRestarted);
         }
+        // A candidate's vote for itself does not count as a cast vote.
         let has_new_ballot = self.ballot.is_some_and(|old| old < ballot);
         if has_new_ballot && ballot.candidate != group.node() {
             events.push(Event::VoteCast);
@@ -61,7 +62,7 @@ impl RaftEvents {
         if now.is_leader && !self.is_leader {
             events.push(Event::VoteWon);
         }
-        if now.snapshots > self.snapshots {
+        if now.snapshots_begun > self.snapshots_begun {
             events.push(Event::SnapshotInstall);
         }
         if let (Some(old), Some(new)) = (&self.members, &now.members) {

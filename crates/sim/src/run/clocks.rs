@@ -5,8 +5,8 @@
 //! changes the speed of its *monotonic clock*, which drives timeouts and leases. For example, a step is 2 ms of
 //! simulated time. At a rate of 1.25 it should be 2.5 ms on the node, so that clock moves by 2 ms and 3 ms in turn.
 //!
-//! A fault's *number* is its index in the run's list of faults. `Run::effects` counts how often each fault acted. A
-//! *Region's clock* is the time in its replicated state, which `AdminAction::AdvanceClock` moves ahead.
+//! A fault's *number* is its index in the run's list of faults. A *Region's clock* is the time in its replicated state,
+//! which `AdminAction::AdvanceClock` moves ahead.
 
 use std::rc::Rc;
 
@@ -36,6 +36,7 @@ impl Run {
     pub(crate) fn skew_clocks(&self) {
         for (fault_number, injected) in self.active_faults() {
             let elapsed_ms = self.time.ms() - injected.since_ms;
+            // A drift divides by the duration, so it must not be 0.
             let duration_ms = injected.fault.lasts.map_or(1, millis).max(1);
             for effect in &injected.effects {
                 if let Effect::Clock(node, change) = effect {
@@ -68,7 +69,8 @@ impl Run {
         match change {
             ClockChange::Offset(by_ms) => set_offset(node, by_ms),
             ClockChange::Jump(by_ms) => {
-                // In the first step of each period, the clock jumps either ahead of or behind the true time.
+                // Once per period, the clock jumps either ahead of or behind the true time. The remainder is not 0,
+                // because a fault is already one step old at the first call, and must jump then.
                 if elapsed_ms % JUMP_EVERY_MS == STEP_MS {
                     let is_ahead = SeededRng::new(self.seed ^ elapsed_ms, "clock jumps").percent(50);
                     set_offset(node, if is_ahead { by_ms } else { -by_ms });
@@ -87,7 +89,7 @@ impl Run {
                 let step_ms = on_node_ms(elapsed_ms + STEP_MS) - on_node_ms(elapsed_ms);
                 if step_ms != STEP_MS && self.find_machine(node).is_some_and(|machine| machine.is_running()) {
                     self.hosts.set_next_step_ms(&node.host(), step_ms);
-                    self.effects.add(fault_number, 1);
+                    self.effect_counts.add(fault_number, 1);
                 }
             }
         }

@@ -9,7 +9,7 @@
 //!   writes.
 //! - In a `region-loss`, all of the victim's nodes are destroyed, and the operator removes the Region from the cluster.
 //!
-//! A disaster loses acknowledged writes, so the main loop calls `run_disaster` only after the run's other checks have
+//! A disaster loses acknowledged writes, so `entry.rs` calls `run_disaster` only after the run's other checks have
 //! passed. Its own checks are the guide's promises: the members (the primary and the replicas) of every multi-Region
 //! key agree, key material that outlived the disaster is kept, and ciphertexts still decrypt. A violation is returned
 //! as a `Finding`, which fails the run.

@@ -79,7 +79,8 @@ impl DiskDamage {
 
     /// Returns whether an error message names this damage.
     pub(crate) fn is_named_in(&self, message: &str) -> bool {
-        // If all files were deleted, a restart finds an empty store, which lacks the node's last start.
+        // If all files were deleted, the prefix is the store's directory, `HOST/`. A restart then finds an empty store,
+        // which lacks the node's last start, and reports it as it would an old copy.
         let is_emptied = matches!(&self.kind, DamageKind::Deleted { prefix } if prefix.ends_with('/'));
         message.contains(self.kind.expected_error())
             || is_emptied && message.contains(DamageKind::RolledBack.expected_error())
@@ -124,7 +125,8 @@ impl Run {
             return;
         }
 
-        // Every store has a log, but not every store has a snapshot.
+        // Damage the first candidate that exists. Every store has a log, so that is the fallback for a store without a
+        // snapshot. An entry that is listed twice is twice as likely to be picked.
         let candidates = match (files, damage) {
             (Some(files), _) => vec![files],
             (None, FileDamage::Delete) => vec![self.rng.pick(&[Log, Snapshot, Snapshot, Mark, All]), Log],
@@ -136,7 +138,8 @@ impl Run {
         });
         let Some(kind) = kind else { return };
 
-        self.effects.add(fault, 1);
+        // The node is already running on the damaged disk, so there is no start to wait for.
+        self.effect_counts.add(fault, 1);
         self.damaged_disks.insert(location, DiskDamage { fault, kind, boots_before: None, is_being_replaced: false });
     }
 
@@ -222,7 +225,7 @@ impl Run {
             // The fault takes effect when the node first starts, or fails to start, on the damaged disk.
             if damage.boots_before.is_some() && (process.running.is_some() || process.exit.is_some()) {
                 damage.boots_before = None;
-                self.effects.add(damage.fault, 1);
+                self.effect_counts.add(damage.fault, 1);
             }
 
             // A node that failed to start or stopped itself must name the damage.

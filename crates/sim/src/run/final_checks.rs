@@ -1,5 +1,5 @@
 //! Runs the checks at the end of a simulated run, and completes its result, the *verdict*. The main loop calls
-//! `check_final_state` after the clients' final reads, and `complete_verdict` last of all.
+//! `check_final_state` after the clients' final reads, and `entry.rs` calls `complete_verdict` last of all.
 //!
 //! A node's *event history* holds the events of the log entries that it has applied. A *finding* is a violated check,
 //! and fails the run. A *gap* is something that the run should have tested but did not, and makes the run inconclusive.
@@ -58,7 +58,7 @@ impl Run {
                 let findings = self.recording.recorder.with_calls(|calls| {
                     never_twice::check(
                         calls.iter().filter(|call| call.region == state.region().as_str()),
-                        merged.range(self.seeded.first_own_index(region)..).map(|(_, entry)| entry),
+                        merged.range(self.seeded.first_client_index(region)..).map(|(_, entry)| entry),
                     )
                 });
                 self.add_findings(region, findings.unwrap_or_default());
@@ -71,7 +71,7 @@ impl Run {
             // Update the metrics and the trace. A *family* is a multi-Region key with its replicas.
             self.count_domain_keys(&state);
             if self.has_families() {
-                count_multi_region_events(&merged, self.seeded.first_own_index(region), &mut self.metrics);
+                count_multi_region_events(&merged, self.seeded.first_client_index(region), &mut self.metrics);
             }
             let keys = state.keys(account(), None).count();
             self.trace.line(&trace_source, format_args!("{keys} keys, {entry_count} history entries"));
@@ -209,7 +209,7 @@ impl Run {
             .collect();
 
         // If the run has random faults, at least one of them must have acted, for example by stopping a node.
-        let had_no_effect = |number: &usize| self.effects.count(*number) == 0;
+        let had_no_effect = |number: &usize| self.effect_counts.count(*number) == 0;
         let has_random_faults = scenario.random.is_some() || !random_faults.is_empty();
         let no_random_fault_took_effect = has_random_faults && random_faults.iter().all(had_no_effect);
 
@@ -260,7 +260,8 @@ impl Run {
         // For each kind of fault, `took_effect` counts the faults that acted at all, and `effects` how often they
         // acted.
         for (number, injected) in &self.injected {
-            let (kind, effects) = (injected.fault.kind.name(), self.effects.count(*number));
+            let kind = injected.fault.kind.name();
+            let effects = self.effect_counts.count(*number);
             let metrics = &mut self.metrics;
             *metrics.took_effect.entry(kind.into()).or_default() += u64::from(effects > 0);
             *metrics.effects.entry(kind.into()).or_default() += effects;
@@ -310,8 +311,8 @@ fn unplanned_faults(verdict: &Verdict) -> Option<String> {
 fn read_history(node: NodeId, running: &NodeHandle) -> Result<NodeHistory, String> {
     // Read the index first, so that the history is certain to include every entry up to it.
     let last_index = *running.applied.borrow();
-    let entries =
-        now_or_never(running.group.history(0, usize::MAX)).ok_or("the history read did not complete immediately")?;
+    let whole_history = running.group.history(0, usize::MAX);
+    let entries = now_or_never(whole_history).ok_or("the history read did not complete immediately")?;
     Ok(NodeHistory {
         node,
         first_index: running.group.history_begins(),

@@ -19,7 +19,7 @@
 //! The checks are off, and `Run::health` is `None`, during a *disaster*: a last phase in which a Region loses data.
 //!
 //! A *lease* lets a leader serve reads without asking its followers. An *allowance* is extra time that a check grants a
-//! cluster with long timeouts or slow links. `Run::instability` is set if the scenario's timing cannot keep a leader.
+//! cluster with long timeouts or slow links. `Run::instability` says why a scenario's timing cannot keep a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,13 +63,19 @@ impl HealthChecks {
 }
 
 impl Run {
+    /// Returns whether a disaster has begun, which turns these checks off.
+    fn is_in_disaster(&self) -> bool {
+        self.health.is_none()
+    }
+
     /// Runs the checks `elections`, `ready` and `delivery` for a Region.
     pub(super) fn check_health(&mut self, region: usize, statuses: &Statuses) -> Result<(), Finding> {
+        // Take the checks out until the end, so that the methods below can borrow all of `self`.
         let Some(mut checks) = self.health.take() else {
             return Ok(());
         };
         let checked = self
-            .check_members(&mut checks, region, statuses)
+            .check_elections_and_readiness(&mut checks, region, statuses)
             .map_err(|finding| in_region(region, finding))
             .and_then(|()| self.check_deliveries(&mut checks, region));
         self.health = Some(checks);
@@ -77,7 +83,12 @@ impl Run {
     }
 
     /// Runs the checks `elections` and `ready`.
-    fn check_members(&self, checks: &mut HealthChecks, region: usize, statuses: &Statuses) -> Result<(), Finding> {
+    fn check_elections_and_readiness(
+        &self,
+        checks: &mut HealthChecks,
+        region: usize,
+        statuses: &Statuses,
+    ) -> Result<(), Finding> {
         let now_ms = self.time.ms();
         let size = self.inventory.nodes_in(region).len();
         let allowance_ms = self.scenario.as_ref().map_or(0, |scenario| millis(scenario.topology.election_allowance()));
@@ -98,7 +109,7 @@ impl Run {
         let quorum = elections.stable_quorum(now_ms, readiness::LIMIT_MS + allowance_ms, size).unwrap_or_default();
 
         // The `ready` check starts over for a node of this Region that is down, or whose clock runs at a wrong rate.
-        let must_start_over = |node: &NodeLocation| !statuses.contains_key(node) || self.has_clock_rate(*node);
+        let must_start_over = |node: &NodeLocation| !statuses.contains_key(node) || self.has_clock_rate_fault(*node);
         checks.readiness.retain(|node, _| node.region != region || !must_start_over(node));
         for (&node, status) in statuses {
             let mut peers = statuses.keys().filter(|peer| **peer != node);
@@ -128,14 +139,14 @@ impl Run {
         let is_healthy = |node: &NodeLocation| {
             self.has_working_disk(*node)
                 && self.disk_latency_ms(*node) == 0
-                && !self.has_clock_rate(*node)
+                && !self.has_clock_rate_fault(*node)
                 && self.link_faults.between(&node.host(), &leader.host()).count() == 0
         };
         statuses.keys().copied().filter(is_healthy).map(|node| node.node).collect()
     }
 
     /// Returns whether a fault changes the rate of a node's monotonic clock.
-    pub(super) fn has_clock_rate(&self, node: NodeLocation) -> bool {
+    pub(super) fn has_clock_rate_fault(&self, node: NodeLocation) -> bool {
         self.active_faults()
             .flat_map(|(_, injected)| &injected.effects)
             .any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if location_of(name) == node))
@@ -161,6 +172,7 @@ impl Run {
             _ => 0,
         });
 
+        // Any other fault than a delay between Regions counts as a disruption, even if it is in a third Region.
         let has_only_delays = self
             .active_faults()
             .all(|(_, injected)| matches!(injected.between_regions, Some(LinkChange::Delay { .. })));
@@ -194,8 +206,8 @@ impl Run {
         };
 
         let message = format!(
-            "node {} was elected for term {term} while node {} still held its lease of term {}, so lease reads can miss \
-             acknowledged writes",
+            "node {} was elected for term {term} while node {} still held its lease of term {}, so lease reads can \
+             miss acknowledged writes",
             winner.node, old.node, old.term
         );
         Err(in_region(winner.region, Finding::new("leases", message)))
@@ -204,10 +216,11 @@ impl Run {
     /// Returns whether the `leases` check applies. It does not if faults break the assumptions of leases, or if the
     /// scenario may be meant to show a stale read, because it has a script or expects a check to fail.
     fn must_leases_hold(&self) -> bool {
-        let speeds = || self.plan.iter().filter_map(|fault| fault.clock_rate());
-        let rate_ratio = speeds().fold(1.0, f64::min) / speeds().fold(1.0, f64::max);
-        let is_in_disaster = self.health.is_none();
-        let assumptions_hold = rate_ratio > CLOCK_RATE_RATIO_MIN && !is_in_disaster && self.damaged_disks.is_empty();
+        // Compare the slowest and the fastest clock of the whole plan. A clock without a fault has the rate 1.
+        let rates = || self.plan.iter().filter_map(|fault| fault.clock_rate());
+        let rate_ratio = rates().fold(1.0, f64::min) / rates().fold(1.0, f64::max);
+        let assumptions_hold =
+            rate_ratio > CLOCK_RATE_RATIO_MIN && !self.is_in_disaster() && self.damaged_disks.is_empty();
 
         let expected = self.scenario.as_ref().map(Scenario::expected).unwrap_or_default();
         let expects_a_failure = expected.values().any(|verdict| *verdict == CheckVerdict::False);
@@ -218,7 +231,7 @@ impl Run {
 
     /// Checks that every node of a healed Region is ready, and has no joint configuration.
     pub(super) fn check_ready_and_uniform(&self, region: usize) -> Result<(), Finding> {
-        if self.health.is_none() {
+        if self.is_in_disaster() {
             return Ok(());
         }
 

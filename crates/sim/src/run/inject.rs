@@ -9,7 +9,7 @@
 //!
 //! A fault's *number* is its index in the plan. Each fault also has an *effect count*, which is unrelated to its list
 //! of `Effect`s. The count says how often the fault really acted, such as the nodes that it stopped or the responses
-//! that it replaced. A fault whose count stays 0 has tested nothing. `self.effects` holds these counts.
+//! that it replaced. A fault whose count stays 0 has tested nothing.
 //!
 //! Some faults need a closer description:
 //!
@@ -205,8 +205,8 @@ impl Run {
         let nodes: Vec<NodeName> = self.inventory.all().into_iter().map(cluster::node_name).collect();
         let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
         // A fault may name principals, or resources of a template. Look them up in what was installed before the run.
-        if let Some((mut names, known)) = fault.names().zip(self.seeded.identities.as_ref()) {
-            names.resolve_names(known)?;
+        if let Some((mut names, identities)) = fault.names().zip(self.seeded.identities.as_ref()) {
+            names.resolve_names(identities)?;
             fault.set_names(names);
         }
 
@@ -286,7 +286,7 @@ impl Run {
                     self.send_to_leader(index_of(&region), cause, AdminAction::AdvanceClock { by_ms })
                 }
                 // The script advances the clock itself, so there is nothing to do but to count it.
-                Effect::RecordClockAdvance(..) => self.effects.add(number, 1),
+                Effect::RecordClockAdvance(..) => self.effect_counts.add(number, 1),
                 Effect::AddMember(region) => {
                     self.request_membership_change(index_of(&region), cause, ChangeKind::Added)
                 }
@@ -328,7 +328,7 @@ impl Run {
         };
 
         let was_up = !self.down.contains_key(&node);
-        self.effects.add(number, u64::from(was_up));
+        self.effect_counts.add(number, u64::from(was_up));
         self.crash(node, number);
         Ok(())
     }
@@ -371,7 +371,7 @@ impl Run {
         }
 
         let opened = Store::open(machine.disk.borrow().shared(), Path::new(&node.host()), StoreConfig::default());
-        self.effects.add(fault_number, 1);
+        self.effect_counts.add(fault_number, 1);
         if !matches!(opened, Err(StoreError::Locked { .. })) {
             let message = format!("a second process was able to start on the data directory of node {node}");
             self.findings.push(Finding::new(RUN, message));
@@ -395,7 +395,7 @@ impl Run {
         // Undo before restarting, because restoring an old disk crashes its node.
         for effect in &effects {
             let count = self.undo(fault_number, effect);
-            self.effects.add(fault_number, count);
+            self.effect_counts.add(fault_number, count);
         }
         self.restart_nodes_of_fault(fault_number);
     }
@@ -408,6 +408,7 @@ impl Run {
         let if_still_member = |node| Some(location_of(node)).filter(|node| members.contains(node));
 
         match effect {
+            // This clears all links of the fault, so its other `Link` effects find nothing left to clear.
             Effect::Link(_) => {
                 self.link_faults.clear(number, &self.network);
                 0
@@ -426,7 +427,6 @@ impl Run {
             Effect::RestoreDisk(node) => {
                 let copy = self.injected_mut(number).disk_copy.take();
                 if let (Some(node), Some(copy)) = (if_still_member(node), copy) {
-                    // The text is part of the error with which the node must exit if it detects the old disk.
                     self.swap_disk(node, number, copy, DamageKind::RolledBack);
                 }
                 0
@@ -525,13 +525,13 @@ impl Run {
         if let Some(disk_fault) = disk_fault
             && failures > 0
         {
-            let effects = match self.injected[&disk_fault].crash {
+            let count = match self.injected[&disk_fault].crash {
                 Crash::PowerAtSync { .. } if disk_fault != fault_number => 0,
                 Crash::PowerAtSync { is_torn: false } => damage.lost,
                 Crash::PowerAtSync { is_torn: true } => damage.torn,
                 Crash::Process | Crash::DiskError | Crash::Power { .. } => failures,
             };
-            self.effects.add(disk_fault, effects);
+            self.effect_counts.add(disk_fault, count);
         }
 
         // A planted bug is a deliberate defect that the checks must find. This one wipes the disk of one node.

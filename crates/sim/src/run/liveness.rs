@@ -40,9 +40,9 @@ impl Run {
 
             // Gather the inputs. An empty one exempts the Region from a check. Both are empty while a fault changes the
             // rate of a node's clock: a fast node may keep deposing its leader, and a slow one may purge its log late.
-            let has_clock_rate = statuses.keys().any(|node| self.has_clock_rate(*node));
-            let logs = if has_clock_rate { BTreeMap::new() } else { self.log_statuses(&statuses) };
-            let must_serve = is_stable && !has_clock_rate && !self.is_changing_membership(region);
+            let has_clock_rate_fault = statuses.keys().any(|node| self.has_clock_rate_fault(*node));
+            let logs = if has_clock_rate_fault { BTreeMap::new() } else { self.log_statuses(&statuses) };
+            let must_serve = is_stable && !has_clock_rate_fault && !self.is_changing_membership(region);
             let progress = if must_serve { self.progress_by_node(region, &statuses) } else { BTreeMap::new() };
 
             // Pass them to the checks, which the Region's monitor keeps between calls.
@@ -96,7 +96,8 @@ impl Run {
             ..NodeProgress::default()
         };
 
-        // `may_reach` has the peers that an RPC might reach, and `reaches` those that it reliably does.
+        // `may_reach` has the nodes that an RPC might reach, and `reaches` those that it reliably does. The loop
+        // includes `member` itself, because a node counts toward its own quorum.
         for &other in statuses.keys() {
             if !self.is_partitioned(member, other) {
                 progress.may_reach.insert(other.node);
@@ -124,6 +125,7 @@ impl Run {
             };
             latency_ms = latency_ms.max(by_ms + jitter_ms);
         }
+        // The request and the response each cross the link.
         let delay_ms = 2 * latency_ms + self.disk_latency_ms(one).max(self.disk_latency_ms(other));
 
         // Add the time that the RPC takes without faults.
@@ -145,7 +147,8 @@ impl Run {
     fn log_status(&self, member: NodeLocation, status: &NodeStatus, statuses: &Statuses) -> LogStatus {
         let applied = status.applied.unwrap_or(0);
 
-        // Only a leader reports on its followers, with the state of the one that is worst off.
+        // Only a leader reports on its followers, with the greatest of their states. That is `CatchingUp`, above
+        // `Unreachable`, because the leader keeps the entries that such a follower needs.
         let worst_follower = if status.role == Role::Leader {
             self.inventory
                 .peers_of(member)

@@ -165,7 +165,7 @@ impl Run {
     fn complete_change(&mut self, change: &PendingChange) {
         if let Some(fault) = change.fault {
             // Count one effect, so that the report does not list the fault as ineffective.
-            self.effects.add(fault, 1);
+            self.effect_counts.add(fault, 1);
         }
         match change.kind {
             ChangeKind::Added => self.update_client_addresses(),

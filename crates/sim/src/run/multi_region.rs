@@ -148,7 +148,8 @@ impl Run {
         accounts.flat_map(|account| families::members(self.consistent_cut(), account)).collect()
     }
 
-    /// Checks the cut and fires the triggers of multi-Region events. Call this after a Region's state has advanced.
+    /// Checks the cut and records its members. Also fires the triggers of multi-Region events, and may set off the
+    /// planted bug. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
         // Check the messages between Regions, then that no member has gone back to an older version of its family's
         // shared properties since the previous cut, and then the families themselves.
@@ -200,13 +201,13 @@ impl Run {
     /// Returns every operation that waits for another Region, according to the Region in which it began.
     fn pending_operations(&self) -> Vec<PendingOperation> {
         let mut operations = Vec::new();
-        for (id, members) in self.family_members() {
+        for members in self.family_members().into_values() {
             for (state, key) in members {
                 for (other_region, kind) in awaited_regions(state, key.reference()) {
                     let from = cluster::region_index(state.region().as_str());
                     let to = cluster::region_index(other_region.as_str());
                     if let (Some(from), Some(to)) = (from, to) {
-                        operations.push(PendingOperation { from, to, key: KeyRef { id, ..key.reference() }, kind });
+                        operations.push(PendingOperation { from, to, key: key.reference(), kind });
                     }
                 }
             }

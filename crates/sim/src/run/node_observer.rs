@@ -64,7 +64,8 @@ impl Run {
             if let (Some(running), None) = (&process.running, &process.exit) {
                 self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group));
             } else {
-                observer.observe_raft(at_ms, node, DOWN, 0);
+                let last_log = 0;
+                observer.observe_raft(at_ms, node, DOWN, last_log);
             }
         }
     }
@@ -128,15 +129,16 @@ impl NodeObserver {
     /// Records the facts about the first keys that were not true on this node before.
     fn observe_keys(&mut self, at_ms: u64, node: NodeLocation, state: &State) {
         for key in state.keys(cluster::account(), None).take(KEY_NAMES.len()) {
+            // Keys come in ID order, so a later key can be among them after all names have been given out.
             let Some(name) = KEY_NAMES.get(index_or_append(&mut self.keys, &key.id)) else {
                 continue;
             };
 
             let facts = self.facts(state, key);
-            let known = self.nodes.entry(node).or_default().facts.entry(key.id).or_default();
-            let new: Vec<&str> = facts.iter().filter(|fact| !known.contains(fact)).map(String::as_str).collect();
-            let text = (!new.is_empty()).then(|| format!("key {name}: {}", new.join(", ")));
-            *known = facts;
+            let previous = self.nodes.entry(node).or_default().facts.entry(key.id).or_default();
+            let added: Vec<&str> = facts.iter().filter(|fact| !previous.contains(fact)).map(String::as_str).collect();
+            let text = (!added.is_empty()).then(|| format!("key {name}: {}", added.join(", ")));
+            *previous = facts;
             if let Some(text) = text {
                 self.add(at_ms, node, Change::Key(text));
             }

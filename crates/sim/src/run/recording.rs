@@ -69,6 +69,7 @@ impl Recording {
     pub(crate) fn record_node_down(&mut self, location: NodeLocation) {
         let region = cluster::region(location.region);
         let is_this_node = |seen: &&LeaderObservation| seen.node == location.node && seen.region == region.as_str();
+        // Repeat the node's last term. A node without any observation has never followed a leader, and needs none.
         if let Some(term) = self.leaders.iter().rfind(is_this_node).map(|seen| seen.term) {
             self.record_leader(location, term, None);
         }
@@ -177,7 +178,7 @@ impl Run {
             // Attach each fault's number of effects. A random fault that had no effect does not count against the run,
             // because the `exercised` check only requires enough effects in total. A `scheduled` fault, which the
             // scenario lists, must take effect, so it keeps a count of 0.
-            let count = self.effects.count(*number);
+            let count = self.effect_counts.count(*number);
             let window = &mut recording.faults[*index];
             window.effects = (count > 0 || window.scheduled).then_some(count);
         }

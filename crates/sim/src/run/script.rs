@@ -104,8 +104,8 @@ impl Run {
             return;
         };
 
-        // Answer the lines whose wait is over. `self.effects` counts how often each fault has acted.
-        for (number, reply) in script.completing.extract_if(.., |(number, _)| self.effects.count(*number) > 0) {
+        // Answer the lines whose wait is over.
+        for (number, reply) in script.completing.extract_if(.., |(number, _)| self.effect_counts.count(*number) > 0) {
             let _ = reply.send(Ok(number.into()));
         }
         for (_, reply) in script.healing.extract_if(.., |(token, _)| token.strong_count() == 0) {
@@ -116,6 +116,7 @@ impl Run {
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
                 ControlRequest::Inject(fault) => match self.inject_script_fault(*fault) {
+                    // An armed fault is not in `injected` yet, so its line is answered at once.
                     Ok(number) if self.injected.get(&number).is_some_and(waits_for_effect) => {
                         script.completing.push((number, reply));
                         continue;
@@ -145,12 +146,13 @@ impl Run {
                     script.awaiting.push(AwaitedEvent { event, region, reply });
                     continue;
                 }
-                ControlRequest::ReadRaft(node, member) => {
-                    // `member` is a field of the node's Raft status, not a member of the group.
+                ControlRequest::ReadRaft(node, field) => {
                     let Nodes(views) = self.node_views();
-                    let mut statuses = views.iter().map(|view| &view.status);
-                    member
-                        .value(statuses.find(|status| status.region == node.region.as_str() && status.node == node.id))
+                    let status = views
+                        .iter()
+                        .map(|view| &view.status)
+                        .find(|status| status.region == node.region.as_str() && status.node == node.id);
+                    field.value(status)
                 }
                 ControlRequest::Inspect(name) => match script.inspections.get(&name) {
                     Some(inspection) => self.run_inspection(inspection),
@@ -183,8 +185,8 @@ impl Run {
     /// so all are done when its strong count is 0.
     fn finish_rotations(&self) -> Weak<()> {
         let token = Arc::new(());
-        // `None` means that the action belongs to no fault.
         for node in self.inventory.all() {
+            // `None` means that the action belongs to no fault.
             self.send_to_node(node, None, AdminAction::FinishRotations(token.clone()));
         }
         Arc::downgrade(&token)

@@ -1,5 +1,5 @@
-//! Creates a simulated cluster's initial identities and keys before a *run* (one simulation) begins. The main loop
-//! calls `install_deployment` before its first step.
+//! Creates a simulated cluster's initial identities and keys before a *run* (one simulation) begins. `entry.rs`
+//! calls `install_deployment` before the main loop's first step.
 //!
 //! The *deployment* describes the cluster: its Regions, its settings and its contents. The contents are accounts, users
 //! and roles (the *identities*), and the keys that its *seed files* define. *Seeding* means installing those contents,
@@ -54,7 +54,7 @@ pub(super) struct Seeded {
 
 impl Seeded {
     /// Returns the first log index of a Region that the run's clients can have caused.
-    pub(super) fn first_own_index(&self, region: usize) -> LogIndex {
+    pub(super) fn first_client_index(&self, region: usize) -> LogIndex {
         self.last_indexes.get(&region).map_or(0, |last| last + 1)
     }
 }
@@ -98,7 +98,7 @@ impl Run {
         let provision = provision.expect("a deployment with seed files or identities needs `SimOptions::provision`");
         let mut installation = Installation::start(self);
         let identities = installation.provision(provision.clone());
-        let noted = identities.and_then(|identities| self.note_contents(&installation, identities));
+        let result = identities.and_then(|identities| self.note_contents(&installation, identities));
 
         // Stop the temporary nodes, and hand what they keep outside the shared disk to the run's machines. Crashing the
         // disk first loses no writes, but keeps a node from writing anything more while it is dropped.
@@ -110,7 +110,7 @@ impl Run {
             // The count of boots seeds a node's random numbers, so it continues in order not to repeat them.
             machine.process.borrow_mut().boots = temporary.process.take().boots;
         }
-        noted.map_err(|error| Finding::new(RUN, error))
+        result.map_err(|error| Finding::new(RUN, error))
     }
 
     /// Tells the run's checks which keys and identities exist. Also tells its *script*, the fixed sequence of steps

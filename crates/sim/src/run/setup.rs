@@ -1,4 +1,4 @@
-//! Creates the machines, the clients and the fault plan of a *run*, which is one simulation with one seed. `run.rs`
+//! Creates the machines, the clients and the fault plan of a *run*, which is one simulation with one seed. `entry.rs`
 //! fills in a `RunSetup` from the run's options, and passes it to `Run::new`.
 //!
 //! The run's optional *scenario* is a TOML file with *workloads* (groups of clients), faults, and perhaps a *script* of
@@ -64,6 +64,9 @@ use crate::{CLIENT_HOSTS, client_host, cluster};
 /// The largest factor by which the pauses of multi-Region clients are lengthened. It is low because moving a primary
 /// takes several calls.
 const MULTI_REGION_PAUSE_FACTOR_MAX: u32 = 3;
+
+/// The upper limit of `RunSetup::minutes` in milliseconds, about a year. It keeps sums of times from overflowing.
+const DURATION_MS_MAX: u64 = 1 << 35;
 
 /// When a script begins, unless the Regions are not ready by then. The times of its scenario's faults count from here.
 const SCRIPT_BEGINS: Duration = Duration::from_secs(3);
@@ -145,7 +148,7 @@ impl Run {
             initial_nodes: setup.nodes,
             scenario: scenario.cloned(),
             link_faults: LinkFaultTable::default(),
-            effects: cluster.effects,
+            effect_counts: cluster.effects,
             membership_changes: (0..regions).map(|_| ChangeQueue::default()).collect(),
             inventory: cluster.inventory,
             shared_machines: clients.shared_machines,
@@ -275,18 +278,17 @@ impl RunSetup<'_> {
         let Self { seed, scenario, .. } = *self;
         let script = scenario.and_then(Scenario::script);
         let duration = Duration::try_from_secs_f64(self.minutes * 60.0).unwrap_or(Duration::MAX);
-        // Limit the duration to about a year, so that sums of times cannot overflow.
-        let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(1 << 35);
+        let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(DURATION_MS_MAX);
 
         // Draw the plan. Without a scenario, two classes of seeds get more faults:
         //
-        // - Seeds 2, 6, 10 and so on get faults in custom key stores, because `run.rs` gives them a client for those.
+        // - Seeds 2, 6, 10 and so on get faults in custom key stores, because `entry.rs` gives them a client for those.
         // - For seeds 3, 7, 11 and so on, `standard_plan` appends a slow failover if Regions have at least three nodes.
         //
         // In that failover, a follower in the first Region gets a slow disk or slow links. The leader then stays down
         // long enough for the `served` check, which requires a connected quorum to commit entries. Random faults are
         // too short and too frequent for that. Trade-off: these seeds simulate 13 to 20 seconds more.
-        let mut faults_until_ms = duration_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
+        let mut faults_until_ms = if scenario.is_some() { duration_ms } else { RANDOM_FROM_MS + duration_ms };
         let mut plan = match scenario {
             Some(scenario) => scenario.plan(seed, ExecutionMode::Simulation, Duration::from_millis(duration_ms)),
             None => standard_plan(seed, self.region_names(), self.nodes, faults_until_ms, self.has_key_stores()),

@@ -108,6 +108,7 @@ impl Run {
 
         for number in std::mem::take(&mut self.armed) {
             let planned = &self.plan[number];
+            // `inject_fault` clears an instantaneous fault after 1 ms.
             let until_ms = self.time.ms() + planned.lasts.map_or(1, millis);
             if until_ms >= self.faults_until_ms {
                 self.trace.line("fault", format_args!("#{number} has no time left to fire"));

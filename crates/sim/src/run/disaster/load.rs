@@ -77,7 +77,8 @@ impl Load {
 
     /// Returns a client whose requests are not recorded, because the checkers do not cover a disaster.
     fn new_client(&self) -> RecordingClient {
-        RecordingClient::new(self.host.clone(), Recorder::disabled(), 0)
+        let unused_client_number = 0;
+        RecordingClient::new(self.host.clone(), Recorder::disabled(), unused_client_number)
     }
 
     /// Returns the response, if the Region has a node and the request succeeds.
@@ -134,7 +135,8 @@ impl Load {
             }
         };
 
-        // Save the ciphertext only if this Region's material is certain to survive.
+        // Save the ciphertext only if this Region's material is certain to survive. Ask before the request, because
+        // the Region may become durable while a response from before its loss is on its way.
         let is_durable = self.durable.borrow().contains(&region);
         let generated =
             self.call(api, region, Operation::GenerateDataKey, json!({ "KeyId": key, "KeySpec": "AES_256" })).await?;
@@ -169,6 +171,7 @@ impl Load {
                 let described = api
                     .call_node(node, Operation::DescribeKey.name(), &json!({ "KeyId": key }), ReadMode::Linearizable)
                     .await;
+                // A key need not have a member in every Region.
                 if matches!(described, Outcome::Refused { error, .. } if error == "NotFoundException") {
                     continue;
                 }

@@ -18,6 +18,9 @@ use crate::network::link_faults::{FaultedLink, LinkFault};
 use crate::run::Run;
 use crate::{CLIENT_HOSTS, client_host};
 
+/// `LinkFault::Lose` counts the lost segments among this many.
+const MILLION: f64 = 1e6;
+
 impl Run {
     /// Changes all links of one fault at once.
     pub(super) fn change_links(&mut self, fault_number: usize, origin: Origin, links: &[Link]) {
@@ -28,7 +31,7 @@ impl Run {
             for far in self.hosts_in_scope(link) {
                 // A hold also catches the segments that are already in flight, which count as its effects.
                 if fault == LinkFault::Hold {
-                    self.effects.add(fault_number, self.network.tcp.in_flight(&near, &far));
+                    self.effect_counts.add(fault_number, self.network.tcp.in_flight(&near, &far));
                 }
                 faulted.push(FaultedLink { near: near.clone(), far, direction: link.direction, fault });
             }
@@ -75,6 +78,7 @@ pub(super) fn change_between_regions(effects: &[Effect], members: &[NodeLocation
         }
     }
 
+    // A fault makes the same change to all of its links, so the first one stands for all.
     let change = links.first()?.change;
     let is_affected = |member: &NodeLocation| links.iter().any(|link| cluster::location_of(&link.node) == *member);
     members.iter().all(is_affected).then_some(change)
@@ -88,7 +92,7 @@ fn link_fault(link: &Link, origin: Origin) -> LinkFault {
         LinkChange::Cut if link.direction != Direction::Both || origin == Origin::Random => LinkFault::Drop,
         LinkChange::Cut | LinkChange::Hold => LinkFault::Hold,
         LinkChange::Delay { by_ms, jitter_ms } => LinkFault::Slow { by_ms, jitter_ms },
-        LinkChange::Lose(share) => LinkFault::Lose((share * 1e6).round() as u64),
+        LinkChange::Lose(share) => LinkFault::Lose((share * MILLION).round() as u64),
         LinkChange::Duplicate(percent) => LinkFault::Duplicate(percent),
         LinkChange::Reorder(percent) => LinkFault::Reorder(percent),
         LinkChange::Limit(rate) => LinkFault::Limit(rate),

@@ -29,7 +29,9 @@ impl Run {
     /// Injects a fault into the Regions of `nodes`, with each Region's latest committed state.
     pub(super) fn inject_into_service(&self, number: usize, nodes: &[NodeName], fault: &Fault) -> Result<(), String> {
         for region in BTreeSet::from_iter(nodes.iter().map(|node| index_of(&node.region))) {
+            // Until a node of the Region has applied an entry, the Region's state is the empty one.
             let state = self.monitors[region].state().cloned().unwrap_or_else(|| State::new(cluster::region(region)));
+            // The fault has no duration of its own, because the run clears it with `clear_in_service`.
             let request = NodeFaultRequest { number: Some(number as u64), fault: fault.clone(), for_ms: None };
             let faults =
                 self.service_faults().get(region).ok_or("only a kind of the component `Api` can affect the service")?;

@@ -43,7 +43,7 @@ impl Run {
         latency.ms.store(hang.map_or(ms, |hang| hang.latency_ms), Ordering::Relaxed);
         let waits = latency.waits.swap(0, Ordering::Relaxed);
         for other in others {
-            self.effects.add(other.fault_number, waits);
+            self.effect_counts.add(other.fault_number, waits);
         }
         waits
     }
