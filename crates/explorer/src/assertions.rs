@@ -54,7 +54,7 @@ pub(crate) fn find(lines: &[&str], errors: &[&str], has_old_package: bool) -> Op
 /// failures that it finds suspicious itself, so the others are at most `Weak`.
 fn find_in_pytest_output(lines: &[&str], names_error: impl Fn(&str) -> bool) -> Option<PrintedAssertion> {
     let is_message = |line: &str| line.starts_with(PYTEST_PREFIX);
-    let mut found = None;
+    let mut most_suspicious = None;
     let mut is_in_handler = false;
 
     // The output alternates between a traceback and the message of its exception.
@@ -71,9 +71,10 @@ fn find_in_pytest_output(lines: &[&str], names_error: impl Fn(&str) -> bool) -> 
         }
 
         let is_status = block.iter().any(|line| compares_error_status(line) || expects_ok(line));
-        found = found.max(Some(if is_status { PrintedAssertion::ErrorStatus } else { PrintedAssertion::Weak }));
+        let assertion = if is_status { PrintedAssertion::ErrorStatus } else { PrintedAssertion::Weak };
+        most_suspicious = most_suspicious.max(Some(assertion));
     }
-    found
+    most_suspicious
 }
 
 /// Returns whether a line is like pytest's `assert 503 == 200`, or unittest's `AssertionError: 503 != 200`.

@@ -7,7 +7,7 @@
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
 //!
 //! Each run injects one fault at one KMS call. Runs with equal causes are reported as one *finding*.
-//! condition that a test requires even when KMS fails. A run without a `status` has exceeded the timeout.
+//! A run without a `status` has exceeded the timeout.
 
 use keyrum_server::ApiAction;
 use keyrum_types::Operation;
@@ -72,7 +72,7 @@ impl Cause {
         // First, look for more orphans than usual: keys or grants whose IDs the command never received. A duplicate
         // from a retry takes precedence, and always counts. Any other orphan counts only if the command succeeded,
         // because otherwise its failure is the cause to report.
-        let leftovers = Leftovers::max_of(&[run]);
+        let leftovers = Leftovers::of(run);
         if leftovers.orphans > baseline.orphans
             && let Some(orphan) = run.orphans.iter().max_by_key(|orphan| orphan.is_duplicate)
         {
@@ -123,6 +123,7 @@ impl Cause {
             // `depends_on` is the earlier write that the call needed to see.
             Fault::StaleRead => Self::Stale(identity.depends_on.unwrap_or(operation)),
             Fault::SlowTransition => Self::Transition(operation),
+            // Only the single errors are left: `Throttle`, `ErrorBefore`, `ErrorAfter` and `Reset`.
             _ => Self::of_retry(run, operation),
         }
     }
@@ -205,10 +206,10 @@ impl Cause {
     pub(crate) fn explanation(&self, run: &CommandRun, call: &PlannedCall, fault: Fault) -> String {
         let fault_description = describe_fault(call, fault);
 
-        // Name the last error, unless the fault's description already has. That is so for the injected error of
-        // `Throttle`, `ErrorBefore`, `ErrorAfter` and `Reset`, which sort before `StaleRead`. A `position` is an index
-        // into the run's calls.
-        let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault < Fault::StaleRead;
+        // Name the last error, unless it is the single injected one, which the fault's description already names. A
+        // `position` is an index into the run's calls.
+        let is_single_error = matches!(fault, Fault::Throttle | Fault::ErrorBefore | Fault::ErrorAfter | Fault::Reset);
+        let is_injected = |position: usize| run.observations.faulted_call == Some(position) && is_single_error;
         let other_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
         let last_error = other_error.map(|(position, error)| {
             let summary = &run.observations.calls[*position].summary;

@@ -79,6 +79,7 @@ impl GuardedCommand {
         if self.child.try_wait()?.is_none() {
             let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
             if let Some(pid) = pid.and_then(Pid::from_raw) {
+                // This fails unless the command leads a group of its own.
                 let _ = kill_process_group(pid, Signal::KILL);
             }
             self.child.kill().await?;

@@ -19,16 +19,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::identity::{CallIdentity, ObservedCall, Parameters, StableValues, short_hash};
+use crate::identity::{CallIdentity, ObservedCall, Parameters, StableValues, variant_suffix};
 
 /// The number of variants of one identity that are explored, unless `--repeats` is greater. More suggest a loop.
 const VARIANTS_MAX: usize = 6;
+
+/// The length of the hash that separates identities whose short hashes collide.
+const LONG_HASH_BYTES: usize = 6;
 
 /// Recognizes the occurrences of a distinct call in any run.
 #[derive(Clone)]
 pub(crate) struct CallMatcher {
     pub(crate) identity: CallIdentity,
-    /// `None` if the identity has only one variant.
+    /// `None` if the identity has at most one variant that both runs made. Any variant then matches.
     pub(crate) variant: Option<Parameters>,
     pub(crate) stable_values: Arc<StableValues>,
 }
@@ -101,7 +104,7 @@ pub(crate) fn distinct_calls<'r>(
                 .collect();
             let mut id = identity.id();
             if variant.is_some() {
-                id = format!("{id}-{}", short_hash("", &details, 3));
+                id = format!("{id}-{}", variant_suffix(&details));
             }
 
             // Record it, with its occurrences in this run.
@@ -137,6 +140,7 @@ fn common_variants<'d>(
     first: &'d [Description],
     second: &'d [Description],
 ) -> BTreeMap<&'d CallIdentity, Vec<&'d Parameters>> {
+    // Removing a description from this set when it first occurs keeps its repetitions out of the result.
     let mut unmatched: BTreeSet<&Description> = second.iter().collect();
     let mut variants: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for call in first {
@@ -152,7 +156,7 @@ fn separate_equal_ids(calls: &mut [DistinctCall<'_>]) {
     let ids: Vec<String> = calls.iter().map(|call| call.id.clone()).collect();
     for call in calls {
         if ids.iter().filter(|id| **id == call.id).count() > 1 {
-            call.id = format!("{}-{}", call.id, call.matcher.identity.hash(6));
+            call.id = format!("{}-{}", call.id, call.matcher.identity.hash(LONG_HASH_BYTES));
         }
     }
 }

@@ -25,7 +25,7 @@ use keyrum_terminal::progress::Progress;
 
 use crate::ExploreOptions;
 use crate::cause::Cause;
-use crate::evidence::{last_lines, own_line, recent_calls};
+use crate::evidence::{calls_around_fault, last_lines, own_line};
 use crate::exploration::{Baseline, Case, Exploration, ExploredCall, Finding, Verdict};
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
@@ -38,6 +38,9 @@ use crate::verdict::VerdictRules;
 
 /// The number of output lines shown for a failed run.
 const LINES_SHOWN: usize = 6;
+
+/// The number of output lines shown for a failed run without faults, for which the report has no other evidence.
+const BASELINE_LINES_SHOWN: usize = 4 * LINES_SHOWN;
 
 /// A case that the command survived, and that may have led it to new calls.
 struct Parent {
@@ -93,7 +96,7 @@ impl<'o> Explorer<'o> {
         let runner = CaseRunner {
             rules: VerdictRules {
                 options,
-                leftovers: Leftovers::max_of(&[&first, &second]),
+                usual_leftovers: Leftovers::max_of(&[&first, &second]),
                 usual_calls: planner.usual_calls(),
                 usual_tail: first.tail().max(second.tail()),
                 usual_tests: &second.observations.tests,
@@ -129,13 +132,13 @@ impl<'o> Explorer<'o> {
         });
 
         // Explore the calls that appeared only under a fault. Their cases do not become parents in turn.
-        let calls: Vec<_> =
+        let new_calls: Vec<_> =
             parents.iter().flat_map(|parent| planner.calls_after(&parent.case, &parent.calls)).collect();
-        if !calls.is_empty() {
-            let calls = count(calls.len(), "call", "calls");
-            output::print_stderr(&format!("keyrum: exploring {calls} that the command made only under a fault"));
+        if !new_calls.is_empty() {
+            let counted = count(new_calls.len(), "call", "calls");
+            output::print_stderr(&format!("keyrum: exploring {counted} that the command made only under a fault"));
         }
-        self.run_cases(sessions, &runner, &calls).await?;
+        self.run_cases(sessions, &runner, &new_calls).await?;
         selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
         Ok(())
     }
@@ -160,6 +163,7 @@ impl<'o> Explorer<'o> {
         // The *lasting* faults, such as an outage, can outlast a client's retries and take longest. They run last in
         // case the time budget runs out. With several jobs and no budget they run first, so that no job is left waiting
         // at the end.
+        // The other faults all get the key `None`, which sorts first and keeps them in the order of their calls.
         cases.sort_by_key(|(_, case)| case.fault.is_lasting().then_some(case.fault));
         if sessions.len() > 1 && self.options.budget.is_none() {
             cases.reverse();
@@ -286,7 +290,8 @@ impl<'o> Explorer<'o> {
         Ok(Some([first, second]))
     }
 
-    /// Records that a run without faults failed. Always returns `None`, for `run_baselines` to pass on.
+    /// Records why a run without faults failed. `result.baseline` stays at its default, which is `Failed`. Always
+    /// returns `None`, for `run_baselines` to pass on.
     fn fail_baseline(&mut self, run: &CommandRun, problem: &str) -> Option<[CommandRun; 2]> {
         let (exit, output) = match (run.status, &run.failed_check) {
             (None, _) => ("it exceeded --timeout".to_owned(), &run.output),
@@ -294,7 +299,7 @@ impl<'o> Explorer<'o> {
             (Some(status), _) => (status.to_string(), &run.output),
         };
         self.result.reasons.push(format!("{problem} ({exit}), so nothing was explored."));
-        self.result.baseline_output = last_lines(output, 4 * LINES_SHOWN);
+        self.result.baseline_output = last_lines(output, BASELINE_LINES_SHOWN);
         None
     }
 
@@ -381,10 +386,10 @@ impl<'o> Explorer<'o> {
         };
 
         // Look for the finding. A `--check` that prints the same lines has found the same harm, whichever call failed.
-        let existing = self.causes.iter().zip(&self.result.findings).position(|((other, _), finding)| {
+        let existing_index = self.causes.iter().zip(&self.result.findings).position(|((other, _), finding)| {
             *other == cause || (!check_output.is_empty() && finding.check_output == check_output)
         });
-        let index = existing.unwrap_or(self.causes.len());
+        let index = existing_index.unwrap_or(self.causes.len());
 
         // Describe the finding as this case shows it. An existing finding may take over this description below.
         let mut finding = Finding {
@@ -395,10 +400,11 @@ impl<'o> Explorer<'o> {
             check_output,
             cases: vec![format!("{} {fault}", call.id)],
             location: own_line(&run.output).filter(|_| !run.succeeded()),
-            calls: recent_calls(&run.observations),
+            calls: calls_around_fault(&run.observations),
+            // The output of a successful command shows no failure, so none of it is included.
             output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
         };
-        if existing.is_none() {
+        if existing_index.is_none() {
             self.causes.push((cause, fault));
             self.result.findings.push(finding);
             return index + 1;
@@ -407,14 +413,15 @@ impl<'o> Explorer<'o> {
         // Merge the case into the existing finding. The case with the simplest fault, which sorts first, supplies the
         // description, in whichever order the jobs finish. For example, advice about connection errors would mislead if
         // a 503 fails the command too.
-        let (known_cause, known_fault) = &mut self.causes[index];
-        let known = &mut self.result.findings[index];
-        if *known_cause == cause && fault < *known_fault {
-            finding.cases.append(&mut known.cases);
-            *known_fault = fault;
-            *known = finding;
-        } else if !known.cases.contains(&finding.cases[0]) {
-            known.cases.append(&mut finding.cases);
+        let (existing_cause, existing_fault) = &mut self.causes[index];
+        let existing_finding = &mut self.result.findings[index];
+        // The causes differ if only the output of `--check` has matched. The finding then keeps its description.
+        if *existing_cause == cause && fault < *existing_fault {
+            finding.cases.append(&mut existing_finding.cases);
+            *existing_fault = fault;
+            *existing_finding = finding;
+        } else if !existing_finding.cases.contains(&finding.cases[0]) {
+            existing_finding.cases.append(&mut finding.cases);
         }
         index + 1
     }

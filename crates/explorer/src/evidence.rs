@@ -2,8 +2,8 @@
 //!
 //! The explorer reruns the user's program, the *command*, and injects a fault into one KMS call of each *run*. A failed
 //! run yields three clues: an excerpt of its output ([`last_lines`]), the user's own line in a stack trace
-//! ([`own_line`]), and the calls around the fault ([`recent_calls`]). The `driver` module puts them into a *finding*,
-//! which reports all failed runs with one cause.
+//! ([`own_line`]), and the calls around the fault ([`calls_around_fault`]). The `driver` module puts them into a
+//! *finding*, which reports all failed runs with one cause.
 //!
 //! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
@@ -17,6 +17,8 @@ const LINE_CHARACTERS_MAX: usize = 300;
 
 /// The maximum number of lines in the list of calls.
 const CALL_LINES_MAX: usize = 8;
+/// How many lines a list that is too long keeps from its end.
+const LAST_CALL_LINES: usize = 2;
 /// How many calls the list includes before the one that got the fault.
 const EARLIER_CALLS: usize = 2;
 
@@ -71,7 +73,7 @@ fn source_location(line: &str) -> Option<String> {
 }
 
 /// Describes the calls around the faulted one. Equal consecutive calls share a line.
-pub(crate) fn recent_calls(observations: &RunObservations) -> Vec<String> {
+pub(crate) fn calls_around_fault(observations: &RunObservations) -> Vec<String> {
     let faulted = observations.faulted_call.unwrap_or(0);
     let shown = observations.calls.iter().enumerate().skip(faulted.saturating_sub(EARLIER_CALLS));
     let describe = |(position, call): (usize, &ObservedCall)| {
@@ -88,8 +90,9 @@ pub(crate) fn recent_calls(observations: &RunObservations) -> Vec<String> {
     });
     let mut lines: Vec<String> = groups.collect();
     if lines.len() > CALL_LINES_MAX {
-        // Keep the start and the last two lines.
-        lines.splice(CALL_LINES_MAX - 3..lines.len() - 2, ["...".to_owned()]);
+        // Replace the middle with one line of dots.
+        let first_lines = CALL_LINES_MAX - LAST_CALL_LINES - 1;
+        lines.splice(first_lines..lines.len() - LAST_CALL_LINES, ["...".to_owned()]);
     }
     lines
 }
@@ -100,7 +103,8 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
     let lines: Vec<&str> =
         output.iter().map(|printed| printed.line.as_str()).filter(|line| !line.trim().is_empty()).collect();
 
-    // Center the excerpt on the error line, as far as the output allows.
+    // Center the excerpt on the error line, as far as the output allows. That is the last line with the first of these
+    // words that occurs at all.
     let last_with = |word: &str| lines.iter().rposition(|line| line.to_lowercase().contains(word));
     let end = match ["exception", "error", "panicked"].into_iter().find_map(last_with) {
         Some(error_index) => (error_index + lines_max / 2).max(lines_max).min(lines.len()),
@@ -109,7 +113,7 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
     let start = end.saturating_sub(lines_max);
 
     // If a long stack trace or the error's properties have pushed the message out of the excerpt, use the first half of
-    // the excerpt for the message.
+    // the excerpt for the message. The dots take one line of the second half.
     let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
         Some(heading) => {
             let message = &lines[heading..heading + lines_max / 2];
@@ -138,6 +142,7 @@ fn error_heading(lines: &[&str]) -> Option<usize> {
     let is_pytest_error = |index: usize| lines[index].starts_with("E   ");
     let starts_pytest_error = |index: usize| index > 0 && is_pytest_error(index) && !is_pytest_error(index - 1);
     let indent = |index: usize| lines[index].len() - lines[index].trim_start().len();
+    // `min_by_key` returns the first of equally indented lines, which in reverse order is the last one printed.
     (0..lines.len())
         .rev()
         .filter(|&index| is_exception(lines[index], &lines[index + 1..]) || starts_pytest_error(index))

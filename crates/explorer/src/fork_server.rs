@@ -104,19 +104,22 @@ impl ForkServer {
         }
     }
 
-    /// Starts a run, whose output goes to a new file at `output`. Returns `None` if this run needs a new process.
+    /// Starts a run, whose output goes to a new file at `output`. Returns `None` if the server is
+    /// [stale](Response::Stale), so that this run needs a new process.
     pub(crate) async fn fork(&mut self, output: PathBuf) -> io::Result<Option<ForkedRun<'_>>> {
         let guard = Guard::start()?;
         std::fs::write(&output, "")?;
         self.send(&Request::Fork { group: guard.group, output: &output }).await?;
         let pid = match self.receive_promptly().await? {
+            // Neither 0 nor 1 (init) can be a child. `from_raw` would turn 0 into `None`, as if the child had ended.
+            // For 1, `kill_child` would call `kill(-1)`, which kills every process that the user may signal.
             Response::Started(pid @ 2..) => Pid::from_raw(pid),
             Response::Stale => return Ok(None),
             _ => return Err(unexpected_response()),
         };
 
         self.send(&Request::Go).await?;
-        Ok(Some(ForkedRun { server: self, guard, running: pid, output }))
+        Ok(Some(ForkedRun { server: self, guard, running_child: pid, output }))
     }
 
     async fn send(&mut self, request: &Request<'_>) -> io::Result<()> {
@@ -145,7 +148,7 @@ pub(crate) struct ForkedRun<'s> {
     server: &'s mut ForkServer,
     guard: Guard,
     /// The child's process ID, until the server has reported its end.
-    running: Option<Pid>,
+    running_child: Option<Pid>,
     /// The file that receives the child's output.
     output: PathBuf,
 }
@@ -156,14 +159,14 @@ impl ForkedRun<'_> {
         let Response::Exited(status) = self.server.receive().await? else {
             return Err(unexpected_response());
         };
-        self.running = None;
+        self.running_child = None;
         Ok(ExitStatus::from_raw(status))
     }
 
     /// Kills the run's remaining processes, and returns its output. Afterwards, the server is ready for the next run.
     pub(crate) async fn finish(mut self, recorder: &Recorder) -> io::Result<Vec<OutputLine>> {
         self.guard.kill_group().await?;
-        if self.running.is_some() {
+        if self.running_child.is_some() {
             self.kill_child();
             timeout(RESPONSE_TIMEOUT, self.wait()).await??;
         }
@@ -176,7 +179,7 @@ impl ForkedRun<'_> {
 
     /// Kills the child even if it has left its guard's process group, as `setsid` does.
     fn kill_child(&self) {
-        if let Some(pid) = self.running {
+        if let Some(pid) = self.running_child {
             // The first call fails unless the child leads a group, and the second if the child has already ended.
             let _ = kill_process_group(pid, Signal::KILL);
             let _ = kill_process(pid, Signal::KILL);

@@ -27,6 +27,12 @@ use crate::properties::properties;
 /// The *members* (top-level fields) of a request that name a key. The first one present names the call's key.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "TargetKeyId", "SourceKeyId", "DestinationKeyId"];
 
+/// The length of the hash in a call's ID. Each byte takes two hexadecimal digits.
+const ID_HASH_BYTES: usize = 2;
+
+/// The length of the hash that tells apart the variants of one identity.
+const VARIANT_HASH_BYTES: usize = 3;
+
 /// A request's parameters, flattened into pairs of a top-level member's name and a string in its value. For example,
 /// `{"EncryptionContext": {"a": "b"}}` pairs `EncryptionContext` with `""`, `a` and `b`. If `KeyId` names a key that
 /// the run created, that key's CreateKey parameters appear under names such as `KeyId.Description`.
@@ -73,7 +79,7 @@ pub(crate) struct Exchange {
     /// Whether the client received a result, or the write took effect.
     pub(crate) succeeded: bool,
     /// Whether the response is a page of a list, from which the `short-page` fault can withhold items.
-    pub(crate) has_items: bool,
+    pub(crate) can_shorten_page: bool,
 }
 
 /// A call's *shape*: its identity without `depends_on`, and its [variant](StableValues::variant). Calls of one shape
@@ -224,6 +230,7 @@ impl RunTracker {
 
 /// Returns the key ID or alias name in a key identifier, which may be an ARN.
 fn resource(text: &str) -> &str {
+    // An ARN has the form `arn:PARTITION:kms:REGION:ACCOUNT:RESOURCE`.
     let resource = text.splitn(6, ':').last().unwrap_or(text);
     resource.strip_prefix("key/").unwrap_or(resource)
 }
@@ -264,7 +271,7 @@ impl CallIdentity {
     /// Returns the ID by which users name the call: `REGION/OPERATION/HASH`, with a hash of four digits. The `plan`
     /// module adds a suffix where calls would share an ID.
     pub(crate) fn id(&self) -> String {
-        format!("{}/{}/{}", self.region, self.operation, self.hash(2))
+        format!("{}/{}/{}", self.region, self.operation, self.hash(ID_HASH_BYTES))
     }
 
     /// Returns the first `bytes` bytes of the hash of the dependency and the parameters, in hexadecimal.
@@ -293,8 +300,14 @@ impl CallIdentity {
     }
 }
 
+/// Returns the suffix that tells the ID of a call with these [`details`] from those of other calls with its identity.
+pub(crate) fn variant_suffix(details: &Parameters) -> String {
+    // No prefix is needed, because the ID's main hash already covers the dependency.
+    short_hash("", details, VARIANT_HASH_BYTES)
+}
+
 /// Returns the first `bytes` bytes of the hash of a text and parameters, in hexadecimal.
-pub(crate) fn short_hash(prefix: &str, parameters: &Parameters, bytes: usize) -> String {
+fn short_hash(prefix: &str, parameters: &Parameters, bytes: usize) -> String {
     let mut text = prefix.to_owned();
     let entry = |(member, value): &(String, String)| format!("\0{member}\0{value}");
     text.extend(parameters.iter().map(entry));
@@ -313,13 +326,13 @@ pub(crate) struct StableValues {
 impl StableValues {
     /// Returns the values that occur in both baseline runs.
     pub(crate) fn from_baselines(first: &[ObservedCall], second: &[ObservedCall]) -> Self {
-        let of_run = |run: &[ObservedCall]| run.iter().flat_map(details).collect::<Parameters>();
-        let details = &of_run(first) & &of_run(second);
+        let details_of = |run: &[ObservedCall]| run.iter().flat_map(details).collect::<Parameters>();
+        let shared_details = &details_of(first) & &details_of(second);
 
         // Intersect before masking, so that two different random values do not become one stable `*`.
         let in_both = &all_parameters(first) & &all_parameters(second);
         let masked = in_both.into_iter().map(|(member, value)| mask_variable_words(member, value)).collect();
-        Self { masked, details }
+        Self { masked, details: shared_details }
     }
 
     /// Returns the shape of a call.

@@ -202,8 +202,8 @@ impl Interceptor {
         let mut ends_transient = false;
         if !is_setup && !observations.is_setup {
             position = Some(observations.calls.len());
-            ends_transient = observations.ends_transient(observed);
-            action = observations.decide(observed.clone());
+            ends_transient = observations.advance_transient(observed);
+            action = observations.record_and_decide(observed.clone());
         }
 
         // The cluster's lag affects a whole Region, but only the calls that get the fault may read stale data.
@@ -216,6 +216,7 @@ impl Interceptor {
     fn observe(&self, operation: ApiAction, request: &ApiRequest<'_>, input: &Value) -> ObservedCall {
         let (access_key, region) = match request.claim() {
             Some(claim) => (claim.access_key(), claim.region()),
+            // An unsigned call has no access key.
             None => ("", self.first_region.as_str()),
         };
         let request = request.http;
@@ -272,7 +273,7 @@ impl Interceptor {
                 // A write has succeeded even if its response gets lost. A read succeeds only once the client has the
                 // result, which `end_call` records.
                 exchange.succeeded = succeeded && operation.is_write();
-                exchange.has_items = page::can_shorten(&call.input, &body);
+                exchange.can_shorten_page = page::can_shorten(&call.input, &body);
             }
             // This is true if a set-up call has met the slow transition, which must not disturb it.
             observations.look_for_transient_state(call.position, operation, &body)
@@ -319,6 +320,7 @@ impl Interceptor {
                 (ApiFaultEffect::Reset, None)
             }
             Fault::Slow => {
+                // Delay the response by `SLOW_DELAY`, or less if the client gives up or the command ends first.
                 let response = self.execute(call).await;
                 let _ = cancellable(timeout(SLOW_DELAY, self.command_end())).await;
                 return response;
@@ -326,6 +328,8 @@ impl Interceptor {
             // The lag has been active since the `HideWrite` call, so nothing remains to inject.
             Fault::StaleRead => return self.execute(call).await,
             Fault::SlowTransition => {
+                // Hold the transitions of all keys. `pending_rotations` also keeps a key without replicas on its old
+                // material.
                 let pending_rotations = call.observed.summary.operation == Operation::RotateKeyOnDemand;
                 self.inject(FaultSpec::Hold { key: None, pending_rotations }).await;
                 return self.execute(call).await;
@@ -343,6 +347,7 @@ impl Interceptor {
         let injected = effect.injected_error(FAULT_NUMBER, call.observed.summary.operation.name(), took_effect);
         match (injected, replaced) {
             (Some(injected), replaced) => injected.respond(call.request, replaced),
+            // The operation cannot return this error, so the client gets the real response. Execute the call only once.
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
         }
@@ -471,7 +476,8 @@ impl Interceptor {
     }
 
     /// Adds a report from one of Keyrum's client libraries, which run inside the user's tests, to the observations.
-    fn record<T: DeserializeOwned>(
+    /// Returns the response to that request.
+    fn handle_report<T: DeserializeOwned>(
         &self,
         request: &IncomingRequest,
         add: impl FnOnce(&mut RunObservations, T),
@@ -504,14 +510,14 @@ impl Interceptor {
             }
             // A client library reports the start or end of set-up calls, a test's progress, or a test's failure.
             ("POST", "/_keyrum/explore/setup") => {
-                return self.record(&request, |run, SetupRequest { active }| run.mark_setup(active));
+                return self.handle_report(&request, |run, SetupRequest { active }| run.mark_setup(active));
             }
             ("POST", "/_keyrum/explore/test") => {
                 let now = self.started_at.elapsed();
-                return self.record(&request, |run, event| run.tests.record(event, run.calls.len(), now));
+                return self.handle_report(&request, |run, event| run.tests.record(event, run.calls.len(), now));
             }
             ("POST", "/_keyrum/explore/failure") => {
-                return self.record(&request, |run, failure| run.tests.record_failure(failure));
+                return self.handle_report(&request, |run, failure| run.tests.record_failure(failure));
             }
             // A test is about to check its invariants.
             ("POST", "/_keyrum/explore/heal") => {

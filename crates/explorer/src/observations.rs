@@ -2,9 +2,10 @@
 //! them get a fault. The `interceptor` reports each call here and carries out the resulting [`Action`], and `verdict`
 //! reads the record afterwards. This module performs no I/O.
 //!
-//! For example, a run has the fault `stale-read` at an Encrypt that follows EnableKey. [`RunObservations::decide`]
-//! returns `HideWrite` for EnableKey, and `Inject` for the Encrypt and its immediate retries. Once the command has
-//! paused for [`TRANSIENT_WAIT`], the fault is over, and the next retry gets `Forward`.
+//! For example, a run has the fault `stale-read` at an Encrypt that follows EnableKey.
+//! [`RunObservations::record_and_decide`] returns `HideWrite` for EnableKey, and `Inject` for the Encrypt and its
+//! immediate retries. Once the command has paused for [`TRANSIENT_WAIT`], the fault is over, and the next retry gets
+//! `Forward`.
 //!
 //! A *case* is one fault at one planned call. Some calls, such as those of a fallback, occur only after another case's
 //! fault. The run then has two faults: that *parent* case's, and then its own. Times count from the start of the run.
@@ -142,7 +143,8 @@ impl RunObservations {
         Self { tracker, faults: parent.into_iter().chain(case).map(state).collect(), ..Self::default() }
     }
 
-    /// Returns the run's first fault. Only that one can be a stale read or a slow transition.
+    /// Returns the run's first fault. Only that one can be a stale read or a slow transition, because `plan` never
+    /// gives these faults to a call that has a parent.
     pub(crate) fn first_fault(&self) -> Option<Fault> {
         self.faults.first().map(|state| state.case.fault)
     }
@@ -164,7 +166,7 @@ impl RunObservations {
     }
 
     /// Counts the pause before a call. Returns whether the stale read or the transient state ends before this call.
-    pub(crate) fn ends_transient(&mut self, call: &ObservedCall) -> bool {
+    pub(crate) fn advance_transient(&mut self, call: &ObservedCall) -> bool {
         // A call's `exchange` holds its timing and outcome, and `at` is its time of arrival.
         let pause = call.exchange.at.saturating_sub(self.last_activity);
         self.last_activity = call.exchange.at;
@@ -186,7 +188,7 @@ impl RunObservations {
     }
 
     /// Records a call that is not a set-up call, and decides how to treat it.
-    pub(crate) fn decide(&mut self, mut call: ObservedCall) -> Action {
+    pub(crate) fn record_and_decide(&mut self, mut call: ObservedCall) -> Action {
         call.exchange.test_start = self.test_start;
         // The explorer skips the cases of a *self-managed* call, because its faults would disturb the command's test.
         call.exchange.is_self_managed = self.has_own_fault;
@@ -416,8 +418,8 @@ mod tests {
                 call.exchange.at = Duration::from_millis(*at_ms);
                 call.exchange.invocation = Some((*invocation).to_owned());
                 observations.tracker.record_success(Some(position), &call, &json!({}));
-                observations.ends_transient(&call);
-                faulted.push(observations.decide(call) == Action::Inject(fault));
+                observations.advance_transient(&call);
+                faulted.push(observations.record_and_decide(call) == Action::Inject(fault));
             }
             (observations.calls, faulted)
         };

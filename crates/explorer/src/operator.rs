@@ -33,6 +33,7 @@ impl Operator {
         let described = self.call_on_key("DescribeKey").await?;
         let key = &described["KeyMetadata"];
         let family = &key["MultiRegionConfiguration"];
+        // A single-Region key has no family, and is changed in its own Region.
         let primary = family["PrimaryKey"]["Region"].as_str().unwrap_or(&self.region);
 
         match fault {
@@ -75,7 +76,8 @@ impl Operator {
     /// Sends a KMS request directly to the cluster, so that it gets no fault, and returns the response's body.
     async fn call(&self, region: &str, operation: &str, input: &Value) -> Result<Value, ClientError> {
         let address = self.cluster.url.address();
-        // The cluster does not verify the signature of an undeclared access key.
+        // The cluster does not verify the signature of an undeclared access key, so the date and the 64 zeros are only
+        // placeholders. It reads the account and the Region from `Credential`.
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={}/20260101/{region}/kms/aws4_request, SignedHeaders=host, Signature={:064}",
             self.access_key, 0

@@ -19,6 +19,7 @@ pub(crate) fn can_shorten(input: &Value, response: &Value) -> bool {
     const NARROWING_MEMBERS: [&str; 4] = ["Marker", "GrantId", "CustomKeyStoreId", "CustomKeyStoreName"];
 
     let is_list = response["Truncated"].is_boolean();
+    // The member with the items has another name in each operation, so look for any array of objects.
     let has_items = response.as_object().is_some_and(|members| members.values().any(|member| member[0].is_object()));
     let is_sample = input["Limit"].as_u64().is_some_and(|limit| limit <= SAMPLE_LIMIT_MAX);
     let is_narrowed = NARROWING_MEMBERS.iter().any(|member| !input[member].is_null());

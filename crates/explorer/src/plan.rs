@@ -19,7 +19,7 @@ use keyrum_types::Operation;
 use crate::ExploreOptions;
 use crate::distinct::{CallMatcher, DistinctCall, distinct_calls};
 use crate::fault::Fault;
-use crate::identity::{CallIdentity, CallShape, ObservedCall, StableValues, short_hash};
+use crate::identity::{CallIdentity, CallShape, ObservedCall, StableValues, variant_suffix};
 use crate::pattern::any_matches;
 use crate::properties::{Work, properties};
 
@@ -77,7 +77,7 @@ pub(crate) struct Planner<'r> {
     stable_values: Arc<StableValues>,
     /// The shapes of the baseline's calls, and of those that `calls_after` has found since. A *shape* is what a call
     /// has in common with its retries: its Region, operation, stable parameters, key and client.
-    known: BTreeSet<CallShape>,
+    seen_shapes: BTreeSet<CallShape>,
     /// The IDs that distinct calls have taken.
     ids: BTreeSet<String>,
     /// The IDs of all rows, selected or not, against which `selectors` detects a misspelled `--call` or `--exclude`.
@@ -93,7 +93,7 @@ impl<'r> Planner<'r> {
         let stable_values = Arc::new(StableValues::from_baselines(baselines[0], baselines[1]));
         let calls = baselines.into_iter().flatten();
         Self {
-            known: calls.map(|call| stable_values.shape(call)).collect(),
+            seen_shapes: calls.map(|call| stable_values.shape(call)).collect(),
             baselines,
             options,
             stable_values,
@@ -160,7 +160,7 @@ impl<'r> Planner<'r> {
                 && connections.insert(connection(call.run, call.positions[index]));
 
             // The first occurrence always gets a row. From a later self-managed one on, all the rest are self-managed.
-            let (suffix, only): (_, &[Fault]) = match repetition {
+            let (suffix, allowed): (_, &[Fault]) = match repetition {
                 1 => (String::new(), &Fault::ALL),
                 _ if exchange.is_self_managed => break,
                 _ if repetition <= self.options.repeats => (format!(".{repetition}"), &Fault::ALL),
@@ -168,7 +168,7 @@ impl<'r> Planner<'r> {
                 2 if explores_middle => (".2".to_owned(), &[Fault::KeyDisabled, Fault::Burst, Fault::Outage]),
                 _ => continue,
             };
-            rows.extend(self.plan(call, index, &suffix, only));
+            rows.extend(self.plan_row(call, index, &suffix, allowed));
         }
         rows
     }
@@ -191,7 +191,7 @@ impl<'r> Planner<'r> {
         let succeeded = run.iter().enumerate().filter(|(_, call)| call.exchange.succeeded);
         for (position, call) in succeeded {
             // Skip a call that the baseline, an earlier parent or this run has already made.
-            if !self.known.insert(self.stable_values.shape(call)) {
+            if !self.seen_shapes.insert(self.stable_values.shape(call)) {
                 continue;
             }
 
@@ -201,10 +201,10 @@ impl<'r> Planner<'r> {
             let variant = self.stable_values.variant(call);
             let mut id = identity.id();
             if !self.ids.insert(id.clone()) {
-                id = format!("{id}-{}", short_hash("", &variant, 3));
+                id = format!("{id}-{}", variant_suffix(&variant));
             }
 
-            // Plan only this first occurrence.
+            // Plan only this first occurrence, which has the index 0 and needs no further suffix.
             let call = DistinctCall {
                 id,
                 detail: format!("under {} {}", parent.call.id, parent.fault),
@@ -213,7 +213,7 @@ impl<'r> Planner<'r> {
                 positions: vec![position],
                 omitted_variants: 0,
             };
-            if let Some(row) = self.plan(&call, 0, "", &FAULTS) {
+            if let Some(row) = self.plan_row(&call, 0, "", &FAULTS) {
                 planned.push(Arc::new(PlannedCall { parent: Some(parent.clone()), ..row }));
             }
         }
@@ -221,8 +221,14 @@ impl<'r> Planner<'r> {
     }
 
     /// Returns the row of the occurrence at `call.positions[index]`, with `suffix` after its ID and at most the faults
-    /// in `only`. Returns `None` if the options leave it without a case.
-    fn plan(&mut self, call: &DistinctCall<'_>, index: usize, suffix: &str, only: &[Fault]) -> Option<PlannedCall> {
+    /// in `allowed`. Returns `None` if the options leave it without a case.
+    fn plan_row(
+        &mut self,
+        call: &DistinctCall<'_>,
+        index: usize,
+        suffix: &str,
+        allowed: &[Fault],
+    ) -> Option<PlannedCall> {
         // Apply `--call` and `--exclude`.
         let options = self.options;
         let id = format!("{}{suffix}", call.id);
@@ -239,9 +245,9 @@ impl<'r> Planner<'r> {
         // that `--exclude` names counts as set-up, which has propagated before the test begins.
         let hidden_write = observed.depends_on.map(|(write, _)| &run[write]).filter(|write| !self.is_excluded(write));
 
-        // Keep the selected faults that apply, as `Fault::description` explains them. `claim_silence` and `can_change`
-        // also record a `silence` or `key-rotated` that is kept, so that later calls do not get it again.
-        let mut faults = only.to_vec();
+        // Keep the selected faults that apply, as `Fault::description` explains them. The `claim_` functions also
+        // record a `silence` or `key-rotated` that is kept, so that later calls do not get it again.
+        let mut faults = allowed.to_vec();
         faults.retain(|fault| {
             options.selects(*fault)
                 && match fault {
@@ -259,10 +265,10 @@ impl<'r> Planner<'r> {
                     Fault::SlowTransition => properties(observed.summary.operation).starts_transition,
                     Fault::SessionExpired => uses_own_session(run, position),
                     // The response must be a page of a list, which the fault can empty.
-                    Fault::ShortPage => observed.exchange.has_items,
+                    Fault::ShortPage => observed.exchange.can_shorten_page,
                     Fault::Silence => !observed.exchange.is_self_managed && self.claim_silence(run, position),
                     Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::KeyDisabled => {
-                        observed.exchange.succeeded && self.can_change(*fault, run, position)
+                        observed.exchange.succeeded && self.claim_change(*fault, run, position)
                     }
                 }
         });
@@ -302,7 +308,7 @@ impl<'r> Planner<'r> {
 
     /// Returns whether a fault in which a simulated operator changes a key or alias applies to the call at `position`
     /// in `run`. Each key gets only one rotation, which this function records.
-    fn can_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
+    fn claim_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position].summary;
         // `row` describes the operation. It is a row of the `properties` table, not of the matrix.
         let row = properties(call.operation);
@@ -336,7 +342,7 @@ impl<'r> Planner<'r> {
                     && !manages(|other| other == Operation::CreateKey)
                     && !manages(|other| other == Operation::UpdatePrimaryRegion)
             }
-            // `KeyDisabled`, the only other fault that `plan` passes.
+            // `KeyDisabled`, the only other fault that `plan_row` passes.
             _ => uses_key,
         }
     }

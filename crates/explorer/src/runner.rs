@@ -111,6 +111,7 @@ impl CaseRunner<'_> {
         let has_failed = |outcome: &CaseOutcome| outcome.verdict.status() == Status::Failed;
 
         // A request that stayed open until the timeout needs no confirmation.
+        // A service that stays down would fail any further run, which would therefore confirm nothing.
         let is_certain = first.is_service_down || first.causes.contains(&Cause::NoTimeout);
         if !has_failed(&first) || first.accepted || is_certain {
             return Ok(first);
@@ -133,6 +134,8 @@ impl CaseRunner<'_> {
                 return Ok(second);
             }
         }
+
+        // The failure could not be repeated.
         first.verdict = Verdict::Flaky;
         Ok(first)
     }

@@ -123,6 +123,11 @@ pub(crate) struct Leftovers {
 }
 
 impl Leftovers {
+    /// Returns the counts of one run.
+    pub(crate) fn of(run: &CommandRun) -> Self {
+        Self::max_of(&[run])
+    }
+
     /// Returns the maximum of each count over these runs.
     pub(crate) fn max_of(runs: &[&CommandRun]) -> Self {
         let max = |count: fn(&CommandRun) -> usize| runs.iter().map(|run| count(run)).max().unwrap_or(0);
@@ -331,6 +336,7 @@ impl ExploreSession {
             tracker,
             history,
         };
+        // The set-up command does not count among the exploration's runs.
         self.overheads.clear();
         Ok(())
     }
@@ -455,7 +461,8 @@ impl ExploreSession {
     }
 
     /// Waits for a command's `exit`, and restores the saved state whenever the command requests a reset of the cluster.
-    /// Returns `None` if it exceeds the timeout. `saved_time` counts as if the command had started that much earlier.
+    /// Returns `None` if it exceeds the timeout. `saved_time` is the start-up time that a forked run skips, and is zero
+    /// for a new process. It counts as if the command had started that much earlier.
     async fn wait<T>(
         &self,
         exit: impl Future<Output = T>,
@@ -473,6 +480,7 @@ impl ExploreSession {
             // A fault that forces the command to wait restarts the timeout, so read its start again after each sleep.
             let deadline = || {
                 let timeout_start = lock(&interceptor.observations).timeout_start;
+                // A restarted timeout does not include the start-up, so forking has saved nothing of it.
                 let allowed = if timeout_start.is_zero() { timeout.saturating_sub(saved_time) } else { timeout };
                 interceptor.started_at + timeout_start + allowed
             };

@@ -86,6 +86,7 @@ pub(crate) struct TestReports {
 impl TestReports {
     /// Records an event that happened at the time `now`, after this many calls.
     pub(crate) fn record(&mut self, event: TestEvent, calls: usize, now: Duration) {
+        // If no test is running, a new one begins. An `End` without a `Start` thus yields a test without calls.
         if self.running == 0 {
             self.started_at = now;
             self.first_call = calls;
@@ -98,6 +99,7 @@ impl TestReports {
 
         self.running = self.running.saturating_sub(1);
         self.invariants += invariants;
+        // Overlapping tests are recorded once, under the name of the last one to end.
         if self.running == 0 {
             self.ended.push(ReportedTest {
                 name,

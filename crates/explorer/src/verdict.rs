@@ -54,7 +54,7 @@ enum Doubt {
 pub(crate) struct VerdictRules<'o> {
     pub(crate) options: &'o ExploreOptions,
     /// The keys and grants that the command leaves behind without faults.
-    pub(crate) leftovers: Leftovers,
+    pub(crate) usual_leftovers: Leftovers,
     /// The fewest successes of each call *shape* in a run without faults. Calls have the same shape if their Region,
     /// operation and client agree, as well as the parameters that are the same in every run (the `StableValues`).
     pub(crate) usual_calls: BTreeMap<CallShape, usize>,
@@ -77,10 +77,10 @@ impl VerdictRules<'_> {
             return (Verdict::NoEffect, Vec::new());
         }
 
-        let found = self.causes(run, case, faulted);
+        let causes = self.causes(run, case, faulted);
         // Without a cause, the run is no finding. `Unclear` means that a failed test may or may not show harm, and
         // `NoFailover` that the command failed in an outage which it need not survive.
-        let verdict = match found.first() {
+        let verdict = match causes.first() {
             Some((verdict, _)) => *verdict,
             None if self.doubt(run, case, faulted).is_some() => Verdict::Unclear,
             None if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
@@ -88,7 +88,7 @@ impl VerdictRules<'_> {
             None if case.fault == Fault::SlowTransition && !observations.saw_transient_state => Verdict::NoEffect,
             None => Verdict::Passed,
         };
-        (verdict, found.into_iter().map(|(_, cause)| cause).collect())
+        (verdict, causes.into_iter().map(|(_, cause)| cause).collect())
     }
 
     /// Returns whether a run whose verdict is `Unclear` lets the exploration pass.
@@ -101,30 +101,30 @@ impl VerdictRules<'_> {
     /// so an exploration with more checks has all findings of one with fewer.
     fn causes(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Vec<(Verdict, Cause)> {
         let harm = |cause| (Verdict::Harm, cause);
-        let mut found = Vec::new();
+        let mut causes = Vec::new();
 
         // The harm that the user has defined: a failed `--check` command, or a violated *invariant*, which is a test's
         // condition that must hold even when KMS fails. A failed check is attributed to the parent's call if there is
         // one, so that a second fault does not turn the same harm into a new finding.
         if run.failed_check.is_some() {
             let first_case = case.call.parent.as_ref().unwrap_or(case);
-            found.push(harm(Cause::CheckFailed(first_case.call.matcher.identity.operation)));
+            causes.push(harm(Cause::CheckFailed(first_case.call.matcher.identity.operation)));
         }
-        found.extend(run.observations.tests.violations().map(Cause::Violated).map(harm));
+        causes.extend(run.observations.tests.violations().map(Cause::Violated).map(harm));
 
         // The command's own failure. A run without a `status` has exceeded the timeout. If its calls show an endless
         // wait, report that instead of the less specific `Hang`.
         let endless_wait = if run.status.is_none() { self.endless_wait(run, case.fault, faulted) } else { None };
-        let failure = Cause::diagnose(run, &case.call, case.fault, self.leftovers).filter(|cause| {
+        let failure = Cause::diagnose(run, &case.call, case.fault, self.usual_leftovers).filter(|cause| {
             let is_explained = matches!(cause, Cause::Hang(_)) && endless_wait.is_some();
             !is_explained && self.is_finding(cause, run, case)
         });
-        found.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
-        found.extend(failure.map(|cause| (cause.verdict(run), cause)));
+        causes.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
+        causes.extend(failure.map(|cause| (cause.verdict(run), cause)));
 
         // The harm that the calls themselves show.
-        found.extend(self.visible_harm(run, case, faulted).map(harm));
-        found
+        causes.extend(self.visible_harm(run, case, faulted).map(harm));
+        causes
     }
 
     /// Returns the doubt about a run in which a test may have failed because the application swallowed the KMS error.
@@ -166,6 +166,7 @@ impl VerdictRules<'_> {
         let observations = &run.observations;
         let lines: Vec<&str> = run.output.iter().map(|printed| printed.line.as_str()).collect();
         let errors: Vec<&str> = observations.errors.iter().map(|(_, error)| error.as_str()).collect();
+        // An old test package marks its set-up calls, but does not report when its tests start and end.
         let has_old_package = observations.has_marked_setup && !observations.tests.has_tests();
         let assertion = assertions::find(&lines, &errors, has_old_package)?;
 
@@ -173,18 +174,21 @@ impl VerdictRules<'_> {
         match assertion {
             PrintedAssertion::ErrorStatus if has_looked_for_harm => None,
             PrintedAssertion::Weak => Some(Doubt::Minor),
-            _ if has_looked_for_harm || !is_needed(run, call, faulted) => Some(Doubt::Minor),
-            _ => Some(Doubt::Major),
+            PrintedAssertion::ErrorStatus | PrintedAssertion::Strong => {
+                let may_hide_harm = !has_looked_for_harm && is_needed(run, call, faulted);
+                Some(if may_hide_harm { Doubt::Major } else { Doubt::Minor })
+            }
         }
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
     fn endless_wait(&self, run: &CommandRun, fault: Fault, faulted: usize) -> Option<Cause> {
         let calls = &run.observations.calls[faulted..];
-        let is_repetition = |call: &&ObservedCall| call.has_parameters_of(&calls[0]);
+        let faulted_call = &calls[0];
+        let is_repetition = |call: &&ObservedCall| call.has_parameters_of(faulted_call);
         match fault {
             // The client still waits for a response that never comes.
-            Fault::Silence if !calls[0].exchange.has_ended => Some(Cause::NoTimeout),
+            Fault::Silence if !faulted_call.exchange.has_ended => Some(Cause::NoTimeout),
             // No retry cures these faults.
             Fault::KeyDisabled | Fault::SessionExpired => Some(Cause::EndlessRetry),
             // Waiting for the end of an outage can be intended, so it counts only where the user asks about harm.
@@ -327,6 +331,7 @@ fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
     } else if failed.summary.operation.is_write() {
         row.uses_key() || fallback.summary.operation.is_write()
     } else {
+        // Any new call may replace another kind of call, such as a lookup.
         true
     }
 }

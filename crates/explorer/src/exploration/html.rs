@@ -23,21 +23,21 @@ pub(crate) fn report(exploration: &Exploration) -> String {
 
     // Build the lists and the rows that explain the result, the verdicts and the faults.
     let list_item = |text: &String| format!("<li>{}</li>", Html(text));
-    let reasons = exploration.reasons.iter().chain(&exploration.notes);
+    let reasons_and_notes = exploration.reasons.iter().chain(&exploration.notes);
     let verdicts = exploration.unusual_verdicts().into_iter();
     let legend = verdicts.map(|verdict| list_item(&format!("{}: {}.", verdict.label(), verdict.description())));
     let not_applicable = list_item(&"–: the fault does not apply to this call.".to_owned());
-    let fault = |fault: Fault| format!("<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>", fault.description());
+    let fault_row = |fault: Fault| format!("<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>", fault.description());
 
     let template_values = [
         ("command", Html(&exploration.command).to_string()),
         ("summary", verdict_line(overall_verdict, &exploration.summary())),
-        ("reasons", reasons.map(list_item).collect()),
+        ("reasons", reasons_and_notes.map(list_item).collect()),
         ("baseline", preformatted(&exploration.baseline_output)),
         ("matrix", matrix(exploration)),
         ("legend", legend.chain([not_applicable]).collect()),
         ("findings", exploration.findings.iter().map(finding_section).collect()),
-        ("faults", Fault::ALL.map(fault).concat()),
+        ("faults", Fault::ALL.map(fault_row).concat()),
     ];
     fill_template(include_str!("page.html"), &template_values)
 }

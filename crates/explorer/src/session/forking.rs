@@ -30,13 +30,15 @@ impl ExploreSession {
                 self.forked_runs += 1;
                 return Ok(Some(self.end_run(active, run, settings).await?));
             }
-            // Keep the server, because a later run may restore the file.
+            // A file that pytest read during collection has changed. Keep the server, as a later run may restore it.
             Ok(None) => {
                 self.fork_server = Some(server);
                 self.fork_obstacle = Some("a file that is read during collection had changed".to_owned());
             }
             Err(error) => self.stop_forking(format!("the pytest process that forks them failed: {error}")),
         }
+
+        // Abandon this run, and release any call that its fault still holds.
         active.interceptor.end();
         Ok(None)
     }
