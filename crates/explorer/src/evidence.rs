@@ -114,7 +114,7 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
 
     // If a long stack trace or the error's properties have pushed the message out of the excerpt, use the first half of
     // the excerpt for the message. The dots take one line of the second half.
-    let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
+    let excerpt = match error_heading(&lines).filter(|heading| *heading < start && lines_max > 0) {
         Some(heading) => {
             let message = &lines[heading..heading + lines_max / 2];
             let ending = &lines[end + 1 - lines_max.div_ceil(2)..end];
