@@ -162,6 +162,13 @@ impl Journal {
         Ok(())
     }
 
+    /// Writes and syncs zeros where the next record belongs, so that it fails or hangs wherever that record would.
+    pub(crate) fn probe(&mut self) -> Result<(), StoreError> {
+        self.file.write_at(self.offset, &[0; PAGE_BYTES]).io_context(&self.name, "writing")?;
+        self.length = self.length.max(self.offset + PAGE_BYTES as u64);
+        self.sync()
+    }
+
     /// Makes the written records durable.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         self.file.sync().io_context(&self.name, "syncing")

@@ -326,7 +326,7 @@ impl Store {
         inner.send(queued)
     }
 
-    /// Queues a write and a sync that change no data and need no free space. `done` runs once they have finished. Like
+    /// Queues a write and a sync of the log that change no data. `done` runs once they have finished. Like
     /// [`append`](Self::append), this does not block.
     pub fn probe(&self, done: AppendDone) {
         if let Err((done, error)) = self.inner.send(QueuedRequest { request: Request::Probe, done }) {

@@ -72,7 +72,7 @@ pub(crate) enum Request {
     /// Makes all history rows so far durable.
     FlushHistory,
     RegisterSnapshot(LogIndex),
-    /// Rewrites the mark, only to show that the disk accepts and syncs a write.
+    /// Shows that the log's file accepts and syncs a write.
     Probe,
     /// Changes nothing. The maintenance that follows every request writes the buffered history rows.
     Wake,
@@ -255,11 +255,9 @@ impl Writer {
                 }
                 return Ok(());
             }
-            Request::Probe => {
-                // The mark may cover only synced records.
-                self.write_pending_rows()?;
-                return self.log.update_mark();
-            }
+            Request::Probe if self.pending_rows.is_empty() => return self.log.journal.probe(),
+            // The commit of the pending rows is evidence enough.
+            Request::Probe => return Ok(()),
             Request::Wake => return Ok(()),
             Request::Vote(vote) => {
                 self.log.metadata.vote = Some(vote);
