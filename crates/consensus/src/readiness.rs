@@ -9,7 +9,6 @@ mod links;
 mod probe;
 mod skew;
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -135,7 +134,7 @@ pub(crate) struct ReadinessMonitor {
     /// When that probe last finished.
     contact_probed_at: Mutex<Instant>,
     last_leader_message_at: Mutex<Option<Instant>>,
-    responses: links::Responses,
+    silences: links::Silences,
     clock_skew_ms: AtomicI64,
     /// The latest measurement, or `None` before the first.
     free_space: Mutex<Option<FreeSpace>>,
@@ -157,7 +156,7 @@ impl Default for ReadinessMonitor {
             contact: watch::Sender::new(Err(NotReady::no_leader())),
             contact_probed_at: Mutex::new(Instant::now()),
             last_leader_message_at: Mutex::default(),
-            responses: links::Responses::default(),
+            silences: links::Silences::default(),
             clock_skew_ms: AtomicI64::new(0),
             free_space: Mutex::default(),
             reported: ArcSwap::default(),
@@ -176,9 +175,9 @@ impl ReadinessMonitor {
         self.clock_skew_ms.load(Ordering::Relaxed)
     }
 
-    /// Returns the peers that have recently responded in time, or `None` if this node has only just started.
-    pub(crate) fn reached_peers(&self) -> Option<BTreeSet<NodeId>> {
-        self.responses.reached()
+    /// Returns whether a peer has stopped responding to this node in time for an election.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.silences.is_unreachable(node)
     }
 
     /// Returns the reason if the disk is full, or has stopped reporting its free space.

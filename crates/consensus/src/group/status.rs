@@ -114,8 +114,8 @@ pub struct NodeStatus {
     /// Why it cannot serve requests. [`Self::why_not_ready`] also covers older versions.
     #[serde(default)]
     pub not_ready: Option<NotReady>,
-    /// The other nodes that have recently responded to it in time for an election. It is `None` during the node's first
-    /// seconds, and from a version that does not report them.
+    /// The other voters, except those that have stopped responding to it in time for an election. After a probe, exactly
+    /// the members that responded to the probe. `None` from a version that does not report them.
     #[serde(default)]
     pub reaches: Option<BTreeSet<NodeId>>,
     /// How far its host's clock is ahead of the majority's, in milliseconds; negative if it is behind.
@@ -257,11 +257,12 @@ impl Group {
         let role = role_of(metrics.state, stopped.is_some());
         let membership = metrics.membership_config.membership();
         let not_ready = self.not_ready();
+        let is_reached = |node: &NodeId| *node != inner.config.node && !inner.readiness.is_unreachable(*node);
 
         NodeStatus {
             ready: Some(not_ready.is_none()),
             not_ready,
-            reaches: inner.readiness.reached_peers(),
+            reaches: Some(membership.voter_ids().filter(is_reached).collect()),
             clock_skew_ms: inner.readiness.clock_skew_ms(),
             oldest_unsynced_ms: inner.pending_writes.oldest_age().as_millis() as u64,
             unconfirmed_clock_jump_ms: self.unconfirmed_clock_jump().map(|jump| jump.as_millis() as u64),

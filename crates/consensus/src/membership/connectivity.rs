@@ -58,6 +58,16 @@ impl Connectivity {
         members.into_iter().map(|(node, member)| (node, Member { reaches: None, ..member })).collect()
     }
 
+    /// Returns this connectivity without the acknowledgments of these nodes. Their links stay.
+    #[must_use]
+    pub fn without_acknowledgments(&self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        let mut rest = self.clone();
+        for node in nodes {
+            rest.0.entry(node).and_modify(|member| member.can_acknowledge = false);
+        }
+        rest
+    }
+
     /// Returns whether a node runs, and can store log entries and votes.
     pub fn can_acknowledge(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(|member| member.can_acknowledge)

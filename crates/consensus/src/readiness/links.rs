@@ -3,11 +3,11 @@
 //! A node *reaches* a peer that responds within the timeout of a pre-vote, because no slower link can carry an election.
 //! The evidence has two sources:
 //!
-//! - The `skew` module queries every voter's clock every few seconds, and records the timely responses here.
+//! - The `skew` module queries every voter's clock every few seconds, and records the failures here.
 //! - [`probe`] tests a link on request, with a new connection. A new leader has to open connections, and an old one
 //!   hides an expired certificate, a failed name lookup or a firewall that blocks only new connections.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::Inner;
 
-/// How long a timely response counts. It covers two rounds of clock queries, so that one late response changes nothing.
-const RESPONSE_AGE_MAX: Duration = Duration::from_secs(10);
+/// How long a peer's queries must have failed. It covers another round, so that one late response changes nothing.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// How often a probe tries a link, and its pause after a failure.
 const ATTEMPTS: u32 = 3;
@@ -32,29 +32,24 @@ pub(super) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(8);
 /// The round trips of a probe: up to four to connect, one for its call, and one to spare.
 const PROBE_ROUND_TRIPS: u32 = 6;
 
-/// When each peer last responded in time.
-pub(super) struct Responses {
-    recording_since: Instant,
-    latest: Mutex<BTreeMap<NodeId, Instant>>,
-}
+/// The peers whose latest clock queries have all failed, each with the time of the first of those failures.
+#[derive(Default)]
+pub(super) struct Silences(Mutex<BTreeMap<NodeId, Instant>>);
 
-impl Default for Responses {
-    fn default() -> Self {
-        Self { recording_since: Instant::now(), latest: Mutex::default() }
-    }
-}
-
-impl Responses {
-    /// Records that a peer has just responded in time.
-    pub(super) fn record(&self, node: NodeId) {
-        lock(&self.latest).insert(node, Instant::now());
+impl Silences {
+    /// Records whether a peer has just responded in time.
+    pub(super) fn record(&self, node: NodeId, has_responded: bool) {
+        let mut silences = lock(&self.0);
+        if has_responded {
+            silences.remove(&node);
+        } else {
+            silences.entry(node).or_insert_with(Instant::now);
+        }
     }
 
-    /// Returns the peers that have recently responded in time, or `None` if this node has only just started.
-    pub(super) fn reached(&self) -> Option<BTreeSet<NodeId>> {
-        let latest = lock(&self.latest);
-        let recent = latest.iter().filter(|(_, at)| at.elapsed() < RESPONSE_AGE_MAX).map(|(node, _)| *node);
-        (self.recording_since.elapsed() >= RESPONSE_AGE_MAX).then(|| recent.collect())
+    /// Returns whether a peer has been silent for long enough to count as unreachable.
+    pub(super) fn is_unreachable(&self, node: NodeId) -> bool {
+        lock(&self.0).get(&node).is_some_and(|since| since.elapsed() >= SILENCE_MAX)
     }
 }
 

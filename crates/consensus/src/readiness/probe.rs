@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_types::NodeId;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
 use crate::group::status::NodeStatus;
@@ -19,6 +19,9 @@ use crate::membership::connectivity::Member;
 /// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
 pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));
 const _: () = assert!(links::PROBE_LIMIT_MAX.as_millis() < PROBE_TIMEOUT.as_millis());
+
+/// The longest write that a request can afford. It may have to wait for two, and times out after 4.5 s.
+const WRITE_LATENCY_MAX: Duration = Duration::from_millis(2250);
 
 /// The result of [`Group::probe`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,21 +53,40 @@ impl Inner {
         let local = timeout(PROBE_TIMEOUT, probe_disk_and_raft(self));
         let (links, local) = tokio::join!(links, local);
 
-        let failure = local.unwrap_or_else(|_| {
+        let local = local.unwrap_or_else(|_| {
             let reason = "its Raft task does not respond; check the host's CPU and disk, or restart the node";
-            Some(hung_disk_reason(self).unwrap_or_else(|| Cause::Stalled.because(reason)))
+            Err(hung_disk_reason(self).unwrap_or_else(|| Cause::Stalled.because(reason)))
         });
-        Probe { reaches: links.into_iter().flatten().collect(), failure }
+        Probe { reaches: links.into_iter().flatten().collect(), failure: local.err() }
     }
 }
 
 /// Waits for a write to the disk and for a response of the Raft task. Returns the reason if either fails.
-async fn probe_disk_and_raft(inner: &Inner) -> Option<NotReady> {
+async fn probe_disk_and_raft(inner: &Inner) -> Result<(), NotReady> {
     // A further write would only lengthen the queue.
     if let Some(hung) = hung_disk_reason(inner) {
-        return Some(hung);
+        return Err(hung);
     }
 
+    // A write may have waited for others, so one that narrowly misses the limit gets a second chance.
+    let mut latency = probe_disk(inner).await?;
+    if latency > WRITE_LATENCY_MAX && latency < WRITE_LATENCY_MAX * 2 {
+        latency = probe_disk(inner).await?;
+    }
+    if latency > WRITE_LATENCY_MAX {
+        return Err(Cause::Disk.because(format!(
+            "a write to its Raft log took {:.1} s, so requests that need this disk time out; check the disk, and do \
+             not stop the Region's other nodes",
+            latency.as_secs_f64()
+        )));
+    }
+
+    inner.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))
+}
+
+/// Writes to the disk, and returns how long that took.
+async fn probe_disk(inner: &Inner) -> Result<Duration, NotReady> {
+    let started = Instant::now();
     let write = inner.pending_writes.begin();
     let (sender, written) = oneshot::channel();
     inner.store.probe(Box::new(move |result| {
@@ -72,19 +94,15 @@ async fn probe_disk_and_raft(inner: &Inner) -> Option<NotReady> {
         // The probe may have timed out by now.
         drop(sender.send(result));
     }));
-    match written.await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => {
-            if !inner.shutdown.is_closing() {
-                inner.stop(error.to_string());
-            }
-            return Some(Cause::Disk.because(error.to_string()));
-        }
-        Err(_) => return Some(Cause::Stopped.because("the node is shutting down")),
-    }
 
-    let stopped = inner.raft.with_raft_state(|_| ()).await.err()?;
-    Some(Cause::Stopped.because(stopped.to_string()))
+    match written.await {
+        Ok(Ok(())) => Ok(started.elapsed()),
+        Ok(Err(error)) if !inner.shutdown.is_closing() => {
+            inner.stop(error.to_string());
+            Err(Cause::Disk.because(error.to_string()))
+        }
+        Ok(Err(_)) | Err(_) => Err(Cause::Stopped.because("the node is shutting down")),
+    }
 }
 
 impl NodeStatus {

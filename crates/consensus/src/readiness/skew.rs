@@ -43,10 +43,10 @@ async fn offset(inner: &Inner, node: NodeId) -> Option<i64> {
     let peer = inner.directory.request_client(node);
     let sent = clock.now();
     let started = Instant::now();
-    let theirs: UnixMillis = peer.call(RpcKind::Clock, &(), TIMEOUT).await.ok()?;
-    if started.elapsed() <= inner.config.timing.response_timeout() {
-        inner.readiness.responses.record(node);
-    }
+    let response: Option<UnixMillis> = peer.call(RpcKind::Clock, &(), TIMEOUT).await.ok();
+    let is_timely = response.is_some() && started.elapsed() <= inner.config.timing.response_timeout();
+    inner.readiness.silences.record(node, is_timely);
+    let theirs = response?;
 
     // The peer read its clock between `sent` and now, so compare with the closest time in that interval.
     let ours = theirs.max(sent).min(clock.now());

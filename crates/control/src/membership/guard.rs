@@ -67,16 +67,23 @@ pub(super) fn check_links(
     };
 
     // A node that is behind could acknowledge later. It counts only if the Region is waiting for such a node already.
-    let current = Connectivity::of(probed.iter().filter(|status| !is_behind(status)));
+    let behind = probed.iter().filter(|status| is_behind(status)).map(|status| status.node);
+    let current = connectivity.without_acknowledgments(behind);
     let connectivity = if current.commits(&voters, leader.node) { current } else { connectivity };
 
     // The remaining voters commit the removal. If the leader leaves, they must then elect its successor.
     let has_leader = node.id != leader.node || connectivity.quorum_without(&rest, None).is_some();
-    if connectivity.commits(&rest, leader.node) && has_leader {
-        return Ok(());
+    if !connectivity.commits(&rest, leader.node) || !has_leader {
+        let causes = describe_causes(region, probed);
+        return Err(SupervisorError::WouldBePartitioned { region: region.clone(), node: node.clone(), causes });
     }
-    let causes = describe_causes(region, probed);
-    Err(SupervisorError::WouldBePartitioned { region: region.clone(), node: node.clone(), causes })
+
+    // A quorum serves no client if none of its nodes can, for example because they cannot write audit records.
+    let is_ready = |status: &&NodeStatus| voters.all().contains(&status.node) && status.why_not_ready().is_none();
+    if probed.iter().filter(is_ready).map(|status| status.node).eq([node.id]) {
+        return Err(SupervisorError::LastReadyNode { node: node.clone() });
+    }
+    Ok(())
 }
 
 /// Fails unless there is a leader that would reach a quorum once the learner `joining` is a voter.
@@ -146,7 +153,7 @@ pub(crate) mod tests {
     }
 
     /// Catches a removal that leaves the quorum to a node that is cut off or far behind, or to followers that cannot
-    /// elect a leader. Also catches a rejected removal of the very node that is cut off.
+    /// elect a leader or serve a client. Also catches a rejected removal of the very node that is cut off.
     #[test]
     fn a_removal_needs_working_links() {
         let region: Region = "us-east-1".parse().unwrap();
@@ -164,6 +171,12 @@ pub(crate) mod tests {
         let mut lagging = probed_region(3, &[]);
         lagging[2].not_ready = Some(NotReady { cause: Cause::Lag, reason: "behind".to_owned() });
         assert_eq!(allowed(&lagging), [3]);
+
+        let mut unaudited = probed_region(3, &[]);
+        for status in &mut unaudited[1..] {
+            status.not_ready = Some(NotReady { cause: Cause::Audit, reason: "no audit file".to_owned() });
+        }
+        assert_eq!(allowed(&unaudited), [2, 3]);
     }
 
     /// Catches a membership change that starts although no quorum can finish it, a possible change that is rejected,

@@ -141,6 +141,11 @@ pub enum SupervisorError {
     LearnerUnreachable { node: NodeName },
     #[error("{node} was not made a voter, because its Region has lost its quorum; check `keyrum cluster status`")]
     QuorumLostWhileJoining { node: NodeName },
+    #[error(
+        "nothing was changed: {node} is the only ready node of its Region; repair another first, as `keyrum cluster \
+         status` explains"
+    )]
+    LastReadyNode { node: NodeName },
     #[error("{}", crate::supervisor::protocol::BUSY)]
     Busy,
     #[error("{0:?} is not a valid Region name; use a name such as ap-south-1")]

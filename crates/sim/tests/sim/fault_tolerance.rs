@@ -69,7 +69,7 @@ fn broken_link(rng: &mut SeededRng, nodes: u64) -> String {
 /// Returns the words of a fault that breaks a node's disk.
 fn broken_disk(rng: &mut SeededRng, nodes: u64) -> String {
     let (node, _) = two_nodes(rng, nodes);
-    let kind = rng.pick(&[HUNG_SYNCS, HUNG_DISK, "sync-fails", "disk-full"]);
+    let kind = rng.pick(&[HUNG_SYNCS, HUNG_DISK, "slow-disk 3s", "slow-disk 6s", "sync-fails", "disk-full"]);
     format!("{kind} {node}")
 }
 
@@ -86,7 +86,7 @@ fn slowness(rng: &mut SeededRng, nodes: u64) -> String {
         0 => format!("delay {}ms {one}", rng.between(10, 70)),
         1 => format!("delay {}ms {one} {other} --jitter 10ms", rng.between(10, 60)),
         2 => format!("bandwidth 1Mbit {one}"),
-        _ => format!("slow-disk {}ms {one}", rng.between(10, 400)),
+        _ => format!("slow-disk {}ms {one}", rng.between(10, 600)),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `keyrum cluster status`: prints a table of the nodes, their problems, and any differences between the Regions.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use keyrum_consensus::NodeStatus;
@@ -16,6 +17,8 @@ use crate::{Failure, cli, selection};
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the comparison of the Regions may take with `--check`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the probe may take before the command says what it is waiting for.
+const PROBE_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Prints the status. With `check`, fails unless every node is a ready voter, the Regions agree, and each would survive
 /// the loss of a node.
@@ -61,7 +64,15 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
 
 /// Fails unless each Region serves, and would survive the loss of a node. Names whatever could not be checked.
 async fn probe(controller: &Controller) -> Result<(), Failure> {
-    let report = controller.probe().await?;
+    let mut probing = pin!(controller.probe());
+    let report = match tokio::time::timeout(PROBE_NOTICE_DELAY, &mut probing).await {
+        Ok(report) => report?,
+        Err(_) => {
+            output::print_stderr("keyrum: waiting for the nodes to test their links and disks");
+            probing.await?
+        }
+    };
+
     for note in &report.unchecked {
         output::print_stderr(&format!("keyrum: unchecked: {note}"));
     }
