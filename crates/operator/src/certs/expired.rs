@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use keyrum_consensus::Voters;
 use keyrum_peers::NodeName;
 use keyrum_peers::certs::CertRotation;
+use keyrum_types::NodeId;
 use keyrum_types::text::shell_quote;
 
 use super::{CertsError, ClusterCerts, TlsProbe};
 use crate::Failure;
 
 impl ClusterCerts {
-    /// Replaces only the expired certificates if the Region of one of the `requested` nodes has no majority without them.
+    /// Replaces only the expired certificates if the Region of one of the `requested` nodes may need them for a quorum.
     /// Fails if some of them are on other hosts.
     pub(super) async fn protect_quorums(
         &self,
@@ -29,15 +31,27 @@ impl ClusterCerts {
 
         let nodes = self.data_dir.nodes();
         let probes = join_all(nodes.iter().map(|node| self.probe(node))).await;
-        let expired = nodes.iter().zip(probes).filter(|(_, probe)| matches!(probe, TlsProbe::Expired));
-        let expired = Vec::from_iter(expired.map(|(node, _)| node.clone()));
-
-        let lacks_majority = |node: &NodeName| {
-            let in_region = |all: &[NodeName]| all.iter().filter(|other| other.region == node.region).count();
-            2 * in_region(&expired) >= in_region(&nodes)
+        let probes = Vec::from_iter(nodes.iter().zip(probes));
+        let nodes_with = |is_match: fn(&TlsProbe) -> bool| {
+            Vec::from_iter(probes.iter().filter(|(_, probe)| is_match(probe)).map(|(node, _)| (*node).clone()))
         };
-        if requested.iter().any(lacks_majority) {
-            self.replace_expired(rotation, expired, days).await?;
+        let expired = nodes_with(|probe| matches!(probe, TlsProbe::Expired));
+        let valid = nodes_with(|probe| matches!(probe, TlsProbe::Running(_)));
+        if expired.is_empty() {
+            return Ok(());
+        }
+
+        // A node that is stopped, or whose own certificate has expired, closes no connection when it is renewed.
+        let reconnecting = nodes_with(|probe| matches!(probe, TlsProbe::Running(_) | TlsProbe::Unresponsive(_)));
+        for node in requested.iter().filter(|node| reconnecting.contains(node)) {
+            let ids = |all: &[NodeName]| {
+                Vec::from_iter(all.iter().filter(|other| other.region == node.region).map(|other| other.id))
+            };
+            let reported = self.admin(node).status().await.ok().filter(|status| !status.voters.is_empty());
+            let voters = reported.map_or_else(|| Voters::from_iter(ids(&nodes)), |status| status.voter_sets());
+            if depends_on_expired(&voters, &ids(&valid), &ids(&expired)) {
+                return self.replace_expired(rotation, expired, days).await;
+            }
         }
         Ok(())
     }
@@ -75,5 +89,31 @@ impl ClusterCerts {
             );
         }
         CertsError::Expired { nodes, steps }
+    }
+}
+
+/// Returns whether a Region's quorum may depend on the connections of `expired` nodes. Only the `valid` nodes, which
+/// respond with a valid certificate, are known to be able to reconnect.
+fn depends_on_expired(voters: &Voters, valid: &[NodeId], expired: &[NodeId]) -> bool {
+    voters.all().iter().any(|voter| expired.contains(voter)) && !voters.is_quorum(|voter| valid.contains(&voter))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a rotation that counts on an unreachable node or a learner, and so stops a serving Region. Also catches one
+    /// that is rejected although no quorum needs an expired certificate.
+    #[test]
+    fn only_responding_voters_can_stand_in_for_expired_ones() {
+        let voters = Voters::from_iter([1, 2, 3]);
+
+        assert!(depends_on_expired(&voters, &[1], &[2, 3]));
+        assert!(depends_on_expired(&voters, &[1], &[2]));
+        assert!(depends_on_expired(&voters, &[1, 4, 5], &[2]));
+
+        assert!(!depends_on_expired(&voters, &[1, 3], &[2]));
+        assert!(!depends_on_expired(&voters, &[1], &[]));
+        assert!(!depends_on_expired(&voters, &[1], &[4]));
     }
 }
