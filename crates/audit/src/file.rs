@@ -370,12 +370,34 @@ impl TrailFile {
     fn write_checkpoint(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let mut line = serde_json::to_vec(checkpoint)?;
         line.push(b'\n');
-        let temporary_path = self.directory.join(format!("{}.mark.new", self.name));
+        let temporary_path = self.temporary_path();
         let mut file = File::create(&temporary_path)?;
         file.write_all(&line)?;
         file.sync_data()?;
         fs::rename(temporary_path, self.checkpoint_path())?;
         sync_directory(&self.directory)
+    }
+
+    /// Syncs the current file, and writes and syncs a temporary file beside it, because a record cannot be taken back.
+    pub(crate) fn probe(&mut self) -> io::Result<()> {
+        self.follow_path()?;
+        self.sync_records()?;
+
+        let path = self.temporary_path();
+        let written = File::create(&path).and_then(|mut file| {
+            file.write_all(b"\n")?;
+            file.sync_data()?;
+            fs::remove_file(&path)
+        });
+        match written {
+            // Records can be appended even in a directory that is append-only, or permits no new file.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            result => result,
+        }
+    }
+
+    fn temporary_path(&self) -> PathBuf {
+        self.directory.join(format!("{}.mark.new", self.name))
     }
 
     fn checkpoint_path(&self) -> PathBuf {

@@ -277,6 +277,10 @@ impl Auditor for Audit {
     fn error(&self) -> Option<String> {
         self.0.trail.error_message()
     }
+
+    fn probe(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(self.0.trail.probe())
+    }
 }
 
 /// Returns the `additionalEventData` of an STS record: the Region that served the request, and the endpoint type.

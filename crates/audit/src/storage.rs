@@ -23,6 +23,9 @@ pub(crate) trait TrailStorage: Send + 'static {
     /// Saves a checkpoint, which states that the records up to the log index `through` have been appended.
     fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()>;
 
+    /// Tests that the storage can be written, without adding a line.
+    fn probe(&mut self) -> io::Result<()>;
+
     /// Returns the point from which auditing resumes after a restart.
     fn resume(&self) -> io::Result<ResumePoint>;
 }
@@ -34,6 +37,10 @@ impl TrailStorage for TrailFile {
 
     fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
         TrailFile::save_checkpoint(self, cluster, through)
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
+        TrailFile::probe(self)
     }
 
     fn resume(&self) -> io::Result<ResumePoint> {
@@ -71,6 +78,10 @@ impl TrailStorage for MemoryTrail {
         let mut contents = lock(&self.0);
         let checkpoint = Checkpoint { cluster: cluster.to_owned(), through, position: TrailPosition::default() };
         contents.checkpoint = Some((checkpoint, contents.ids.len()));
+        Ok(())
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
         Ok(())
     }
 

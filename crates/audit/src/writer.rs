@@ -17,11 +17,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{mem, str};
 
+use keyrum_consensus::readiness::PROBE_TIMEOUT;
 use keyrum_runtime::{lock, spawn};
 use keyrum_types::{LogIndex, escape_for_terminal};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::shared_storage::{SharedStorage, closed_error};
 use crate::storage::ResumePoint;
@@ -40,6 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The age at which an operation on the audit file counts as hung. A write to the Raft log has the same limit.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
+const _: () = assert!(HUNG_AFTER.as_millis() < PROBE_TIMEOUT.as_millis());
 
 /// Audit records are required, and a record cannot be written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -154,6 +156,23 @@ impl Trail {
             }
         };
         Some(format!("audit records cannot be written ({reason}): {effect}"))
+    }
+
+    /// Like [`error_message`](Self::error_message), but first tests the storage if records are required. An idle trail
+    /// would otherwise not notice a failure or a hang.
+    pub(crate) async fn probe(&self) -> Option<String> {
+        // Behind a hung operation, a probe would only block another thread.
+        if !self.shared.required || self.hang_reason().is_some() {
+            return self.error_message();
+        }
+
+        let probed = timeout(PROBE_TIMEOUT, self.shared.storage.run(|storage| storage?.probe())).await;
+        let reason = match probed {
+            Ok(result) => result.err().map(|error| error.to_string()),
+            Err(_) => Some(format!("no response within {} s", HUNG_AFTER.as_secs())),
+        };
+        let failure = reason.map(|reason| format!("a test of the audit file failed ({reason}); check its disk"));
+        self.error_message().or(failure)
     }
 
     /// Adds prepared lines to the buffer if they are not yet in it. If records are required, also waits until the lines
@@ -476,6 +495,48 @@ mod tests {
         let buffer = lock(&trail.shared.buffer);
         assert!(buffer.bytes.len() <= BUFFERED_BYTES_MAX + line.len());
         assert!(buffer.dropped > 0);
+    }
+
+    /// Catches a probe that passes without the audit directory, leaves something behind, or tests optional records.
+    #[tokio::test]
+    async fn a_probe_finds_the_failure_of_an_idle_trail() {
+        for required in [true, false] {
+            let parent = tempfile::tempdir().unwrap();
+            let dir = parent.path().join("trail");
+            let trail = start(&dir, required);
+            assert_eq!(trail.probe().await, None);
+            assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+            assert_eq!(fs::read(dir.join("n.jsonl")).unwrap(), b"");
+
+            fs::remove_dir_all(&dir).unwrap();
+            assert_eq!(trail.probe().await.is_some(), required);
+            fs::create_dir(&dir).unwrap();
+            assert_eq!(trail.probe().await, None);
+        }
+    }
+
+    /// Catches a probe that passes, or never returns, while the volume of an idle trail hangs.
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_finds_the_hang_of_an_idle_trail() {
+        // Every operation blocks until `release` is dropped.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (released, has_begun) = (Mutex::new(released), Arc::new(Notify::new()));
+        let begun = has_begun.clone();
+        let wait_if_hung = Box::new(move || {
+            begun.notify_one();
+            let _ = lock(&released).recv();
+        });
+        let storage = SharedStorage::new(Box::new(crate::MemoryTrail::default()), wait_if_hung, Blocking::Threads);
+        let required = true;
+        let trail = Trail::start(storage, required);
+
+        let pass_time = async {
+            has_begun.notified().await;
+            tokio::time::advance(PROBE_TIMEOUT + Duration::from_millis(1)).await;
+        };
+        let (error, ()) = tokio::join!(trail.probe(), pass_time);
+        assert!(error.unwrap().contains("has waited more than 10 s"));
+        drop(release);
     }
 
     /// Catches a hung audit file that leaves the node ready while requests wait for it, one that makes it unready while

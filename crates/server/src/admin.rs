@@ -4,7 +4,7 @@
 //! | Request | Effect |
 //! |---|---|
 //! | `GET /status` | Returns the node's own view of its status |
-//! | `GET /status?probe` | First tests the node's links, disk and Raft task. An older node ignores the query. |
+//! | `GET /status?probe` | First tests the node's links, disk, Raft task and required audit file. An older node ignores the query. |
 //! | `GET /log?from=INDEX&key_id=ID` | Returns one page of the event history, oldest first |
 //! | `POST /log` | Runs one step of a history search; the body is a [`history::LogRequest`] |
 //! | `POST /log/rows` `INDEX` | Returns the history's stored rows from that index on, with their secrets sealed |
@@ -200,10 +200,7 @@ impl Admin {
         let query = request.parts.uri.query();
 
         match (&request.parts.method, request.parts.uri.path()) {
-            (&Method::GET, "/status") if query == Some("probe") => {
-                let probe = group.probe().await;
-                Ok(json!(self.status(request).with_probe(probe)))
-            }
+            (&Method::GET, "/status") if query == Some("probe") => Ok(json!(self.probed_status(request).await)),
             (&Method::GET, "/status") => Ok(json!(self.status(request))),
             (&Method::GET, "/log") => history::page(group, query.unwrap_or_default()).await,
             (&Method::POST, "/log") => history::search(&self.service, parse_body(body)?).await,
@@ -262,6 +259,15 @@ impl Admin {
             machine_clock: Some(request.received_at),
             ..self.service.status().with_audit_error(self.audit.as_deref().and_then(Auditor::error))
         }
+    }
+
+    /// Probes the Raft group and the audit trail at the same time, and returns the status with their results.
+    async fn probed_status(&self, request: &IncomingRequest) -> NodeStatus {
+        let probe_audit = async { self.audit.as_deref()?.probe().await };
+        let (probe, audit_error) = tokio::join!(self.service.group().probe(), probe_audit);
+
+        let status = self.status(request).with_probe(probe);
+        if audit_error.is_some() { status.with_audit_error(audit_error) } else { status }
     }
 
     fn recent_requests(&self, request: &IncomingRequest) -> Result<Value, AdminError> {

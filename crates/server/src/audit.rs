@@ -25,6 +25,10 @@ pub trait Auditor: Send + Sync + 'static {
 
     /// Returns the error that currently prevents records from being written, if any.
     fn error(&self) -> Option<String>;
+
+    /// Like [`error`](Self::error), but first tests the storage if records are required. It adds no record, and returns
+    /// within [`PROBE_TIMEOUT`](keyrum_consensus::readiness::PROBE_TIMEOUT).
+    fn probe(&self) -> BoxFuture<'_, Option<String>>;
 }
 
 /// The record of a KMS request in flight.
