@@ -36,7 +36,7 @@ const FILE_MODULES: &[&str] = &[
     "runtime/src/stdio.rs",
     "server/src/http/tls.rs",
     "store/src/corruption.rs",
-    "store/src/disk/real.rs",
+    "store/src/disk/real",
     "store/src/index/files.rs",
     "store/src/sled_db.rs",
     "xks/src/mock/storage.rs",

@@ -4,6 +4,7 @@
 
 pub(crate) mod config;
 pub(crate) mod domain_key_check;
+mod file_check;
 pub(crate) mod node_identity;
 mod shutdown;
 mod start;
@@ -32,6 +33,7 @@ use crate::propose::proposer::Proposer;
 use crate::raft::pending_writes::PendingWrites;
 use crate::raft::purges::Purges;
 use crate::raft::types::{Metrics, TypeConfig};
+use crate::readiness::evidence::ReadinessMonitor;
 use crate::reads::rounds::Reads;
 use crate::rpc::peer_directory::PeerDirectory;
 use crate::snapshot::activity::Snapshots;
@@ -70,7 +72,7 @@ pub(crate) struct Inner {
     pub(crate) peer_addr: SocketAddr,
     /// openraft's most recently published metrics.
     pub(crate) metrics: Metrics,
-    pub(crate) readiness: crate::readiness::ReadinessMonitor,
+    pub(crate) readiness: ReadinessMonitor,
     pub(crate) proposer: Proposer,
     pub(crate) reads: Reads,
     pub(crate) leadership: Leadership,

@@ -5,21 +5,17 @@
 //! unready. Readiness is advisory: a node that is not ready still attempts every request it receives.
 
 mod contact;
+pub(crate) mod evidence;
 mod links;
 mod probe;
 mod skew;
 
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use keyrum_runtime::lock;
-use keyrum_types::NodeId;
 use keyrum_types::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::group::{Group, Inner};
 pub use probe::{PROBE_TIMEOUT, Probe};
@@ -27,12 +23,6 @@ pub use probe::{PROBE_TIMEOUT, Probe};
 /// The largest tolerated clock skew. A write stamped further ahead needs an extra confirmation round, and at five
 /// minutes the node rejects valid signatures.
 pub const CLOCK_SKEW_MAX_MS: u64 = keyrum_state::CLOCK_JUMP_MAX_MS;
-
-/// With less free space than this, the next extension of the log or the history may fail.
-const FREE_BYTES_MIN: u64 = 1 << 20;
-
-/// The age at which a measurement of the free space expires. The node measures it every 2 s.
-const FREE_SPACE_AGE_MAX: Duration = Duration::from_secs(12);
 
 /// The age of an unsynced write at which a node stops being ready. A write can wait for three syncs.
 pub(crate) const UNSYNCED_AGE_MAX: Duration = Duration::from_secs(10);
@@ -127,75 +117,6 @@ impl NotReady {
     }
 }
 
-/// The latest probe results of one node.
-pub(crate) struct ReadinessMonitor {
-    /// The debounced result of the quorum contact probe.
-    contact: watch::Sender<Result<(), NotReady>>,
-    /// When that probe last finished.
-    contact_probed_at: Mutex<Instant>,
-    last_leader_message_at: Mutex<Option<Instant>>,
-    silences: links::Silences,
-    clock_skew_ms: AtomicI64,
-    /// The latest measurement, or `None` before the first.
-    free_space: Mutex<Option<FreeSpace>>,
-    /// The causes that the service has reported.
-    reported: ArcSwap<Vec<NotReady>>,
-}
-
-/// A measurement of the free space on a node's disk.
-#[derive(Clone, Copy)]
-struct FreeSpace {
-    /// `None` if the file system does not report it.
-    bytes: Option<u64>,
-    measured_at: Instant,
-}
-
-impl Default for ReadinessMonitor {
-    fn default() -> Self {
-        Self {
-            contact: watch::Sender::new(Err(NotReady::no_leader())),
-            contact_probed_at: Mutex::new(Instant::now()),
-            last_leader_message_at: Mutex::default(),
-            silences: links::Silences::default(),
-            clock_skew_ms: AtomicI64::new(0),
-            free_space: Mutex::default(),
-            reported: ArcSwap::default(),
-        }
-    }
-}
-
-impl ReadinessMonitor {
-    /// Records that a heartbeat, log entries or part of a snapshot arrived.
-    pub(crate) fn record_leader_message(&self) {
-        *lock(&self.last_leader_message_at) = Some(Instant::now());
-    }
-
-    /// Returns how far this node's clock is ahead of the majority's; negative if it is behind.
-    pub(crate) fn clock_skew_ms(&self) -> i64 {
-        self.clock_skew_ms.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether a peer has stopped responding to this node in time for an election.
-    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        self.silences.is_unreachable(node)
-    }
-
-    /// Returns the reason if the disk is full, or has stopped reporting its free space.
-    fn free_space_reason(&self) -> Option<NotReady> {
-        let FreeSpace { bytes, measured_at } = (*lock(&self.free_space))?;
-        if measured_at.elapsed() > FREE_SPACE_AGE_MAX {
-            return Some(Cause::Disk.because(format!(
-                "its disk has not reported its free space for more than {} s; check the disk, and do not stop the \
-                 Region's other nodes",
-                FREE_SPACE_AGE_MAX.as_secs()
-            )));
-        }
-
-        let reason = "its disk is full; free some space in the data directory's file system";
-        (bytes? < FREE_BYTES_MIN).then(|| Cause::Disk.because(reason))
-    }
-}
-
 impl Group {
     /// Returns why this node cannot serve requests now, or `None` if it is ready.
     pub fn not_ready(&self) -> Option<NotReady> {
@@ -222,7 +143,7 @@ impl Group {
         }
 
         if let Some(damaged) = inner.shared.snapshot_damage.not_ready_reason() {
-            return Some(damaged);
+            return Some(Cause::Disk.because(damaged));
         }
 
         let diverged = || Some(Cause::Diverged.because(inner.proposer.suspension()?));
@@ -253,7 +174,7 @@ impl Group {
     /// Records the free space on this node's disk, which is `None` if the file system does not report it. After the
     /// first call, the node stays ready only while the calls continue.
     pub fn report_free_space(&self, bytes: Option<u64>) {
-        *lock(&self.inner.readiness.free_space) = Some(FreeSpace { bytes, measured_at: Instant::now() });
+        self.inner.readiness.record_free_space(bytes);
     }
 }
 

@@ -46,11 +46,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::election::hung_disk;
 use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
-use crate::membership::connectivity::Member;
+use crate::membership::member::Member;
 use crate::membership::voters::Voters;
 use rounds::ReadRounds;
 
@@ -511,10 +510,10 @@ impl Inner {
             ReadRequest::VoteHold => return ReadResponse::VoteHold(self.config.timing.vote_hold()),
             // The probes are boxed, so that they do not enlarge the future of every read.
             ReadRequest::QuorumWithout(leader) => {
-                return ReadResponse::Quorum(Box::pin(hung_disk::probe_quorum_without(self, leader)).await);
+                return ReadResponse::Quorum(Box::pin(self.probe_quorum_without(leader)).await);
             }
             ReadRequest::ProbeWithout(leader) => {
-                return ReadResponse::Probed(Box::pin(hung_disk::probe_without(self, leader)).await);
+                return ReadResponse::Probed(Box::pin(self.probe_without(leader)).await);
             }
             ReadRequest::Index => {}
         }

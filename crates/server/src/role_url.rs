@@ -12,16 +12,17 @@
 //!
 //! Nothing protects the selection. An endpoint must accept it only if it accepts any credentials anyway.
 
+pub(crate) mod path;
+
 use std::fmt::Write as _;
 
-use hyper::Uri;
 use keyrum_service::SelectedRole;
 use keyrum_state::Caller;
 
 use crate::ApiError;
 use crate::sigv4::{CredentialError, CredentialSource, unrecognized};
-
-const PREFIX: &str = "/_keyrum/role/";
+use path::PREFIX;
+pub use path::{plain_target, route_path, selection};
 
 /// Returns the path of a role's URL.
 pub fn path_of(role: &SelectedRole) -> String {
@@ -38,28 +39,6 @@ pub fn path_of(role: &SelectedRole) -> String {
         }
     }
     path
-}
-
-/// Returns the encoded selection of a request to a role URL.
-pub fn selection(uri: &Uri) -> Option<&str> {
-    Some(split(uri.path())?.0)
-}
-
-/// Returns the path that determines a request's route: its own, or the part below a role URL.
-pub fn route_path(uri: &Uri) -> &str {
-    split(uri.path()).map_or(uri.path(), |(_, rest)| rest)
-}
-
-/// Returns the path and query that a request to a role URL would have at the plain endpoint.
-pub fn plain_target(uri: &Uri) -> Option<Uri> {
-    let (_, rest) = split(uri.path())?;
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    format!("{rest}{query}").parse().ok()
-}
-
-fn split(path: &str) -> Option<(&str, &str)> {
-    let below = path.strip_prefix(PREFIX)?;
-    Some(below.find('/').map_or((below, "/"), |end| below.split_at(end)))
 }
 
 /// Returns whether a role URL replaces a caller. Users keep their identity, and so do all sessions, even a root user's.
@@ -125,6 +104,8 @@ fn unescape(field: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use hyper::Uri;
+
     use super::*;
 
     /// Catches a name that changes on its way through the URL, and a route that the role's path hides.

@@ -19,7 +19,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::group::Inner;
-use crate::membership::connectivity::{Connectivity, Member};
+use crate::membership::connectivity::Connectivity;
+use crate::membership::member::Member;
 use crate::readiness::PROBE_TIMEOUT;
 use crate::reads::{ReadRequest, ReadResponse};
 
@@ -104,31 +105,33 @@ fn followers_that_keep_up(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<No
     followers
 }
 
-/// Has every voter except `leader` probe itself, and returns those that can elect a leader and commit without it. Only
-/// this node and the voters that it reaches are considered.
-pub(crate) async fn probe_quorum_without(inner: &Inner, leader: NodeId) -> Option<BTreeSet<NodeId>> {
-    let voters = inner.voter_sets();
-    let peers = voters.all().into_iter().filter(|node| ![leader, inner.config.node].contains(node));
-    let probe_peer = |node| async move {
-        let peer = inner.directory.request_client(node);
-        match peer.call(RpcKind::ReadIndex, &ReadRequest::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
-            Ok(ReadResponse::Probed(member)) => Some((node, member)),
-            Err(CallError::Failed { .. }) => Some((node, Member::UNPROBED)),
-            Ok(_) | Err(_) => None,
-        }
-    };
-    let (own, peers) = tokio::join!(probe_without(inner, leader), join_all(peers.map(probe_peer)));
+impl Inner {
+    /// Has every voter except `leader` probe itself, and returns those that can elect a leader and commit without it.
+    /// Only this node and the voters that it reaches are considered.
+    pub(crate) async fn probe_quorum_without(&self, leader: NodeId) -> Option<BTreeSet<NodeId>> {
+        let voters = self.voter_sets();
+        let peers = voters.all().into_iter().filter(|node| ![leader, self.config.node].contains(node));
+        let probe_peer = |node| async move {
+            let peer = self.directory.request_client(node);
+            match peer.call(RpcKind::ReadIndex, &ReadRequest::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
+                Ok(ReadResponse::Probed(member)) => Some((node, member)),
+                Err(CallError::Failed { .. }) => Some((node, Member::UNPROBED)),
+                Ok(_) | Err(_) => None,
+            }
+        };
+        let (own, peers) = tokio::join!(self.probe_without(leader), join_all(peers.map(probe_peer)));
 
-    // A node that has stopped itself rejects the request as an older version does, but is not reached.
-    let is_reached = |(node, _): &(NodeId, Member)| own.reaches.as_ref().is_some_and(|nodes| nodes.contains(node));
-    let mut members = Vec::from_iter(peers.into_iter().flatten().filter(is_reached));
-    members.push((inner.config.node, own));
-    Connectivity::from_iter(members).quorum_without(&voters, Some(leader))
-}
+        // A node that has stopped itself rejects the request as an older version does, but is not reached.
+        let is_reached = |(node, _): &(NodeId, Member)| own.reaches.as_ref().is_some_and(|nodes| nodes.contains(node));
+        let mut members = Vec::from_iter(peers.into_iter().flatten().filter(is_reached));
+        members.push((self.config.node, own));
+        Connectivity::from_iter(members).quorum_without(&voters, Some(leader))
+    }
 
-/// Probes this node's disk, and its links to every voter except `leader`.
-pub(crate) async fn probe_without(inner: &Inner, leader: NodeId) -> Member {
-    let mut peers = inner.voters();
-    peers.remove(&leader);
-    inner.probe(peers).await.into()
+    /// Probes this node's disk, and its links to every voter except `leader`.
+    pub(crate) async fn probe_without(&self, leader: NodeId) -> Member {
+        let mut peers = self.voters();
+        peers.remove(&leader);
+        self.probe(peers).await.into()
+    }
 }

@@ -301,7 +301,7 @@ impl Inner {
 
         Ok(Self {
             metrics: raft.metrics(),
-            readiness: readiness::ReadinessMonitor::default(),
+            readiness: Default::default(),
             proposer: Proposer::new(RequestIdGenerator::new(config.node, plan.start_number)),
             reads: Default::default(),
             leadership: Leadership::new(vote_tracker, plan.has_voted, restart_hold),

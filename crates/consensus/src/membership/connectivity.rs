@@ -13,28 +13,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::NodeId;
-use serde::{Deserialize, Serialize};
 
+use super::member::Member;
 use super::voters::Voters;
 use crate::group::status::NodeStatus;
 
 /// The running nodes of a Region, and the links between them. A node that is not listed counts as down.
 #[derive(Debug, Clone, Default)]
 pub struct Connectivity(BTreeMap<NodeId, Member>);
-
-/// What is known about one running node. Nodes send it to each other, so its fields are part of the peer protocol.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
-    /// Whether the node can store log entries and votes.
-    pub(crate) can_acknowledge: bool,
-    /// The nodes that respond to its calls, or `None` if it does not report them.
-    pub(crate) reaches: Option<BTreeSet<NodeId>>,
-}
-
-impl Member {
-    /// A node that responds, but whose version cannot probe.
-    pub(crate) const UNPROBED: Self = Self { can_acknowledge: true, reaches: None };
-}
 
 impl FromIterator<(NodeId, Member)> for Connectivity {
     fn from_iter<I: IntoIterator<Item = (NodeId, Member)>>(members: I) -> Self {

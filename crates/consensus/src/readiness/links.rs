@@ -1,25 +1,19 @@
-//! Finds out which other nodes of its Region this node reaches.
+//! Tests whether this node reaches another node of its Region.
 //!
 //! A node *reaches* a peer that responds within the timeout of a pre-vote, because no slower link can carry an election.
 //! The evidence has two sources:
 //!
-//! - The `skew` module queries every voter's clock every few seconds, and records the failures here.
+//! - The `skew` module queries every voter's clock every few seconds, and records which have stopped responding.
 //! - [`probe`] tests a link on request, with a new connection. A new leader has to open connections, and an old one
 //!   hides an expired certificate, a failed name lookup or a firewall that blocks only new connections.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use keyrum_peers::{Purpose, RpcKind};
-use keyrum_runtime::lock;
 use keyrum_types::{NodeId, UnixMillis};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::group::Inner;
-
-/// How long a peer's queries must have failed. It covers another round, so that one late response changes nothing.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// How often a probe tries a link, and its pause after a failure.
 const ATTEMPTS: u32 = 3;
@@ -31,27 +25,6 @@ pub(super) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(8);
 
 /// The round trips of a probe: up to four to connect, one for its call, and one to spare.
 const PROBE_ROUND_TRIPS: u32 = 6;
-
-/// The peers whose latest clock queries have all failed, each with the time of the first of those failures.
-#[derive(Default)]
-pub(super) struct Silences(Mutex<BTreeMap<NodeId, Instant>>);
-
-impl Silences {
-    /// Records whether a peer has just responded in time.
-    pub(super) fn record(&self, node: NodeId, has_responded: bool) {
-        let mut silences = lock(&self.0);
-        if has_responded {
-            silences.remove(&node);
-        } else {
-            silences.entry(node).or_insert_with(Instant::now);
-        }
-    }
-
-    /// Returns whether a peer has been silent for long enough to count as unreachable.
-    pub(super) fn is_unreachable(&self, node: NodeId) -> bool {
-        lock(&self.0).get(&node).is_some_and(|since| since.elapsed() >= SILENCE_MAX)
-    }
-}
 
 /// Returns whether this node can open a new connection to `node`, and gets a timely response on it.
 pub(super) async fn probe(inner: &Inner, node: NodeId) -> bool {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
 use crate::group::status::NodeStatus;
 use crate::group::{Group, Inner};
-use crate::membership::connectivity::Member;
+use crate::membership::member::Member;
 
 /// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
 pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));

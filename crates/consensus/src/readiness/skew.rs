@@ -1,7 +1,7 @@
 //! Measures the skew of this host's clock against the majority of the Region's voters.
 //!
 //! Only system clocks are compared. `keyrum clock advance` moves the time in the replicated state, so it causes no
-//! skew. The same queries show which voters this node reaches, which they record in the `links` module.
+//! skew. The same queries show which voters this node reaches, as the `links` module explains.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

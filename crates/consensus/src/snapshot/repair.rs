@@ -10,9 +10,6 @@
 use keyrum_store::{Store, StoreError};
 use tokio::sync::watch;
 
-use crate::group::Group;
-use crate::readiness::{Cause, NotReady};
-
 /// What is wrong with a node's latest snapshot file, until the file is replaced.
 #[derive(Default)]
 pub(crate) struct SnapshotDamage(watch::Sender<Option<String>>);
@@ -40,25 +37,11 @@ impl SnapshotDamage {
     }
 
     /// Returns why the damage makes the node unready, if there is any.
-    pub(crate) fn not_ready_reason(&self) -> Option<NotReady> {
+    pub(crate) fn not_ready_reason(&self) -> Option<String> {
         let problem = self.0.borrow().clone()?;
-        Some(Cause::Disk.because(format!(
+        Some(format!(
             "it cannot read its snapshot ({problem}), and is writing a new one, for which a lagging follower has to \
              wait; check this node's disk, and do not restart the node until it is ready"
-        )))
-    }
-}
-
-impl Group {
-    /// Checks that the node's log and snapshot are still in place. Stops the node if the log is not, and has a missing
-    /// snapshot replaced. Call this periodically. Blocks, but reads only metadata and cached bytes.
-    pub fn check_files(&self) {
-        let inner = &self.inner;
-        let Err(error) = inner.store.check_files() else { return };
-        match inner.store.failure() {
-            _ if inner.shutdown.is_closing() => {}
-            Some(failure) => inner.stop(failure.to_string()),
-            None => inner.shared.snapshot_damage.report(&inner.store, &error),
-        }
+        ))
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::paths::{METRICS_PATH, is_console_path};
 use crate::protocol::error::ApiError;
-use crate::role_url::route_path;
+use crate::role_url::path::route_path;
 
 /// The maximum number of reserve slots.
 const RESERVE_MAX: usize = 32;

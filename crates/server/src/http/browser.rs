@@ -31,7 +31,7 @@ use hyper::{Method, Response, StatusCode, Uri};
 
 use crate::paths::{self, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH};
 use crate::protocol::error::ApiError;
-use crate::role_url::route_path;
+use crate::role_url::path::route_path;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 

@@ -48,7 +48,7 @@ use super::{
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use crate::protocol::error::ApiError;
-use crate::role_url::route_path;
+use crate::role_url::path::route_path;
 
 /// The response header that contains the request id.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");

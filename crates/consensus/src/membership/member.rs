@@ -1,0 +1,20 @@
+//! One node's part in the question of who can form a quorum.
+
+use std::collections::BTreeSet;
+
+use keyrum_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// What is known about one running node. Nodes send it to each other, so its fields are part of the peer protocol.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    /// Whether the node can store log entries and votes.
+    pub(crate) can_acknowledge: bool,
+    /// The nodes that respond to its calls, or `None` if it does not report them.
+    pub(crate) reaches: Option<BTreeSet<NodeId>>,
+}
+
+impl Member {
+    /// A node that responds, but whose version cannot probe.
+    pub(crate) const UNPROBED: Self = Self { can_acknowledge: true, reaches: None };
+}
