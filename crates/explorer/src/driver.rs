@@ -10,6 +10,12 @@
 //!
 //! The results form a *matrix*, with a row for each call and a column for each fault. Failed cases with the same cause
 //! form one *finding*, which is a problem that the report explains to the user.
+//!
+//! Two kinds of case count as passed, although their verdict does not:
+//!
+//! - An *accepted* case is one that the user's `--accept` file lists as a known failure.
+//! - A *tolerated* case has the verdict `Unclear`: a test failed, but it may merely expect every call to succeed.
+//!   The doubt is minor, usually because the user's own checks found no harm. With `--strict`, no case is tolerated.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -49,20 +55,26 @@ struct Parent {
     calls: Vec<ObservedCall>,
 }
 
+/// The cause for which a finding was created, and the fault of the case that now describes it.
+struct FindingOrigin {
+    cause: Cause,
+    fault: Fault,
+}
+
 /// An exploration in progress. Its result is valid at every `await`, so the exploration can be canceled at any time.
 pub(crate) struct Explorer<'o> {
     options: &'o ExploreOptions,
     /// The lines of the `--accept` file, which lists the cases that may fail without a finding.
-    accepted: Vec<AcceptRule>,
-    /// The cause of each finding and the fault of the case that describes it, in the order of `result.findings`.
-    causes: Vec<(Cause, Fault)>,
+    accept_rules: Vec<AcceptRule>,
+    /// `origins[i]` belongs to `result.findings[i]`. Only `add_to_finding` appends to them, and always to both.
+    origins: Vec<FindingOrigin>,
     result: Exploration,
 }
 
 impl<'o> Explorer<'o> {
-    pub(crate) fn new(options: &'o ExploreOptions, accepted: Vec<AcceptRule>) -> Self {
+    pub(crate) fn new(options: &'o ExploreOptions, accept_rules: Vec<AcceptRule>) -> Self {
         let result = Exploration { command: options.command_line(), ..Exploration::default() };
-        Self { options, accepted, causes: Vec::new(), result }
+        Self { options, accept_rules, origins: Vec::new(), result }
     }
 
     /// Runs the baseline, and then every case. The outcomes accumulate until [`Self::finish`] returns them.
@@ -87,7 +99,7 @@ impl<'o> Explorer<'o> {
                 list(operations.collect::<BTreeSet<_>>())
             ));
             // Warn about flags such as `--call` that match none of the observed calls.
-            selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
+            selectors::report(&mut self.result, options, &self.accept_rules, &planner.candidates);
             return Ok(());
         }
 
@@ -101,7 +113,7 @@ impl<'o> Explorer<'o> {
                 usual_tail: first.tail().max(second.tail()),
                 usual_tests: &second.observations.tests,
             },
-            accepted: &self.accepted.clone(),
+            accepted: &self.accept_rules.clone(),
             usual_duration: first.duration.max(second.duration),
             echo_output: cases == 1,
         };
@@ -112,26 +124,15 @@ impl<'o> Explorer<'o> {
             count(cases, "fault", "faults"),
             count(calls.len(), "distinct call", "distinct calls"),
         ));
-        // The second run may have left a `fork_server` in each job. A single case, as in a replay, gains nothing from it.
+        // If the second run of the baseline has started a fork server, check that a forked run without faults succeeds
+        // and makes the same calls. Only then are cases forked. A single case, as in a replay, would gain nothing.
         if cases > 1 {
             try_join_all(sessions.iter_mut().map(|session| runner.try_forking(session, [&first, &second]))).await?;
         }
         let mut parents = self.run_cases(sessions, &runner, &calls).await?;
 
-        // Choose the order of the parents, because a new call belongs to the first parent that led to it:
-        // - Parents that may exist only because of a flag come last, so that the flag takes no call from another
-        //   parent. They are `outage-refused`, which needs `--check` or `--must-fail-over`, and the later occurrences
-        //   of a repeated call, whose IDs end with `.N`.
-        // - Outages come first, because they leave the command no way back to the call that failed.
-        // - The fault and the ID break ties, so that the order in which the jobs finished does not matter.
-        parents.sort_by_key(|parent| {
-            let PlannedCase { call, fault } = &parent.case;
-            let is_repetition = call.id.contains('.');
-            let is_optional = *fault == Fault::OutageRefused || is_repetition;
-            (is_optional, !fault.is_outage(), *fault, call.id.clone())
-        });
-
         // Explore the calls that appeared only under a fault. Their cases do not become parents in turn.
+        parents.sort_by_key(|parent| parent_priority(&parent.case));
         let new_calls: Vec<_> =
             parents.iter().flat_map(|parent| planner.calls_after(&parent.case, &parent.calls)).collect();
         if !new_calls.is_empty() {
@@ -139,7 +140,7 @@ impl<'o> Explorer<'o> {
             output::print_stderr(&format!("keyrum: exploring {counted} that the command made only under a fault"));
         }
         self.run_cases(sessions, &runner, &new_calls).await?;
-        selectors::report(&mut self.result, options, &self.accepted, &planner.candidates);
+        selectors::report(&mut self.result, options, &self.accept_rules, &planner.candidates);
         Ok(())
     }
 
@@ -257,7 +258,9 @@ impl<'o> Explorer<'o> {
             return Ok(None);
         }
 
-        // All jobs make the second run at once, which shows whether the command can run in parallel.
+        // All jobs make the second run at once, which shows whether the command can run in parallel. If the
+        // command is a pytest test, this run also starts each job's *fork server*: a copy of the Python process, from
+        // which later runs can be forked to save Python's start-up time.
         let settings = RunSettings { offers_forking: options.may_fork(), ..settings };
         let runs = sessions.iter_mut().map(|session| session.run(&options.command, settings));
         let mut runs = try_join_all(runs).await?;
@@ -380,20 +383,27 @@ impl<'o> Explorer<'o> {
 
     /// Adds a case to the finding with the same cause, or to a new finding. Returns the finding's number.
     fn add_to_finding(&mut self, cause: Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> usize {
+        let candidate = self.candidate_finding(&cause, run, call, fault);
+        let origin = FindingOrigin { cause, fault };
+        if let Some(index) = self.matching_finding(&origin.cause, &candidate.check_output) {
+            self.merge_into_finding(index, candidate, &origin);
+            return self.result.findings[index].number;
+        }
+
+        let number = candidate.number;
+        self.origins.push(origin);
+        self.result.findings.push(candidate);
+        number
+    }
+
+    /// Returns the finding that this case alone would make, with the next free number.
+    fn candidate_finding(&self, cause: &Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> Finding {
         let check_output = match cause {
             Cause::CheckFailed(_) => last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN),
             _ => Vec::new(),
         };
-
-        // Look for the finding. A `--check` that prints the same lines has found the same harm, whichever call failed.
-        let existing_index = self.causes.iter().zip(&self.result.findings).position(|((other, _), finding)| {
-            *other == cause || (!check_output.is_empty() && finding.check_output == check_output)
-        });
-        let index = existing_index.unwrap_or(self.causes.len());
-
-        // Describe the finding as this case shows it. An existing finding may take over this description below.
-        let mut finding = Finding {
-            number: index + 1,
+        Finding {
+            number: self.result.findings.len() + 1,
             title: cause.title(),
             explanation: cause.explanation(run, call, fault),
             replay: replay_command(self.options, call, fault),
@@ -403,27 +413,37 @@ impl<'o> Explorer<'o> {
             calls: calls_around_fault(&run.observations),
             // The output of a successful command shows no failure, so none of it is included.
             output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
-        };
-        if existing_index.is_none() {
-            self.causes.push((cause, fault));
-            self.result.findings.push(finding);
-            return index + 1;
         }
+    }
 
-        // Merge the case into the existing finding. The case with the simplest fault, which sorts first, supplies the
-        // description, in whichever order the jobs finish. For example, advice about connection errors would mislead if
-        // a 503 fails the command too.
-        let (existing_cause, existing_fault) = &mut self.causes[index];
-        let existing_finding = &mut self.result.findings[index];
+    /// Returns the index of the finding with the same cause, or with the same output of `--check`. A check that prints
+    /// the same lines has found the same harm, whichever call failed.
+    fn matching_finding(&self, cause: &Cause, check_output: &[String]) -> Option<usize> {
+        self.origins.iter().zip(&self.result.findings).position(|(origin, finding)| {
+            origin.cause == *cause || (!check_output.is_empty() && finding.check_output == check_output)
+        })
+    }
+
+    /// Merges `candidate`, which has one case, into the finding at `index`.
+    ///
+    /// The case with the simplest fault, which sorts first, supplies the description, in whichever order the jobs
+    /// finish. For example, advice about connection errors would mislead if a 503 fails the command too.
+    fn merge_into_finding(&mut self, index: usize, mut candidate: Finding, candidate_origin: &FindingOrigin) {
+        let origin = &mut self.origins[index];
+        let finding = &mut self.result.findings[index];
         // The causes differ if only the output of `--check` has matched. The finding then keeps its description.
-        if *existing_cause == cause && fault < *existing_fault {
-            finding.cases.append(&mut existing_finding.cases);
-            *existing_fault = fault;
-            *existing_finding = finding;
-        } else if !existing_finding.cases.contains(&finding.cases[0]) {
-            existing_finding.cases.append(&mut finding.cases);
+        let takes_over = candidate_origin.cause == origin.cause && candidate_origin.fault < origin.fault;
+
+        // A case is merged once for each of its causes, so it may be listed already. That cannot be so if it takes
+        // over, because it would have done that the first time, and its fault would no longer be the simpler one.
+        if takes_over {
+            candidate.number = finding.number;
+            candidate.cases.append(&mut finding.cases);
+            origin.fault = candidate_origin.fault;
+            *finding = candidate;
+        } else if !finding.cases.contains(&candidate.cases[0]) {
+            finding.cases.append(&mut candidate.cases);
         }
-        index + 1
     }
 
     /// Returns the result, with the sessions' statistics. If the exploration stopped early, `stop_reason` explains why.
@@ -445,6 +465,7 @@ impl<'o> Explorer<'o> {
                 result.reasons.push(format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()));
             }
         }
+        // `--strict` would make no difference to a tolerated case that is also accepted.
         let tolerated = result.cases().filter(|(_, _, case)| case.tolerated && !case.accepted).count();
         if tolerated > 0 {
             let cases = count(tolerated, "unclear case", "unclear cases");
@@ -464,6 +485,27 @@ impl<'o> Explorer<'o> {
         result.took_ms = millis(elapsed);
         self.result
     }
+}
+
+/// Returns the key by which parents are sorted. If several lead to the same new call, it is explored only under the one
+/// with the lowest key. In order of importance:
+///
+/// 1. Parents that exist without any flag come first, so that adding a flag does not change a call's parent. Suppose
+///    that only `burst` and `outage-refused` make the command fall back to another Region. The latter runs only with
+///    `--check` or `--must-fail-over`, so the fallback is explored under `burst`, with or without those flags.
+/// 2. Outages come first, because they leave the command no way back to the call that failed.
+/// 3. The fault and the ID break ties, so that the order in which the jobs finished does not matter.
+fn parent_priority(parent: &PlannedCase) -> (bool, bool, Fault, String) {
+    let PlannedCase { call, fault } = parent;
+    // Which repetitions are explored depends on `--repeats` and `--check`.
+    let may_need_flag = *fault == Fault::OutageRefused || is_repetition(call);
+    (may_need_flag, !fault.is_outage(), *fault, call.id.clone())
+}
+
+/// Returns whether a row is for a later occurrence of a repeated call. Only such a row's ID has a dot, as in
+/// `us-east-1/Encrypt/3fa1.2` for the second occurrence.
+fn is_repetition(call: &PlannedCall) -> bool {
+    call.id.contains('.')
 }
 
 /// Returns the command that runs only this case, and its parent if it has one.

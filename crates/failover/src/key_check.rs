@@ -12,6 +12,17 @@
 //!
 //! Failures are diagnosed only in the survivor that fails the fewest attempts. All fixes for a key then concern one
 //! Region, and applying them makes the check pass.
+//!
+//! One [`Use`] covers a *class* of operations that the principal's policies and grants treat alike, such as Encrypt and
+//! Decrypt if each covers both or neither. The authorizer decides the same for all, so `operations.first()` represents
+//! the class. A principal's classes do not overlap, and GetPublicKey is always alone in its class.
+//!
+//! Two things can be uncertain, and each carries a `Doubt` that says why:
+//!
+//! - Which requests exist. Uses are found by trying sample requests. If those may have missed some, one *stand-in* use,
+//!   marked by `Use::doubt`, represents all the untried ones.
+//! - Whether a survivor allows a use. The decision is then `Decision::Undecided`. Any use can be undecided. A stand-in
+//!   is always either allowed or undecided, and never denied.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -66,17 +77,26 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Returns the authorizer's decisions in a survivor's Region. There are several if a *standby role*, which takes
-    /// over from another role in a failover, can make the request too.
+    /// Returns whether the use represents untried requests, instead of being one request.
+    fn is_stand_in(&self) -> bool {
+        self.usage.doubt.is_some()
+    }
+
+    /// Returns the authorizer's decisions in a survivor's Region: one for each of the principal's *successors*, which
+    /// act for it after a failover. They are the principal itself, a *standby role* that takes over from it, or both.
     fn decisions(&self, survivor: &Survivor<'_>) -> impl Iterator<Item = (&'a Side<'a>, &'a Decision)> {
-        let decisions = self.comparison.survivors.iter().zip(&self.usage.decisions);
+        // These are not `Survivor`s, but the result of `KeyCheck::surviving_sides`: a side per survivor and successor.
+        // `Comparison::uses` gives each use one decision per side, in the same order.
+        let surviving_sides = &self.comparison.survivors;
+        let decisions = surviving_sides.iter().zip(&self.usage.decisions);
         decisions.filter(|(side, _)| side.member.region() == survivor.member.region())
     }
 
     /// Returns the survivor's obstacle, unless the use is GetPublicKey, which works on a disabled key.
     fn obstacle<'s>(&self, survivor: &'s Survivor<'_>) -> Option<&'s Diagnosis> {
-        let is_exempt =
-            survivor.member.key.state == KeyState::Disabled && self.usage.operations.has(GrantOperation::GetPublicKey);
+        // GetPublicKey is alone in its class, so this exempts no other operation.
+        let is_get_public_key = self.usage.operations.has(GrantOperation::GetPublicKey);
+        let is_exempt = is_get_public_key && survivor.member.key.state == KeyState::Disabled;
         if is_exempt { None } else { survivor.obstacle.as_ref() }
     }
 
@@ -174,12 +194,11 @@ impl<'s> KeyCheck<'s> {
         principals
     }
 
-    /// Returns a side for each survivor and each principal that can make `actor`'s requests there.
+    /// Returns a side for each survivor and each of `actor`'s successors there, of which there is at least one.
     fn surviving_sides(&self, actor: &Actor) -> Vec<Side<'_>> {
         let mut sides = Vec::new();
         for Survivor { member, .. } in &self.survivors {
-            // A service's name can contain its Region, as `logs.us-east-1.amazonaws.com` does. The *successors* of a
-            // principal act for it after the failover: the principal itself, its standby role, or both.
+            // A service's name can contain its Region, as `logs.us-east-1.amazonaws.com` does.
             let service = actor.is_service().then(|| translate(&actor.name, self.lost.region(), member.region()));
             let names = self.outage.selection.successors(service.as_ref().unwrap_or(&actor.name), member.is_primary());
             sides.extend(names.map(|name| Side::new(member, member.site.actor(name, self.lost.key.account))));
@@ -284,22 +303,23 @@ impl<'s> KeyCheck<'s> {
         findings: &mut Findings,
     ) -> BTreeSet<usize> {
         let mut indexes = BTreeSet::new();
-        let mut reported = BTreeSet::new();
+        let mut reported_classes = BTreeSet::new();
         for attempt in failed {
             let actor = &attempt.comparison.lost.actor;
             if self.outage.selection.accepts(self.lost.key, &actor.name, attempt.alias) {
                 continue;
             }
 
-            // A use with a *doubt* is not one request: it stands for all that the tried requests may have missed. Skip
-            // it if this principal already has a finding for the use's first operation on this key.
-            let is_first = reported.insert((actor.id, attempt.usage.operations.first()));
-            if is_first || attempt.usage.doubt.is_none() {
-                let Explanation { side, causes, failing_probe } =
-                    self.explain_doubt(attempt).unwrap_or_else(|| self.explain_failure(attempt, best));
-                let failure = self.failure(attempt, side, failing_probe);
-                indexes.extend(causes.into_iter().map(|(diagnosis, value)| findings.add(diagnosis, value, &failure)));
+            // Report a stand-in only if nothing has been reported yet for this principal and class of operations.
+            let is_first_of_class = reported_classes.insert((actor.id, attempt.usage.operations.first()));
+            if attempt.is_stand_in() && !is_first_of_class {
+                continue;
             }
+
+            let Explanation { side, causes, failing_probe } =
+                self.explain_undecided(attempt).unwrap_or_else(|| self.explain_failure(attempt, best));
+            let failure = self.failure(attempt, side, failing_probe);
+            indexes.extend(causes.into_iter().map(|(diagnosis, value)| findings.add(diagnosis, value, &failure)));
         }
         indexes
     }
@@ -327,9 +347,9 @@ impl<'s> KeyCheck<'s> {
         }
     }
 
-    /// Explains why an attempt that no survivor is known to serve may work anyway. Returns `None` if it is certain to
-    /// fail.
-    fn explain_doubt<'a>(&self, attempt: &Attempt<'a>) -> Option<Explanation<'a>> {
+    /// Explains why an attempt that no survivor is known to serve may work anyway: a Region could not be examined, or a
+    /// survivor's decision is undecided. Returns `None` if the attempt is certain to fail.
+    fn explain_undecided<'a>(&self, attempt: &Attempt<'a>) -> Option<Explanation<'a>> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
 
@@ -346,15 +366,19 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Explains an attempt that is certain to fail. `best` is the survivor that fails the fewest attempts.
+    ///
+    /// A stand-in is never denied, so it gets here only if it reaches no survivor, as when the key has no replica.
     fn explain_failure<'a>(&self, attempt: &Attempt<'a>, best: Option<&Survivor<'_>>) -> Explanation<'a> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
-
-        // Without a survivor, the cause is the missing replica. Each cause comes with a value for its fix, such as an
-        // ARN to add, or with `None`.
         let lost_request = Probe { alias: attempt.alias.cloned(), ..attempt.usage.probe.clone() };
-        let first_decision = best.and_then(|best| attempt.decisions(best).next());
-        let (Some(best), Some((side, decision))) = (best, first_decision) else {
+
+        // One allowed successor is enough to serve the attempt, so diagnose only the first. `Selection::successors`
+        // puts an original role before its standby.
+        let first_successor = best.and_then(|best| attempt.decisions(best).next());
+        // Every survivor has a successor, so this fails only without a survivor. The cause is then the missing replica.
+        // Each cause comes with a value for its fix, such as an ARN to add, or with `None`.
+        let (Some(best), Some((side, decision))) = (best, first_successor) else {
             let causes = vec![(no_replica(&self.lost, self.outage.to), None)];
             return Explanation { side: lost, causes, failing_probe: Some(lost_request) };
         };
@@ -385,7 +409,7 @@ impl<'s> KeyCheck<'s> {
         Explanation { side, causes, failing_probe: Some(surviving_request) }
     }
 
-    /// Describes a failed attempt for its findings. A use with a doubt is not one request, so it has no example.
+    /// Describes a failed attempt for its findings. A stand-in is not one request, so it has no example.
     fn failure(&self, attempt: &Attempt<'_>, side: &Side<'_>, probe: Option<Probe>) -> Failure<'_> {
         let key = self.lost.key;
         let operations = attempt.usage.operations;
@@ -393,7 +417,7 @@ impl<'s> KeyCheck<'s> {
             key_arn: &self.lost.arn,
             principal: side.actor.label(key.account),
             operations,
-            example: probe.filter(|_| attempt.usage.doubt.is_none()).map(|probe| Example {
+            example: probe.filter(|_| !attempt.is_stand_in()).map(|probe| Example {
                 principal: side.actor.name.clone(),
                 operation: operations.first().to_string(),
                 key_id: key.id.to_string(),

@@ -8,6 +8,10 @@
 //! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update*
 //! (`--update-stacks`) removes both.
 //!
+//! An identity's provenance also has its *companions*: the stacks of its account that were loaded with it. Any of them
+//! may have given it a policy, so `absent_stacks` rejects an update that would remove a policy while a companion is not
+//! loaded.
+//!
 //! Here, an *identity* is only a role, user or managed policy. A *seed* describes a key to create, with its aliases and
 //! replicas. The *catalog* lists the loaded stacks and their resources.
 
@@ -22,7 +26,7 @@ use super::provenance::{PartKind, Provenance, companion, parts_of};
 use super::regions::{Existing, Regions};
 use crate::seed::template::catalog::Catalog;
 
-/// Returns an entry for each resource that the templates define.
+/// Returns an entry for each resource that the templates define, with the provenance that they give it today.
 pub(super) fn template_entries(catalog: &Catalog, seeds: &[&KeySeed], identities: &[&Identity]) -> Stacks {
     let mut parts = template_parts(seeds, identities);
     let mut entries = Stacks::default();
@@ -64,7 +68,8 @@ fn template_parts(seeds: &[&KeySeed], identities: &[&Identity]) -> BTreeMap<Cano
     parts
 }
 
-/// Returns the loaded stacks of an account, each of which may have given a policy to any of its identities.
+/// Returns the companions of an account's identities. A nested stack is loaded only with its top-level *root stack*, so
+/// the root stands for it.
 fn companions_in(catalog: &Catalog, account: AccountId) -> BTreeSet<String> {
     let stacks = catalog.stacks.iter().filter(|stack| stack.account == account);
     stacks.map(|stack| companion(&stack.root_stack)).collect()
@@ -76,8 +81,10 @@ pub(super) fn identity_entry<'s>(entries: &'s Stacks, identity: &Identity) -> Op
     entries.iter().find(|entry| name.is_name_of(&entry.arn))
 }
 
-/// Returns the new record: the `wanted` entries with their provenance in the `earlier` record, and the leftovers that
-/// still exist. `seeds` are the keys of all seed files, and `identities` are those of the templates.
+/// Returns the new record: the `wanted` entries, and the leftovers that still exist. An entry's provenance is the union
+/// of today's and that in the `earlier` record, so that an update can still remove a part that a template has dropped.
+///
+/// `seeds` are the keys of all seed files, and `identities` are those of the templates.
 pub(super) fn new_record(
     regions: &Regions<'_>,
     wanted: &Stacks,
@@ -85,10 +92,13 @@ pub(super) fn new_record(
     seeds: &[&KeySeed],
     identities: &[&Identity],
 ) -> Stacks {
+    // Start with today's provenance. Below, `added_to` returns a wanted entry with the union of its own provenance and
+    // another, and `insert` replaces the record's entry for that ARN with the result.
     let mut record = wanted.clone();
 
-    // For a resource that exists but is not in the earlier record, the origin of its tags and policies is unknown.
-    // Count all of them as a template's.
+    // A resource can exist without being in the earlier record, such as a replica that was created through the API
+    // before a template defined it. The origin of its tags and policies is unknown, so count all as a template's. An
+    // update then removes those that today's template lacks, even if they were set through the API.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
         let parts = match regions.find(&new.arn) {
             Some(Existing::Key(_, key)) => key.tags.keys().map(|name| PartKind::Tag.part(name)).collect(),
@@ -98,7 +108,8 @@ pub(super) fn new_record(
         record.insert(Provenance { parts, ..Provenance::default() }.added_to(new.clone()));
     }
 
-    // Carry over what still matters from the earlier record.
+    // Carry over what still matters from the earlier record. An identity that has moved to another partition has a new
+    // ARN, so the loop above took it for unrecorded. Its recorded provenance replaces that guess here.
     let by_name = BTreeMap::from_iter(identities.iter().map(|identity| (identity.name().lowercased(), *identity)));
     for old in earlier.iter() {
         match fate_of(old, regions, wanted, seeds, &by_name) {
@@ -138,9 +149,13 @@ fn fate_of<'s>(
 
     match regions.find(&old.arn) {
         None => Fate::Forgotten,
-        // `--seed-parameter` or a stack of another partition may define the identity now.
         Some(Existing::Identity(identity)) => match identities.get(&identity.name().lowercased()) {
-            Some(new) => identity_entry(wanted, new).map_or(Fate::Forgotten, Fate::Continues),
+            Some(new) => match identity_entry(wanted, new) {
+                // A stack of another partition defines it now, so only its ARN has changed.
+                Some(entry) => Fate::Continues(entry),
+                // `--seed-parameter` defines it now, so it belongs to no stack.
+                None => Fate::Forgotten,
+            },
             None => Fate::Leftover,
         },
         // A seed file that is not a template may define the key or alias now. A seed that `is_assumed` does not count:
