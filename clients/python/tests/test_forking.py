@@ -157,7 +157,7 @@ def test_it():
     "throttle failed only in a forked process": """
 def test_it(): (call if is_forked() else retry)("ListKeys")
 """,
-    "a file that is read during collection had changed": """
+    "a file of the collection had changed, or an earlier run had left one behind": """
 if os.path.exists("retried"):
     os.remove("retried")
 def test_it():

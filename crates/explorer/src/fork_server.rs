@@ -63,7 +63,7 @@ enum Response {
     Ready,
     /// There is no server, for this reason. For example, an imported module has started a thread, which a fork loses.
     Declined(String),
-    /// The server has not forked, because a file that pytest read during collection is different at the moment.
+    /// The server has not forked, because a file of the collection differs, or an earlier run has left one behind.
     Stale,
     /// The child with this process ID has joined its process group.
     Started(i32),

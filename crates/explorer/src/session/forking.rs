@@ -33,7 +33,8 @@ impl ExploreSession {
             // A file that pytest read during collection has changed. Keep the server, as a later run may restore it.
             Ok(None) => {
                 self.fork_server = Some(server);
-                self.fork_obstacle = Some("a file that is read during collection had changed".to_owned());
+                self.fork_obstacle =
+                    Some("a file of the collection had changed, or an earlier run had left one behind".to_owned());
             }
             Err(error) => self.stop_forking(format!("the pytest process that forks them failed: {error}")),
         }
