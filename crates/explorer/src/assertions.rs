@@ -1,8 +1,10 @@
 //! Finds failed assertions in the output of the user's program, the *command*. The `verdict` module uses this if the
-//! command does not report its tests to the explorer, as with Mocha, unittest or the test packages of version 1.4.0.
+//! command does not report its tests to the explorer, as with Mocha, unittest or the *old packages*: Keyrum's test
+//! packages of version 1.4.0, such as its pytest plugin, which do not report when a test starts and ends.
 //!
 //! For example, Encrypt fails, and the command prints `AssertionError: 0 != 1`. The application has then caught the KMS
-//! error, and the assertion may have noticed a lost record. `AssertionError: DisabledException` only repeats the error.
+//! error, and the assertion may have noticed *harm*, such as a lost record. `AssertionError: DisabledException` only
+//! repeats the error.
 
 /// The texts with which Python, JavaScript, Java and Rust introduce a failed assertion.
 const ASSERTION_MARKS: [&str; 4] = ["AssertionError", "AssertionFailedError", "assertion failed", "assertion `"];
@@ -22,7 +24,8 @@ const MISMATCH_HEADING: &str = "AssertionError: Regex pattern";
 /// What a failed assertion in the output says about the run. Later variants are more suspicious.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PrintedAssertion {
-    /// The assertion expected an HTTP status of success, and found that of an error.
+    /// The assertion expected an HTTP status of success, and found that of an error. The application has thus reported
+    /// its failure.
     ErrorStatus,
     /// The assertion may have detected harm, but the evidence is too weak to make the exploration inconclusive.
     Weak,
@@ -33,11 +36,11 @@ pub(crate) enum PrintedAssertion {
 /// Returns the most suspicious failed assertion in a run's output. Assertions that name one of the run's KMS `errors`
 /// do not count.
 ///
-/// `has_old_package` says that the command uses a test package which does not report when its tests start and end.
+/// `has_old_package` says that the command uses one of the old packages.
 pub(crate) fn find(lines: &[&str], errors: &[&str], has_old_package: bool) -> Option<PrintedAssertion> {
     let names_error = |line: &str| errors.iter().any(|error| line.contains(error));
     if has_old_package && lines.iter().any(|line| line.starts_with(PYTEST_PREFIX)) {
-        return find_in_pytest_output(lines, names_error);
+        return find_under_old_pytest_plugin(lines, names_error);
     }
 
     let classify = |line: &&str| {
@@ -52,9 +55,10 @@ pub(crate) fn find(lines: &[&str], errors: &[&str], has_old_package: bool) -> Op
 
 /// Returns the most suspicious failed assertion of pytest with the plugin of version 1.4.0. That plugin reports the
 /// failures that it finds suspicious itself, so the others are at most `Weak`.
-fn find_in_pytest_output(lines: &[&str], names_error: impl Fn(&str) -> bool) -> Option<PrintedAssertion> {
+fn find_under_old_pytest_plugin(lines: &[&str], names_error: impl Fn(&str) -> bool) -> Option<PrintedAssertion> {
     let is_message = |line: &str| line.starts_with(PYTEST_PREFIX);
     let mut most_suspicious = None;
+    // Whether the latest traceback says that its exception, whose message follows, was raised in an `except` block.
     let mut is_in_handler = false;
 
     // The output alternates between a traceback and the message of its exception.
@@ -64,6 +68,7 @@ fn find_in_pytest_output(lines: &[&str], names_error: impl Fn(&str) -> bool) -> 
             continue;
         };
         let is_assertion = heading.starts_with("assert ") || heading.starts_with("AssertionError");
+        // If the test itself has seen the error, the application has not swallowed it, so the assertion does not count.
         let has_caught_error = is_in_handler || heading.starts_with(MISMATCH_HEADING);
         let has_error_reached_test = has_caught_error || block.iter().any(|line| names_error(line));
         if !is_assertion || has_error_reached_test {

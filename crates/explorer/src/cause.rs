@@ -1,13 +1,15 @@
 //! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user.
 //!
 //! [`Cause::diagnose`] finds the causes that follow from the command's exit and from the keys and grants that it left.
-//! The `verdict` module adds the others, such as a failed check. The `driver` then puts their text into the report.
+//! The `verdict` module adds the others, such as a failed check, and discards those that the fault excuses. The
+//! `driver` then puts their text into the report.
 //!
 //! For example, the response to CreateAlias is lost, the SDK retries, and the command fails on AlreadyExistsException.
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
 //!
 //! Each run injects one fault at one KMS call. Runs with equal causes are reported as one *finding*.
-//! A run without a `status` has exceeded the timeout.
+//! A run without a `status` has exceeded the timeout. A call's *position* is its index among the calls of the run, and
+//! a run's `errors` are those since the fault, each with the position of the call that received it.
 
 use keyrum_server::ApiAction;
 use keyrum_types::Operation;
@@ -44,7 +46,8 @@ pub(crate) enum Cause {
     /// The command exceeded the timeout after a fault in this operation.
     Hang(ApiAction),
     /// A fault that can outlast a correct client's retries, such as an outage, stopped this task, and the command did
-    /// not fail over. The task is an operation's name, or `encryption` for all that encrypt (see [`task`]).
+    /// not fail over. The task is an operation's name, or `encryption` for all that encrypt (see [`task`]). The
+    /// `verdict` module keeps this cause only under `--must-fail-over`, so its advice can name that flag.
     NoFailover(&'static str),
     /// The command failed after KMS legitimately changed its behavior: the fault is `AliasMoved`, `KeyRotated`,
     /// `PrimaryMoved`, or `ShortPage`, an empty first page of a list after which the command did read on.
@@ -120,7 +123,7 @@ impl Cause {
             // A run without a status exceeded the timeout. In an outage, that is a missing failover and not a hang.
             _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
             _ if fault.is_lasting() => Self::NoFailover(task(operation)),
-            // `depends_on` is the earlier write that the call needed to see.
+            // `depends_on` is the earlier write that the call needed to see. Only calls that have one get this fault.
             Fault::StaleRead => Self::Stale(identity.depends_on.unwrap_or(operation)),
             Fault::SlowTransition => Self::Transition(operation),
             // Only the single errors are left: `Throttle`, `ErrorBefore`, `ErrorAfter` and `Reset`.
@@ -206,10 +209,8 @@ impl Cause {
     pub(crate) fn explanation(&self, run: &CommandRun, call: &PlannedCall, fault: Fault) -> String {
         let fault_description = describe_fault(call, fault);
 
-        // Name the last error, unless it is the single injected one, which the fault's description already names. A
-        // `position` is an index into the run's calls.
-        let is_single_error = matches!(fault, Fault::Throttle | Fault::ErrorBefore | Fault::ErrorAfter | Fault::Reset);
-        let is_injected = |position: usize| run.observations.faulted_call == Some(position) && is_single_error;
+        // Name the last error, unless it is the single injected one, which the fault's description already names.
+        let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault.is_single_error();
         let other_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
         let last_error = other_error.map(|(position, error)| {
             let summary = &run.observations.calls[*position].summary;
@@ -218,6 +219,7 @@ impl Cause {
 
         let exit_description = match run.status {
             Some(status) if status.success() => "The command reported success.".to_owned(),
+            // The command is a test suite, which has failed outside the test that got the fault.
             Some(_) if run.reports_success() => "The test that made the call passed.".to_owned(),
             Some(status) => format!("The command failed ({status})."),
             None => format!("The command was still running after {:.0} s (--timeout).", run.duration.as_secs_f64()),
@@ -293,6 +295,7 @@ impl Cause {
             Self::Change(Fault::PrimaryMoved) => {
                 "When KMS rejects the call, look up the primary Region with DescribeKey, and repeat the call there."
             }
+            // Of the changes, only `ShortPage` is left.
             Self::Change(_) | Self::StoppedAtPage(_) => {
                 "A page can have fewer items than the limit, or none. Pass NextMarker as Marker until Truncated is \
                  false, and use the items of all pages. The SDK's paginators do this."
@@ -341,6 +344,7 @@ fn describe_fault(call: &PlannedCall, fault: Fault) -> String {
         }
         Fault::Reset => format!("{operation} was executed, but its connection was reset before the response."),
         Fault::StaleRead => {
+            // Only a call that depends on a write gets this fault, so the name is never empty.
             let write = call.matcher.identity.depends_on.map_or("", ApiAction::name);
             format!("{operation} did not see the {write} before it, until the command had waited.")
         }

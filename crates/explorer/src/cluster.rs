@@ -100,7 +100,8 @@ impl DevCluster {
             sleep(POLL_INTERVAL).await;
         }
 
-        // Read where the cluster listens and keeps its data.
+        // Read where the cluster listens and keeps its data. The cluster always names its endpoint, and `EndpointUrl`
+        // rejects that only if it is HTTPS.
         let ready: Value = serde_json::from_slice(&std::fs::read(&ready_file)?)?;
         let url = ready["endpoint"]
             .as_str()
@@ -108,6 +109,7 @@ impl DevCluster {
             .parse()
             .map_err(|_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key")?;
         let data_dir = data_dir_in(&ready).ok_or("the cluster's ready file names no node")?.to_owned();
+        // Matching a prefix covers `--regions=LIST`, and both `--seed-file` and its alias `--seed`.
         let has_flag = |prefix: &str| arguments.iter().any(|argument| argument.to_string_lossy().starts_with(prefix));
         Ok(Self {
             child,
@@ -124,10 +126,12 @@ impl DevCluster {
     }
 
     /// Writes a copy of the ready file that names `endpoint` instead of the cluster's endpoint, and returns its path.
-    /// The Regions keep their order, so the JSON is assembled as text. Keyrum's client libraries read this copy.
+    /// Keyrum's client libraries read this copy. It is assembled as text to keep the order of the Regions, because the
+    /// first one is the default.
     pub(crate) fn write_ready_file(&self, endpoint: &str) -> Result<PathBuf, Failure> {
         let region = |name: &Region| format!("\"{name}\":{}", self.ready["regions"][name.as_str()]);
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
+        // Only a cluster that has loaded CloudFormation templates reports `stacks`.
         let stacks = self.ready.get("stacks").map(|stacks| format!(",\"stacks\":{stacks}"));
         let text = format!(
             "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}}}\n",

@@ -15,7 +15,8 @@ use keyrum_runner::program_output::OutputCapture;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-/// The guard's script. It waits until its standard input closes, and then kills its whole process group.
+/// The guard's script. It waits until its standard input closes, and then kills its whole process group (`kill`
+/// with the ID 0). The `trap` keeps the guard alive if that group receives one of these signals earlier.
 const GUARD_SCRIPT: &str = "trap '' HUP INT TERM; read _; kill -s KILL 0";
 
 /// The leader of a new process group. Dropping it kills the group.

@@ -19,6 +19,7 @@ pub(crate) struct CallSummary {
     pub(crate) key: Option<String>,
     /// The alias that the call names.
     pub(crate) alias: Option<String>,
+    /// The access key that signed the call, which identifies the caller.
     pub(crate) access_key: String,
     pub(crate) has_grant_token: bool,
 }
@@ -26,7 +27,7 @@ pub(crate) struct CallSummary {
 impl CallSummary {
     /// Returns whether this call's result depends on an earlier write.
     pub(crate) fn depends_on(&self, write: &Self) -> bool {
-        let (ApiAction::Kms(operation), ApiAction::Kms(written)) = (self.operation, write.operation) else {
+        let (ApiAction::Kms(operation), ApiAction::Kms(earlier)) = (self.operation, write.operation) else {
             return false;
         };
         // A caller with a grant token has already allowed for eventual consistency.
@@ -42,7 +43,7 @@ impl CallSummary {
             return operation == ListAliases || (self.alias.is_some() && self.alias == write.alias);
         }
         if operation == ListKeys {
-            return written == CreateKey;
+            return earlier == CreateKey;
         }
 
         // All other dependencies need the same key.
@@ -50,10 +51,10 @@ impl CallSummary {
             return false;
         }
         match operation {
-            // Every call on a new key depends on its creation, except that a new ciphertext can always be decrypted.
-            _ if written == CreateKey => !matches!(operation, Decrypt | ReEncrypt),
-            RevokeGrant | RetireGrant => written == CreateGrant,
-            CancelKeyDeletion => written == ScheduleKeyDeletion,
+            // Every call on a new key depends on its creation, except that AWS decrypts a new ciphertext at once.
+            _ if earlier == CreateKey => !matches!(operation, Decrypt | ReEncrypt),
+            RevokeGrant | RetireGrant => earlier == CreateGrant,
+            CancelKeyDeletion => earlier == ScheduleKeyDeletion,
             DescribeKey => matches!(change, Change::State | Change::Description | Change::Family),
             ListResourceTags => change == Change::Tags,
             GetKeyPolicy => change == Change::Policy,

@@ -40,6 +40,7 @@ impl CallMatcher {
     /// Returns whether `call` is an occurrence.
     pub(crate) fn matches(&self, call: &ObservedCall) -> bool {
         let has_variant = |variant: &Parameters| self.stable_values.variant(call) == *variant;
+        // The identity includes the operation. Comparing that first only saves computing the identity.
         call.summary.operation == self.identity.operation
             && self.stable_values.identify(call) == self.identity
             && self.variant.as_ref().is_none_or(has_variant)
@@ -75,22 +76,27 @@ pub(crate) fn distinct_calls<'r>(
 ) -> Vec<DistinctCall<'r>> {
     let describe = |call| Description { identity: stable_values.identify(call), variant: stable_values.variant(call) };
     let described = runs.map(|run| run.iter().map(describe).collect::<Vec<_>>());
-    let variants = common_variants(&described[0], &described[1]);
+    let variants_by_identity = common_variants(&described[0], &described[1]);
     let variants_max = VARIANTS_MAX.max(repeats);
 
     let mut calls = Vec::new();
     let mut seen = BTreeSet::new();
     for (run, described) in runs.into_iter().zip(&described) {
         for Description { identity, variant } in described {
-            // Decide whether this is a new distinct call. Its variant counts only if its identity has several. The
-            // variant must then occur in both runs, and be among the first `variants_max` siblings.
-            let siblings = variants.get(identity).map_or(&[][..], Vec::as_slice);
+            // The variant counts only if the identity has several that both runs made. Otherwise, it becomes `None`,
+            // and all calls with this identity form one distinct call.
+            let siblings = variants_by_identity.get(identity).map_or(&[][..], Vec::as_slice);
             let variant = (siblings.len() > 1).then_some(variant);
-            let rank = match variant {
+            let sibling_index = match variant {
                 Some(own) => siblings.iter().position(|sibling| *sibling == own),
                 None => Some(0),
             };
-            if rank.is_none_or(|rank| rank >= variants_max) || !seen.insert((identity, variant)) {
+
+            // Skip a variant that only one run made, one beyond the limit, and a later occurrence of a distinct call.
+            let Some(sibling_index) = sibling_index else {
+                continue;
+            };
+            if sibling_index >= variants_max || !seen.insert((identity, variant)) {
                 continue;
             }
 
@@ -123,10 +129,7 @@ pub(crate) fn distinct_calls<'r>(
                 run,
                 positions: (0..run.len()).filter(is_occurrence).collect(),
                 // Only the first variant reports the omitted ones, so that they are counted once.
-                omitted_variants: match rank {
-                    Some(0) => siblings.len().saturating_sub(variants_max),
-                    _ => 0,
-                },
+                omitted_variants: if sibling_index == 0 { siblings.len().saturating_sub(variants_max) } else { 0 },
             });
         }
     }

@@ -113,6 +113,7 @@ impl<'o> Explorer<'o> {
                 usual_tail: first.tail().max(second.tail()),
                 usual_tests: &second.observations.tests,
             },
+            // The runner needs a copy, because `run_cases` borrows all of `self` mutably.
             accepted: &self.accept_rules.clone(),
             usual_duration: first.duration.max(second.duration),
             echo_output: cases == 1,
@@ -151,10 +152,12 @@ impl<'o> Explorer<'o> {
         runner: &CaseRunner<'_>,
         calls: &[Arc<PlannedCall>],
     ) -> Result<Vec<Parent>, Failure> {
-        // Pair each case with its row, numbering the new rows before `add_rows` appends them. Skip the *self-managed*
-        // calls, which the command itself counts or injects faults into, so that another fault would break its test.
-        let rows = (self.result.calls.len()..).zip(calls);
+        let first_new_row = self.result.calls.len();
         self.add_rows(calls);
+
+        // Pair each case with its row. Skip the *self-managed* calls, which the command itself counts or injects faults
+        // into, so that another fault would break its test.
+        let rows = (first_new_row..).zip(calls);
         let mut cases = Vec::new();
         for (row, call) in rows.filter(|(_, call)| !call.is_self_managed) {
             let case = |&fault| (row, PlannedCase { call: call.clone(), fault });
@@ -164,8 +167,7 @@ impl<'o> Explorer<'o> {
         // The *lasting* faults, such as an outage, can outlast a client's retries and take longest. They run last in
         // case the time budget runs out. With several jobs and no budget they run first, so that no job is left waiting
         // at the end.
-        // The other faults all get the key `None`, which sorts first and keeps them in the order of their calls.
-        cases.sort_by_key(|(_, case)| case.fault.is_lasting().then_some(case.fault));
+        cases.sort_by_key(|(_, case)| lasting_faults_last(case.fault));
         if sessions.len() > 1 && self.options.budget.is_none() {
             cases.reverse();
         }
@@ -227,7 +229,8 @@ impl<'o> Explorer<'o> {
                 output::print_stderr("keyrum: running the set-up command");
                 let run = session.run(&shell(script), RunSettings::default()).await?;
                 if !run.succeeded() {
-                    return Ok(self.fail_baseline(&run, "The set-up command failed"));
+                    self.record_baseline_failure(&run, "The set-up command failed");
+                    return Ok(None);
                 }
                 setup = Some(run);
             }
@@ -245,7 +248,8 @@ impl<'o> Explorer<'o> {
         // Use the last session: if the jobs' set-ups overwrite each other's files, the files now match that one.
         let first = sessions[sessions.len() - 1].run(&options.command, settings).await?;
         if has_failed(&first) {
-            return Ok(self.fail_baseline(&first, "The command fails without any fault"));
+            self.record_baseline_failure(&first, "The command fails without any fault");
+            return Ok(None);
         }
         // A *set-up call* is one that the command marks as only preparing a test. Such calls are not in `calls`.
         if first.observations.calls.is_empty() {
@@ -275,7 +279,8 @@ impl<'o> Explorer<'o> {
                       and ports, with the number in KEYRUM_EXPLORE_JOB, or omit --jobs"
                 }
             };
-            return Ok(self.fail_baseline(failed, problem));
+            self.record_baseline_failure(failed, problem);
+            return Ok(None);
         }
 
         // The baseline has passed. Any job's run can serve as the second one.
@@ -293,9 +298,8 @@ impl<'o> Explorer<'o> {
         Ok(Some([first, second]))
     }
 
-    /// Records why a run without faults failed. `result.baseline` stays at its default, which is `Failed`. Always
-    /// returns `None`, for `run_baselines` to pass on.
-    fn fail_baseline(&mut self, run: &CommandRun, problem: &str) -> Option<[CommandRun; 2]> {
+    /// Records why a run without faults failed. `result.baseline` stays at its default, which is `Failed`.
+    fn record_baseline_failure(&mut self, run: &CommandRun, problem: &str) {
         let (exit, output) = match (run.status, &run.failed_check) {
             (None, _) => ("it exceeded --timeout".to_owned(), &run.output),
             (Some(status), Some(output)) if status.success() => ("the --check command failed".to_owned(), output),
@@ -303,7 +307,6 @@ impl<'o> Explorer<'o> {
         };
         self.result.reasons.push(format!("{problem} ({exit}), so nothing was explored."));
         self.result.baseline_output = last_lines(output, BASELINE_LINES_SHOWN);
-        None
     }
 
     /// Adds a row to the matrix for each call, with its cases not yet run. `record` fills them in.
@@ -432,21 +435,22 @@ impl<'o> Explorer<'o> {
         let origin = &mut self.origins[index];
         let finding = &mut self.result.findings[index];
         // The causes differ if only the output of `--check` has matched. The finding then keeps its description.
-        let takes_over = candidate_origin.cause == origin.cause && candidate_origin.fault < origin.fault;
+        let replaces_description = candidate_origin.cause == origin.cause && candidate_origin.fault < origin.fault;
 
-        // A case is merged once for each of its causes, so it may be listed already. That cannot be so if it takes
-        // over, because it would have done that the first time, and its fault would no longer be the simpler one.
-        if takes_over {
+        if replaces_description {
             candidate.number = finding.number;
             candidate.cases.append(&mut finding.cases);
             origin.fault = candidate_origin.fault;
             *finding = candidate;
         } else if !finding.cases.contains(&candidate.cases[0]) {
+            // A case is merged once for each of its causes, so it could have been listed already. The first branch
+            // needs no such test, because a case replaces the description at its first merge or never.
             finding.cases.append(&mut candidate.cases);
         }
     }
 
-    /// Returns the result, with the sessions' statistics. If the exploration stopped early, `stop_reason` explains why.
+    /// Returns the result, with the sessions' statistics. If [`Self::explore`] failed or was canceled, `stop_reason`
+    /// explains why. It is the only reason given for the cases that are still `NotRun`.
     pub(crate) fn finish(
         mut self,
         stop_reason: Option<&str>,
@@ -478,6 +482,7 @@ impl<'o> Explorer<'o> {
         }
         result.forked_runs = sessions.iter().map(|session| session.forked_runs).sum();
 
+        // A session records one overhead for each run: the time that it spent on restoring and checking the state.
         let mut overheads: Vec<Duration> = sessions.iter().flat_map(|session| &session.overheads).copied().collect();
         overheads.sort();
         result.runs = overheads.len();
@@ -485,6 +490,12 @@ impl<'o> Explorer<'o> {
         result.took_ms = millis(elapsed);
         self.result
     }
+}
+
+/// Returns a sort key that puts the lasting faults last, in the order of [`Fault`]. The other faults all get `None`, so
+/// a stable sort keeps their cases in the order of their calls.
+fn lasting_faults_last(fault: Fault) -> Option<Fault> {
+    fault.is_lasting().then_some(fault)
 }
 
 /// Returns the key by which parents are sorted. If several lead to the same new call, it is explored only under the one

@@ -44,11 +44,14 @@ pub(crate) fn own_line(output: &[OutputLine]) -> Option<String> {
     let mut innermost = None;
     for line in output.iter().map(|printed| printed.line.trim()) {
         let is_own = |place: &String| !LIBRARY_PATHS.iter().any(|path| place.contains(path));
-        match source_location(line).filter(is_own) {
-            // JavaScript prints the innermost frame first, and Python last.
-            Some(place) if line.starts_with("at ") => return Some(place),
-            place => innermost = place.or(innermost),
+        let Some(place) = source_location(line).filter(is_own) else {
+            continue;
+        };
+        // JavaScript starts each frame with `at`, and prints the innermost one first. Python prints it last.
+        if line.starts_with("at ") {
+            return Some(place);
         }
+        innermost = Some(place);
     }
     innermost
 }
@@ -74,6 +77,7 @@ fn source_location(line: &str) -> Option<String> {
 
 /// Describes the calls around the faulted one. Equal consecutive calls share a line.
 pub(crate) fn calls_around_fault(observations: &RunObservations) -> Vec<String> {
+    // A run in which no call got the fault makes no finding, so the default is not used.
     let faulted = observations.faulted_call.unwrap_or(0);
     let shown = observations.calls.iter().enumerate().skip(faulted.saturating_sub(EARLIER_CALLS));
     let describe = |(position, call): (usize, &ObservedCall)| {
@@ -100,11 +104,14 @@ pub(crate) fn calls_around_fault(observations: &RunObservations) -> Vec<String> 
 /// Returns up to `lines_max` lines from the end of a run's output. Test runners end with a summary, so the excerpt
 /// stops shortly after the last error message.
 pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String> {
+    if lines_max == 0 {
+        return Vec::new();
+    }
     let lines: Vec<&str> =
         output.iter().map(|printed| printed.line.as_str()).filter(|line| !line.trim().is_empty()).collect();
 
-    // Center the excerpt on the error line, as far as the output allows. That is the last line with the first of these
-    // words that occurs at all.
+    // Center the excerpt on the last line that says "exception", or failing that "error", or else "panicked". Near
+    // either end of the output, shift the excerpt so that it stays full.
     let last_with = |word: &str| lines.iter().rposition(|line| line.to_lowercase().contains(word));
     let end = match ["exception", "error", "panicked"].into_iter().find_map(last_with) {
         Some(error_index) => (error_index + lines_max / 2).max(lines_max).min(lines.len()),
@@ -114,7 +121,7 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
 
     // If a long stack trace or the error's properties have pushed the message out of the excerpt, use the first half of
     // the excerpt for the message. The dots take one line of the second half.
-    let excerpt = match error_heading(&lines).filter(|heading| *heading < start && lines_max > 0) {
+    let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
         Some(heading) => {
             let message = &lines[heading..heading + lines_max / 2];
             let ending = &lines[end + 1 - lines_max.div_ceil(2)..end];
@@ -150,7 +157,7 @@ fn error_heading(lines: &[&str]) -> Option<usize> {
 }
 
 /// Returns whether a line is like `TypeError: message`, and a stack or the error's properties follow, as in JavaScript
-/// and Java.
+/// and Java. Node.js prints an error without a stack as `[Error: message] {`, with its properties after the brace.
 fn is_exception(line: &str, following: &[&str]) -> bool {
     /// How many lines a message can have before its stack.
     const MESSAGE_LINES_MAX: usize = 12;
@@ -159,6 +166,7 @@ fn is_exception(line: &str, following: &[&str]) -> bool {
     let name = line.split([':', ' ']).next().unwrap_or_default();
     let class = name.rsplit('.').next().unwrap_or_default();
     let after_name = &line[name.len()..];
+    // Node.js may put a code after the class, as in `AssertionError [ERR_ASSERTION]: message`.
     let names_class =
         class.starts_with(char::is_uppercase) && (after_name.starts_with(':') || after_name.starts_with(" ["));
 

@@ -21,7 +21,8 @@ use serde::Serialize;
 use crate::fault::Fault;
 
 /// The result of one case, which is one fault injected at one call. A case that fails is repeated in a *confirming
-/// run*, to tell a real failure from a flaky one.
+/// run*, to tell a real failure from a flaky one. The `runner` omits that run if the case is accepted, or if the
+/// failure is certain. The legend and the summary list the verdicts in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Verdict {
@@ -123,9 +124,10 @@ pub(crate) struct Case {
     /// Whether the case is `Unclear` and still lets the exploration pass, usually because an invariant or the `--check`
     /// command has found no harm. Never true with `--strict`.
     pub(crate) tolerated: bool,
-    /// The first of `findings`, which gave the case its verdict.
+    /// The first of `findings`, which gave the case its verdict. The JSON report has both fields.
     pub(crate) finding: Option<usize>,
-    /// The numbers of all findings that the case belongs to. One run can show several causes.
+    /// The numbers of all findings that the case belongs to. One run can show several causes. Empty unless the case
+    /// failed and is not accepted.
     pub(crate) findings: Vec<usize>,
     /// The `keyrum` command line that runs only this case.
     pub(crate) replay: String,
@@ -157,7 +159,7 @@ pub(crate) struct ExploredCall {
     pub(crate) id: String,
     /// A human-readable description that distinguishes the call from other calls of the same operation.
     pub(crate) detail: String,
-    /// How often a run without faults made the call.
+    /// How often a run without faults made the call, or 1 for a call that the command makes only under a fault.
     pub(crate) times: usize,
     /// The case for each fault that applies to the call.
     pub(crate) cases: BTreeMap<Fault, Case>,
@@ -211,11 +213,11 @@ pub(crate) enum Baseline {
     /// A run failed or did not finish.
     #[default]
     Failed,
-    /// The command succeeded, but made no call to explore.
+    /// The command succeeded, but made no call, or none to which a selected fault applies.
     NoCalls,
 }
 
-/// The result of a finished exploration.
+/// The result of an exploration. Its fields, and those of the types in it, are also the format of the JSON report.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct Exploration {
     /// The explored command.
@@ -226,9 +228,10 @@ pub(crate) struct Exploration {
     pub(crate) baseline_output: Vec<String>,
     /// The rows of the matrix.
     pub(crate) calls: Vec<ExploredCall>,
-    /// The failures, grouped by cause.
+    /// The failures, grouped by cause. Finding number `n` is at index `n - 1`.
     pub(crate) findings: Vec<Finding>,
-    /// The reasons why the exploration is incomplete. Empty if it is complete.
+    /// The reasons why the exploration is *incomplete*: it has stopped early, or has inconclusive cases, for example.
+    /// Any reason keeps it from passing.
     pub(crate) reasons: Vec<String>,
     /// Remarks that do not affect the result.
     pub(crate) notes: Vec<String>,

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 /// A failure that the explorer injects at one call.
 ///
-/// The order matters. The faults before `StaleRead` are single errors, and the later ones take longer to explore. The
-/// earliest fault among a finding's cases explains that finding.
+/// The order matters. The single errors (`is_single_error`) come first, and the later faults take longer to
+/// explore. The earliest fault among a finding's cases explains that finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "`Fault::description` describes the variants")]
@@ -38,7 +38,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All faults, in the order of the matrix.
+    /// All faults, in the order of their declaration, which is that of the matrix's columns.
     pub const ALL: [Self; 17] = [
         Self::Throttle,
         Self::ErrorBefore,
@@ -58,6 +58,11 @@ impl Fault {
         Self::OutageRefused,
         Self::Silence,
     ];
+
+    /// Returns whether the fault fails only one attempt of the call, so that an immediate retry gets through.
+    pub(crate) fn is_single_error(self) -> bool {
+        matches!(self, Self::Throttle | Self::ErrorBefore | Self::ErrorAfter | Self::Reset)
+    }
 
     /// Returns whether the fault takes a Region down until the run ends.
     pub fn is_outage(self) -> bool {

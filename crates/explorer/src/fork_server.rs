@@ -63,7 +63,8 @@ enum Response {
     Ready,
     /// There is no server, for this reason. For example, an imported module has started a thread, which a fork loses.
     Declined(String),
-    /// The server has not forked, because a file of the collection differs, or an earlier run has left one behind.
+    /// The server has not forked, because a new process might collect the test differently: a file that the collection
+    /// read has changed, or an earlier run has left a new file behind.
     Stale,
     /// The child with this process ID has joined its process group.
     Started(i32),
@@ -72,11 +73,14 @@ enum Response {
 }
 
 /// The explorer's connection to a fork server. Dropping it kills the server.
+///
+/// Call [`Self::offer`] before the command starts, [`Self::ready`] after it has ended, and then [`Self::fork`] for each
+/// run. In the errors' messages, "it" is the server, which the caller names.
 pub(crate) struct ForkServer {
     socket: Lines<BufReader<UnixStream>>,
     _guard: Guard,
     /// The time that a forked run saves. It is taken off the run's timeout, so that the test has no more time than in a
-    /// new process.
+    /// new process. It is zero until the `runner` has measured a forked run.
     pub(crate) saved_time: Duration,
 }
 
@@ -100,6 +104,7 @@ impl ForkServer {
         match self.receive_promptly().await {
             Ok(Response::Ready) => Ok(self),
             Ok(Response::Declined(reason)) => Err(reason),
+            // Such a plugin sends nothing, so the socket has closed or the wait has timed out.
             _ => Err("Keyrum's pytest plugin is too old to fork, or was loaded by a conftest.py".to_owned()),
         }
     }
@@ -144,6 +149,9 @@ fn unexpected_response() -> io::Error {
 }
 
 /// A run in a child of the fork server. Dropping it kills all of the run's processes.
+///
+/// Call [`Self::finish`] before the next fork, also if [`Self::wait`] was canceled at a timeout. Otherwise, the next
+/// fork would take the server's `exited` message for its own response.
 pub(crate) struct ForkedRun<'s> {
     server: &'s mut ForkServer,
     guard: Guard,

@@ -12,6 +12,10 @@
 //! 1. The `interceptor` module, the command's endpoint, uses a [`RunTracker`] to make each request an [`ObservedCall`].
 //! 2. The `plan` module computes the [`StableValues`]: the parameter values that occur in both baseline runs.
 //! 3. [`StableValues::identify`] blanks a call's other values, which leaves its [`CallIdentity`].
+//!
+//! An identity is coarse: it masks words such as `s3` and `ec2`, which may be counters, and ignores the client and
+//! which existing key is used. A call's [`details`] keep these, and the stable ones form its *variant*. The `distinct`
+//! module splits an identity that has several variants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,9 +47,10 @@ pub(crate) type Parameters = BTreeSet<(String, String)>;
 pub(crate) struct ObservedCall {
     /// The call's Region, operation, key, alias and caller, which decide whether it depends on a write.
     pub(crate) summary: CallSummary,
+    /// The request's parameters. A key that existed before the run appears only in `existing_keys`.
     parameters: Parameters,
     /// The keys that the call names by ID or ARN and that existed before the run, each with the member that names it.
-    fixed_keys: Parameters,
+    existing_keys: Parameters,
     /// The client's user agent, without the parts that vary between its requests.
     pub(crate) agent: String,
     pub(crate) exchange: Exchange,
@@ -114,6 +119,9 @@ impl ObservedCall {
 }
 
 /// Tracks the keys, aliases and writes of one run, to resolve the keys and dependencies of later calls.
+///
+/// Pass each request to [`Self::observe`], and then to [`Self::record_success`] if the cluster has executed it. Each
+/// run starts with a copy of the set-up command's tracker, on which [`Self::forget_creations`] has been called.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RunTracker {
     /// The CreateKey parameters of each key that the run created, by key ID.
@@ -147,10 +155,10 @@ impl RunTracker {
             has_grant_token: input["GrantToken"].is_string() || input["GrantTokens"][0].is_string(),
         };
 
-        // Flatten the request. Keys that existed before the run go to `fixed_keys`, so that the same call on two such
-        // keys has one identity.
+        // Flatten the request. Keys that existed before the run go to `existing_keys`, so that the same call on two
+        // such keys has one identity.
         let mut parameters = Parameters::new();
-        let mut fixed_keys = Parameters::new();
+        let mut existing_keys = Parameters::new();
         for (member, value) in input.as_object().into_iter().flatten() {
             // An entry with an empty value records that the member is present.
             parameters.insert((member.clone(), String::new()));
@@ -164,7 +172,7 @@ impl RunTracker {
                     parameters.extend(creation.iter().map(|(name, text)| (format!("{member}.{name}"), text.clone())));
                 }
                 Some(id) => {
-                    fixed_keys.insert((member.clone(), self.name_of_existing_key(id)));
+                    existing_keys.insert((member.clone(), self.name_of_existing_key(id)));
                 }
                 None => collect_parameters(member, value, &mut parameters),
             }
@@ -176,14 +184,14 @@ impl RunTracker {
             depends_on: dependency.map(|(position, write)| (*position, write.operation)),
             summary,
             parameters,
-            fixed_keys,
+            existing_keys,
             agent: String::new(),
             exchange: Exchange::default(),
         }
     }
 
     /// Returns a name for a key that existed before the run. A key of the set-up command is numbered, because its ID
-    /// differs between explorations.
+    /// differs between explorations. `id` is not in `created`, so it is in `key_order` only if it is such a key.
     fn name_of_existing_key(&self, id: &str) -> String {
         match self.key_order.iter().position(|key| key == id) {
             Some(index) => format!("set-up key {}", index + 1),
@@ -268,8 +276,8 @@ pub(crate) struct CallIdentity {
 }
 
 impl CallIdentity {
-    /// Returns the ID by which users name the call: `REGION/OPERATION/HASH`, with a hash of four digits. The `plan`
-    /// module adds a suffix where calls would share an ID.
+    /// Returns the ID by which users name the call: `REGION/OPERATION/HASH`, with a hash of four digits. The
+    /// `distinct` and `plan` modules add a suffix where calls would share an ID.
     pub(crate) fn id(&self) -> String {
         format!("{}/{}/{}", self.region, self.operation, self.hash(ID_HASH_BYTES))
     }
@@ -306,7 +314,8 @@ pub(crate) fn variant_suffix(details: &Parameters) -> String {
     short_hash("", details, VARIANT_HASH_BYTES)
 }
 
-/// Returns the first `bytes` bytes of the hash of a text and parameters, in hexadecimal.
+/// Returns the first `bytes` bytes of the hash of a text and parameters, in hexadecimal. Users keep IDs in flags and
+/// files, so the hashed text must not change between releases, and neither must the flattening and masking behind it.
 fn short_hash(prefix: &str, parameters: &Parameters, bytes: usize) -> String {
     let mut text = prefix.to_owned();
     let entry = |(member, value): &(String, String)| format!("\0{member}\0{value}");
@@ -372,10 +381,11 @@ fn details(call: &ObservedCall) -> impl Iterator<Item = (String, String)> {
     });
     let client =
         [("access key".to_owned(), call.summary.access_key.clone()), ("user agent".to_owned(), call.agent.clone())];
-    parameters.chain(call.fixed_keys.iter().cloned()).chain(client)
+    parameters.chain(call.existing_keys.iter().cloned()).chain(client)
 }
 
-/// Returns the letters of a text, without its hexadecimal words.
+/// Returns the letters of a text, without its hexadecimal words. Unlike [`mask_variable_words`], it keeps the letters
+/// of a word with digits, so `s3` and `ec2` stay different, while `item-1` and `item-2` become equal.
 fn without_numbers(text: &str) -> String {
     text.split(|c: char| !c.is_alphanumeric())
         .filter(|word| !is_hex(word))

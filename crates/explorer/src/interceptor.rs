@@ -7,7 +7,7 @@
 //!
 //! The interceptor produces most faults itself, such as errors and delays. Two need the cluster's help: its `lag` fault
 //! hides new writes to produce a *stale read*, and its `hold` fault keeps a resource in a state such as `Creating` to
-//! produce a *slow transition*.
+//! produce a *slow transition*. In an outage, the cluster also partitions the Region from the others.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -49,7 +49,8 @@ use crate::operator::Operator;
 use crate::page;
 use crate::properties::{Work, properties};
 
-/// A call whose User-Agent contains this text is a *set-up call*: it only prepares a test, and never gets a fault.
+/// A *set-up call* only prepares a test, so it never gets a fault, and is not among the run's calls. This text in the
+/// User-Agent is one way to mark it.
 const SETUP_AGENT: &str = "keyrum-setup";
 
 /// The fault number in the `x-keyrum-fault` header of the explorer's own responses. The cluster numbers its faults from
@@ -156,8 +157,8 @@ impl Interceptor {
             self.clear_fault().await;
         }
 
-        // Log the call before it runs. The `ticket` identifies its log entry. The log normally learns a call's fault
-        // from the response, but a call with the `silence` fault gets none.
+        // Log the call before it runs. The `ticket` identifies its log entry, and is `None` for STS. The log normally
+        // learns a call's fault from the response, but a call with the `silence` fault gets none.
         let region = observed.summary.region.parse().ok();
         let ticket = self.effects.log.begin(request, region.as_ref());
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
@@ -193,14 +194,15 @@ impl Interceptor {
 
     /// Decides how to treat a call, and adds it to the run unless it is a set-up call.
     fn choose_treatment(&self, observed: &ObservedCall) -> Treatment {
-        // A call counts as set-up if its User-Agent says so, if the command has ended, or if the command has switched
-        // on `observations.is_setup` through `/_keyrum/explore/setup`.
-        let is_setup = observed.agent.contains(SETUP_AGENT) || *self.effects.has_ended.borrow();
+        // Calls after the command's end, such as those of `--check`, are treated as set-up calls too. The command
+        // switches `observations.is_setup` through `/_keyrum/explore/setup`.
+        let has_ended = *self.effects.has_ended.borrow();
         let mut observations = lock(&self.observations);
+        let is_setup = observed.agent.contains(SETUP_AGENT) || has_ended || observations.is_setup;
         let mut position = None;
         let mut action = Action::Forward;
         let mut ends_transient = false;
-        if !is_setup && !observations.is_setup {
+        if !is_setup {
             position = Some(observations.calls.len());
             ends_transient = observations.advance_transient(observed);
             action = observations.record_and_decide(observed.clone());
@@ -262,7 +264,7 @@ impl Interceptor {
         let body = json_body(&response).await;
 
         // Record what the cluster did, even if a fault then replaces the response.
-        let ends_transient = {
+        let shows_transient_state = {
             let mut observations = lock(&self.observations);
             if succeeded {
                 observations.tracker.record_success(call.position, &call.observed, &body);
@@ -275,10 +277,10 @@ impl Interceptor {
                 exchange.succeeded = succeeded && operation.is_write();
                 exchange.can_shorten_page = page::can_shorten(&call.input, &body);
             }
-            // This is true if a set-up call has met the slow transition, which must not disturb it.
             observations.look_for_transient_state(call.position, operation, &body)
         };
-        if ends_transient {
+        // A slow transition must not hold up the set-up, so it ends as soon as a set-up call sees it.
+        if shows_transient_state && call.position.is_none() {
             self.clear_fault().await;
         }
 
@@ -429,7 +431,7 @@ impl Interceptor {
         self.clear_fault().await;
         let disabled_key = lock(&self.effects.disabled_key).take();
         if let Some(operator) = disabled_key {
-            // The command may have scheduled the key for deletion.
+            // Ignore an error, because the command may have scheduled the key for deletion.
             let _ = operator.call_on_key("EnableKey").await;
         }
     }
@@ -442,7 +444,8 @@ impl Interceptor {
         serde_json::from_value(json!({ "fault": "cut", "targets": [observed.summary.region] })).ok()
     }
 
-    /// Injects a fault into the cluster, and stores its number or the error. A run has at most one such fault.
+    /// Injects a fault into the cluster, and stores its number or the error. Does nothing if the explorer already has
+    /// a fault there, as at the second call of an outage.
     async fn inject(&self, spec: FaultSpec) {
         let mut cluster_fault = self.effects.cluster_fault.lock().await;
         if cluster_fault.is_some() {
@@ -459,7 +462,7 @@ impl Interceptor {
         let mut cluster_fault = self.effects.cluster_fault.lock().await;
         if let Some(number) = cluster_fault.take() {
             lock(&self.observations).clear_transient();
-            // The command may have cleared all faults itself.
+            // Ignore an error, because the command may have cleared all faults itself.
             let _ = self.cluster.controller().heal(Some(number)).await;
             self.deliver_messages().await;
         }

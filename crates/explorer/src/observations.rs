@@ -9,6 +9,15 @@
 //!
 //! A *case* is one fault at one planned call. Some calls, such as those of a fallback, occur only after another case's
 //! fault. The run then has two faults: that *parent* case's, and then its own. Times count from the start of the run.
+//!
+//! The interceptor reports a call in this order. A *set-up call*, which only prepares a test, has only step 3.
+//!
+//! 1. [`RunObservations::advance_transient`], when the call arrives, may end a fault that the command has waited out.
+//! 2. [`RunObservations::record_and_decide`] gives the call its *position*, which is its index in the run's calls.
+//! 3. [`RunObservations::look_for_transient_state`] examines the cluster's response, if the cluster executes the call.
+//! 4. [`RunObservations::end_call`] records the outcome that the client receives.
+//!
+//! Whenever the interceptor clears its fault in the cluster, it also calls [`RunObservations::clear_transient`].
 
 use std::time::Duration;
 
@@ -57,7 +66,7 @@ pub(crate) enum Action {
 /// The calls and the state of the faults in one run, as recorded so far.
 #[derive(Default, Clone)]
 pub(crate) struct RunObservations {
-    /// The run's calls, except set-up calls. A call's *position* is its index here.
+    /// The run's calls, except set-up calls, by position.
     pub(crate) calls: Vec<ObservedCall>,
     /// The position of the first call that got the fault of the run's case, as opposed to that of its parent.
     pub(crate) faulted_call: Option<usize>,
@@ -79,7 +88,7 @@ pub(crate) struct RunObservations {
     pub(crate) keys_created: usize,
     /// The number of keys that the command scheduled for deletion.
     pub(crate) keys_discarded: usize,
-    /// Whether the command is now making *set-up calls*, which only prepare a test and never get a fault.
+    /// Whether the command is now making set-up calls, which never get a fault.
     pub(crate) is_setup: bool,
     /// Whether the command has ever marked set-up calls through the explorer's API, as Keyrum's pytest plugin does.
     pub(crate) has_marked_setup: bool,
@@ -98,18 +107,25 @@ pub(crate) struct RunObservations {
     faults: Vec<FaultState>,
 }
 
-/// The progress of one fault.
+/// The progress of one fault, which goes through three phases:
+///
+/// 1. *Pending* (no `first_hit`): it counts the occurrences of the planned call. A stale read also turns on
+///    `is_lagging` at the write that it hides, and cannot begin without that.
+/// 2. *Active* (from `first_hit` on): [`Self::lasts`] decides which later calls get it too, which may be none. A
+///    transient adds up the command's pauses in `waited`, once a call has met it.
+/// 3. *Over* (`is_over`): no call gets it again. A reset ends any active fault. A transient also ends in
+///    `advance_transient` or `clear_transient`.
 #[derive(Clone)]
 struct FaultState {
     case: PlannedCase,
     /// How often the planned call has occurred.
     occurrences: usize,
     /// The position of the first call that got the fault.
-    position: Option<usize>,
+    first_hit: Option<usize>,
     /// The calls that got the fault, not counting retries.
     invocations: Vec<Invocation>,
     /// When a call last got the fault.
-    last_hit: Duration,
+    last_hit_at: Duration,
     /// Whether the cluster's `lag` fault is on. It produces the stale read, by hiding new writes.
     is_lagging: bool,
     /// How long the command has paused since it met the transient, or `None` if it has not met it yet.
@@ -133,9 +149,9 @@ impl RunObservations {
         let state = |case: &PlannedCase| FaultState {
             case: case.clone(),
             occurrences: 0,
-            position: None,
+            first_hit: None,
             invocations: Vec::new(),
-            last_hit: Duration::ZERO,
+            last_hit_at: Duration::ZERO,
             is_lagging: false,
             waited: None,
             is_over: false,
@@ -151,7 +167,7 @@ impl RunObservations {
 
     /// Returns whether a call since the last reset got a fault.
     pub(crate) fn has_fault_since_reset(&self) -> bool {
-        self.faults.iter().filter_map(|state| state.position).any(|position| position >= self.test_start)
+        self.faults.iter().filter_map(|state| state.first_hit).any(|position| position >= self.test_start)
     }
 
     /// Records that the command begins or ends its set-up calls.
@@ -171,18 +187,18 @@ impl RunObservations {
         let pause = call.exchange.at.saturating_sub(self.last_activity);
         self.last_activity = call.exchange.at;
 
-        let Some(state) = self.faults.first_mut().filter(|state| !state.is_over) else {
+        let Some(state) = self.faults.first_mut().filter(|state| state.is_transient()) else {
             return false;
         };
-        let (Fault::StaleRead | Fault::SlowTransition, Some(position)) = (state.case.fault, state.position) else {
+        let Some(first_hit) = state.active_since() else {
             return false;
         };
 
         state.waited = state.waited.map(|waited| waited + pause);
         let has_waited = state.waited.is_some_and(|waited| waited >= TRANSIENT_WAIT);
-        let has_too_many_calls = self.calls.len() > position + TRANSIENT_CALLS_MAX;
+        let has_too_many_calls = self.calls.len() > first_hit + TRANSIENT_CALLS_MAX;
         // The lag must end before any other write, which it would hide too. A retry of the faulted call is exempt.
-        let is_new_write = call.summary.operation.is_write() && !self.calls[position].has_target_of(call);
+        let is_new_write = call.summary.operation.is_write() && !self.calls[first_hit].has_target_of(call);
         state.is_over = has_waited || has_too_many_calls || (state.is_lagging && is_new_write);
         state.is_over
     }
@@ -197,14 +213,14 @@ impl RunObservations {
 
         let mut action = Action::Forward;
         for state in &mut self.faults {
-            let had_started = state.position.is_some();
+            let was_pending = state.is_pending();
             action = state.decide(&self.calls, &mut self.timeout_start);
             // The second fault gets a turn only if the first began at an earlier call, and leaves this one alone.
-            if action != Action::Forward || !had_started {
+            if action != Action::Forward || was_pending {
                 break;
             }
         }
-        self.faulted_call = self.faults.last().and_then(|state| state.position);
+        self.faulted_call = self.faults.last().and_then(|state| state.first_hit);
         action
     }
 
@@ -216,44 +232,44 @@ impl RunObservations {
         // Keep a success that the interceptor has recorded: a write can take effect and still return an error.
         exchange.succeeded |= error.is_none();
 
-        let first_faulted = self.faults.first().and_then(|state| state.position);
+        let first_faulted = self.faults.first().and_then(|state| state.first_hit);
         if first_faulted.is_some_and(|first| position >= first) {
             self.errors.extend(error.map(|error| (position, error)));
         }
     }
 
-    /// Notes whether a response shows the transient state of a slow transition. `position` is `None` for a set-up call.
-    /// Returns whether the state must end at once, because a set-up call has met it.
+    /// Returns whether a response shows the transient state of an active slow transition, and records it if the command
+    /// has thereby met the fault. `position` is that of the response's call, or `None` for a set-up call.
     pub(crate) fn look_for_transient_state(
         &mut self,
         position: Option<usize>,
         operation: ApiAction,
         body: &Value,
     ) -> bool {
-        let is_held = |state: &&mut FaultState| {
-            state.case.fault == Fault::SlowTransition && !state.is_over && state.position.is_some()
+        let Some(state) = self.faults.first_mut().filter(|state| state.case.fault == Fault::SlowTransition) else {
+            return false;
         };
-        let Some(held) = self.faults.first_mut().filter(is_held) else {
+        let Some(first_hit) = state.active_since() else {
             return false;
         };
 
-        let is_rotation =
-            held.position.is_some_and(|start| self.calls[start].summary.operation == Operation::RotateKeyOnDemand);
-        let is_transient = shows_transient_state(operation, body, is_rotation);
-        if is_transient && position.is_some() && position != held.position {
-            // A call other than the one that began the transition has met the state, so pauses count from now on.
-            held.waited.get_or_insert_default();
+        let began_with_rotation = self.calls[first_hit].summary.operation == Operation::RotateKeyOnDemand;
+        let is_shown = shows_transient_state(operation, body, began_with_rotation);
+        // Neither a set-up call nor the call that began the transition counts as meeting it.
+        if is_shown && position.is_some_and(|position| position != first_hit) {
+            // The command's pauses count from now on.
+            state.waited.get_or_insert_default();
             self.saw_transient_state = true;
         }
-        is_transient && position.is_none()
+        is_shown
     }
 
-    /// Records that the stale read or the transient state has been cleared in the cluster.
+    /// Records that the explorer's fault in the cluster has been cleared, which ends an active transient. A pending
+    /// stale read only loses its lag, and waits for the next write to hide.
     pub(crate) fn clear_transient(&mut self) {
         if let Some(state) = self.faults.first_mut() {
-            let is_transient = matches!(state.case.fault, Fault::StaleRead | Fault::SlowTransition);
             state.is_lagging = false;
-            state.is_over |= is_transient && state.position.is_some();
+            state.is_over |= state.is_transient() && !state.is_pending();
         }
     }
 
@@ -269,7 +285,7 @@ impl RunObservations {
     pub(crate) fn reset(&mut self) {
         for state in &mut self.faults {
             state.is_lagging = false;
-            state.is_over |= state.position.is_some();
+            state.is_over |= !state.is_pending();
         }
         self.test_start = self.calls.len();
         self.has_own_fault = false;
@@ -278,8 +294,9 @@ impl RunObservations {
     }
 }
 
-/// Returns whether a response shows that a transition is in progress. `is_rotation` says whether it is a key rotation.
-fn shows_transient_state(operation: ApiAction, body: &Value, is_rotation: bool) -> bool {
+/// Returns whether a response may show that a transition is in progress. This is a generous guess, which does not check
+/// that the response concerns the resource in transition.
+fn shows_transient_state(operation: ApiAction, body: &Value, began_with_rotation: bool) -> bool {
     // KMS rejects many calls during a transition.
     let is_error = body.get("__type").is_some();
 
@@ -287,17 +304,32 @@ fn shows_transient_state(operation: ApiAction, body: &Value, is_rotation: bool) 
     let state = body["KeyMetadata"]["KeyState"].as_str().or(store_state.as_str());
     let has_transient_state = matches!(state, Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING"));
 
-    // A rotation leaves the key state unchanged, and shows only in the rotation status and the list of rotations.
+    // A rotation leaves the key state unchanged, and shows only in the rotation status and the list of rotations. The
+    // list has only completed rotations, so no field marks a pending one, and every ListKeyRotations counts. That is
+    // imprecise if the transition is no rotation: the call then counts although it may have met nothing.
     let reports_rotations = body.get("OnDemandRotationStartDate").is_some() || operation == Operation::ListKeyRotations;
     // During a rotation, a call that uses or reports the current material meets the old one.
     let shows_material = body.get("CiphertextBlob").is_some()
         || body.get("PrivateKeyCiphertextBlob").is_some()
         || (body["KeyMetadata"].get("CurrentKeyMaterialId").is_some() && operation == Operation::DescribeKey);
 
-    is_error || has_transient_state || reports_rotations || (is_rotation && shows_material)
+    is_error || has_transient_state || reports_rotations || (began_with_rotation && shows_material)
 }
 
 impl FaultState {
+    fn is_transient(&self) -> bool {
+        matches!(self.case.fault, Fault::StaleRead | Fault::SlowTransition)
+    }
+
+    fn is_pending(&self) -> bool {
+        self.first_hit.is_none()
+    }
+
+    /// Returns the position of the call at which the fault began, or `None` if the fault is pending or over.
+    fn active_since(&self) -> Option<usize> {
+        self.first_hit.filter(|_| !self.is_over)
+    }
+
     /// Decides how this fault treats the last of `calls`. Moves `timeout_start` if the fault makes the command wait.
     fn decide(&mut self, calls: &[ObservedCall], timeout_start: &mut Duration) -> Action {
         let fault = self.case.fault;
@@ -312,12 +344,12 @@ impl FaultState {
             .map(|earlier| now.saturating_sub(earlier.began_at));
 
         // Decide whether the fault begins at this call, or still lasts.
-        let gets_fault = match self.position {
+        let gets_fault = match self.first_hit {
             None => self.count_occurrence(call),
             Some(first) => !self.is_over && self.lasts(&calls[first], call, retried_since),
         };
         if !gets_fault {
-            if self.position.is_none() && self.hides(call) {
+            if self.is_pending() && self.hides(call) {
                 self.is_lagging = true;
                 return Action::HideWrite;
             }
@@ -329,11 +361,11 @@ impl FaultState {
         }
 
         // Record that the call gets the fault, and keep the wait that this forces from counting toward the timeout.
-        self.position.get_or_insert(calls.len() - 1);
+        self.first_hit.get_or_insert(calls.len() - 1);
         if retried_since.is_none() {
             self.invocations.push(Invocation { id: invocation.clone(), began_at: now });
         }
-        self.last_hit = now;
+        self.last_hit_at = now;
         match fault {
             // The command has now met the stale read, so start counting its pauses.
             Fault::StaleRead => self.waited = self.waited.or(Some(Duration::ZERO)),
@@ -389,10 +421,10 @@ impl FaultState {
                 is_same_region
                     && call.summary.operation == first.summary.operation
                     && self.invocations.len() < calls_max
-                    && now < self.last_hit + planned.interval() + BURST_PAUSE
+                    && now < self.last_hit_at + planned.interval() + BURST_PAUSE
                     && now < first.exchange.at + BURST_DURATION_MAX
             }
-            // Any other fault is injected at one call only.
+            // Any other fault is injected at one call only, although its effect, such as a held transition, may last.
             _ => false,
         }
     }

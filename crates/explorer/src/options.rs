@@ -84,7 +84,7 @@ impl ExploreOptions {
         is_rerun(&self.command) && !self.no_fork && !self.has_service()
     }
 
-    /// Returns whether the flags select a fault.
+    /// Returns whether the flags select a fault. An explicit `--fault` list overrides every reason to leave one out.
     pub(crate) fn selects(&self, fault: Fault) -> bool {
         if !self.faults.is_empty() {
             return self.faults.contains(&fault);

@@ -53,7 +53,8 @@ pub(crate) struct PlannedCall {
     pub(crate) span: Duration,
     /// Whether the call succeeded in that run.
     pub(crate) succeeded: bool,
-    /// Whether the command counts this call or injects its own fault into it, so that its cases are skipped.
+    /// Whether the call is *self-managed*: the command counts it, or injects its own fault into it. Its cases are
+    /// skipped.
     pub(crate) is_self_managed: bool,
     /// The earlier write that the `stale-read` fault hides from this call, as if it had not propagated yet.
     pub(crate) hidden_write: Option<CallIdentity>,
@@ -65,11 +66,13 @@ pub(crate) struct PlannedCall {
 impl PlannedCall {
     /// Returns the mean time between two occurrences.
     pub(crate) fn interval(&self) -> Duration {
+        // There is one gap fewer than occurrences. A single occurrence has a `span` of zero, which is divided by 1.
         self.span / u32::try_from(self.times.max(2) - 1).unwrap_or(u32::MAX)
     }
 }
 
-/// Plans the calls of both levels.
+/// Plans the calls of both levels. Call `baseline_calls` once, before any `calls_after`, because earlier rows take IDs
+/// and the faults that are given only once.
 pub(crate) struct Planner<'r> {
     baselines: [&'r [ObservedCall]; 2],
     options: &'r ExploreOptions,
@@ -137,7 +140,7 @@ impl<'r> Planner<'r> {
     /// Returns a row for each occurrence of a call that gets faults of its own.
     fn plan_occurrences(&mut self, call: &DistinctCall<'_>) -> Vec<PlannedCall> {
         // `call.positions` lists where the occurrences are among all calls of the run, and an `index` selects one of
-        // them. Put those last that the command counts or injects its own faults into, because their cases are skipped.
+        // them. Put the self-managed ones last, because their cases are skipped.
         let exchange_of = |index: usize| &call.run[call.positions[index]].exchange;
         let mut order: Vec<usize> = (0..call.positions.len()).collect();
         order.sort_by_key(|index| exchange_of(*index).is_self_managed);
@@ -176,7 +179,7 @@ impl<'r> Planner<'r> {
     /// Plans the second level: returns the rows of the selected calls that are new in a run of the case `parent`, such
     /// as a fallback to another Region. A call that failed did not help the command to recover, and is left out.
     pub(crate) fn calls_after(&mut self, parent: &PlannedCase, run: &[ObservedCall]) -> Vec<Arc<PlannedCall>> {
-        // The faults of the second level.
+        // The faults of the second level. `observations` relies on there being no stale read or slow transition here.
         const FAULTS: [Fault; 7] = [
             Fault::Throttle,
             Fault::ErrorBefore,
@@ -266,6 +269,7 @@ impl<'r> Planner<'r> {
                     Fault::SessionExpired => uses_own_session(run, position),
                     // The response must be a page of a list, which the fault can empty.
                     Fault::ShortPage => observed.exchange.can_shorten_page,
+                    // A case that will be skipped must not use up its client's only silence.
                     Fault::Silence => !observed.exchange.is_self_managed && self.claim_silence(run, position),
                     Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::KeyDisabled => {
                         observed.exchange.succeeded && self.claim_change(*fault, run, position)
@@ -310,14 +314,13 @@ impl<'r> Planner<'r> {
     /// in `run`. Each key gets only one rotation, which this function records.
     fn claim_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position].summary;
-        // `row` describes the operation. It is a row of the `properties` table, not of the matrix.
-        let row = properties(call.operation);
+        let kind = properties(call.operation);
         // A command that calls the operations for aliases, rotation or primaries *manages* such things itself, so no
-        // operator would change them.
+        // operator would change them. Creating a key counts as managing its primary.
         let manages = |is_match: fn(ApiAction) -> bool| {
             run.iter().any(|other| is_match(other.summary.operation) && !self.is_excluded(other))
         };
-        let uses_key = row.uses_key();
+        let uses_key = kind.uses_key();
         // Only a later call or the `--check` command can notice a change that follows the call.
         let is_noticeable = position + 1 < run.len() || self.options.check.is_some();
 
@@ -325,19 +328,19 @@ impl<'r> Planner<'r> {
             // A call that `Reverses` an earlier one, such as Decrypt, needs the old key and so notices the move itself.
             Fault::AliasMoved => {
                 call.alias.is_some()
-                    && (uses_key || matches!(row.work, Work::DescribesKey | Work::ExportsKey))
-                    && (is_noticeable || row.work == Work::Reverses)
+                    && (uses_key || matches!(kind.work, Work::DescribesKey | Work::ExportsKey))
+                    && (is_noticeable || kind.work == Work::Reverses)
                     && !manages(|other| other == Operation::CreateAlias)
                     && !manages(|other| other == Operation::UpdateAlias)
             }
             Fault::KeyRotated => {
-                row.work == Work::Encrypts
+                kind.work == Work::Encrypts
                     && is_noticeable
                     && !manages(|other| properties(other).concerns_rotation)
                     && self.rotated.insert(call.alias.clone().or(call.key.clone()))
             }
             Fault::PrimaryMoved => {
-                row.needs_primary
+                kind.needs_primary
                     && call.key.as_ref().is_some_and(|key| key.starts_with("mrk-"))
                     && !manages(|other| other == Operation::CreateKey)
                     && !manages(|other| other == Operation::UpdatePrimaryRegion)
@@ -356,7 +359,7 @@ fn uses_own_session(run: &[ObservedCall], position: usize) -> bool {
 }
 
 /// Returns the connection of a call, if it identifies a client. It does not if any calls of the run overlap, because
-/// one client then opens several connections.
+/// one client then opens several connections. All calls with `None` count as one client.
 fn connection(run: &[ObservedCall], position: usize) -> Option<u64> {
     let is_sequential = || !run.iter().any(|call| call.exchange.overlaps);
     run[position].exchange.connection.filter(|_| is_sequential())

@@ -122,6 +122,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         Kms(TagResource) => does(Work::Writes(Change::Tags)),
         Kms(UntagResource) => writes(Change::Tags),
         Kms(ReplicateKey) => writes(Change::Family).transition().on_primary(),
+        // This lacks `on_primary`, which only selects `primary-moved`. A command that moves primaries never gets that.
         Kms(UpdatePrimaryRegion) => writes(Change::Family).transition(),
         Kms(EnableKeyRotation | DisableKeyRotation) => writes(Change::RotationStatus).on_primary().rotation(),
         Kms(RotateKeyOnDemand) => writes(Change::Background).transition().on_primary().rotation(),

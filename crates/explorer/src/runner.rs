@@ -76,7 +76,7 @@ enum Process {
 
 impl CaseRunner<'_> {
     /// Makes one forked run without faults, if the session has a fork server. Later runs are forked only if this one
-    /// succeeds and makes the same calls as the `baselines`.
+    /// succeeds and makes the same calls as the second of the `baselines`.
     pub(crate) async fn try_forking(
         &self,
         session: &mut ExploreSession,
@@ -176,6 +176,7 @@ impl CaseRunner<'_> {
             match verdict {
                 Verdict::NotReached if is_optional => verdict = Verdict::NoEffect,
                 Verdict::NotReached if attempts < REACH_ATTEMPTS && !is_service_down => continue,
+                // Give up.
                 Verdict::NotReached => {}
                 _ if is_service_down => {
                     if causes.is_empty() {

@@ -12,6 +12,9 @@
 //! The middle two are new in each run: `RecordingEndpoint` records the calls, and `Interceptor` injects the fault.
 //! Here, unlike in the glossary, the *history* is that list of calls.
 //!
+//! The `driver` prepares a session in this order: `open`, `run` for the set-up command if there is one, `save`, and
+//! `act_as` if the user has named a role.
+//!
 //! [`ExploreSession::run_forked`] makes the same run without starting a new process; see the `forking` module.
 
 mod forking;
@@ -63,6 +66,9 @@ use crate::rerun;
 
 /// The variable that holds the number of the job that runs a command, from 1.
 const JOB_VARIABLE: &str = "KEYRUM_EXPLORE_JOB";
+
+/// The start-up time that a new process skips, in contrast to a forked one.
+const NO_SAVED_TIME: Duration = Duration::ZERO;
 
 /// How to run a command. The default has no fault, no timeout and no check.
 #[derive(Clone, Copy, Default)]
@@ -143,6 +149,11 @@ impl CommandRun {
     /// Returns whether the command exited with status 0 within the timeout.
     pub(crate) fn succeeded(&self) -> bool {
         self.status.is_some_and(|status| status.success())
+    }
+
+    /// Returns whether the command exceeded the timeout.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.status.is_none()
     }
 
     /// Returns how long the command ran after its last call. If the command is a test suite that reports its tests to
@@ -351,18 +362,20 @@ impl ExploreSession {
         Ok(())
     }
 
-    /// Restores the saved state, and runs a command in a new process, and then its check. The set-up command runs before
-    /// there is a saved state, so it finds the cluster as it is.
+    /// Restores the saved state, and runs a command in a new process, and then its check. The set-up command runs
+    /// before there is a saved state, so it finds the cluster as it is.
     pub(crate) async fn run(&mut self, command: &[OsString], settings: RunSettings<'_>) -> Result<CommandRun, Failure> {
         let mut active = self.begin_run(settings.case).await?;
 
         let mut prepared = self.prepare(command, &self.environment)?;
+        // A command that takes up the offer leaves a fork server, which `ready` awaits after the command has ended.
         let offer = settings.offers_forking.then(|| ForkServer::offer(&mut prepared)).transpose()?;
         let (fork_server, inherited_socket) = offer.unzip();
         let mut running = GuardedCommand::start(prepared, &active.interceptor.recorder, settings.echo_output)?;
+        // Close the command's end of the server's socket now, or other commands would inherit it too.
         drop(inherited_socket);
 
-        let status = self.wait(running.wait(), &mut active, settings.timeout, Duration::ZERO).await?.transpose()?;
+        let status = self.wait(running.wait(), &mut active, settings.timeout, NO_SAVED_TIME).await?.transpose()?;
         let mut run = active.result(status);
         run.output = running.finish().await?;
         if let Some(fork_server) = fork_server {
@@ -411,7 +424,7 @@ impl ExploreSession {
             let environment = ClientEnvironment { session: None, ..self.environment.clone() };
             let prepared = self.prepare(&shell(check), &environment)?;
             let mut running = GuardedCommand::start(prepared, recorder, settings.echo_output)?;
-            let status = self.wait(running.wait(), &mut active, settings.timeout, Duration::ZERO).await?.transpose()?;
+            let status = self.wait(running.wait(), &mut active, settings.timeout, NO_SAVED_TIME).await?.transpose()?;
             let has_passed = status.is_some_and(|status| status.success());
             let check_output = running.finish().await?;
             run.failed_check = (!has_passed).then_some(check_output);
@@ -523,10 +536,10 @@ impl ExploreSession {
     }
 
     /// Runs the lab's `left-behind` checker on the history. Returns the orphans that it found, and the history
-    /// including the set-up calls.
+    /// including the set-up command's calls.
     fn find_orphans(&self, recorder: &Recorder) -> (Vec<Orphan>, Vec<Call>) {
         let (clients, calls) = recorder.take();
-        // Client numbers are per run, so give the set-up calls a number that this run does not use.
+        // Client numbers are per run, so give the set-up command a number that this run does not use.
         let setup_calls = self.initial_state.history.iter().map(|call| Call { client: clients.len(), ..call.clone() });
         let experiment = Experiment {
             calls: setup_calls.chain(calls).collect(),
@@ -535,8 +548,8 @@ impl ExploreSession {
             ..Experiment::default()
         };
 
-        // A finding about an orphan lists two or three calls: the creating call, its retry if there is one, and the
-        // read that found the orphan. One with fewer calls is skipped.
+        // The checker's finding about an orphan lists two or three calls: the creating call, its retry if there is
+        // one, and the read that found the orphan. One with fewer calls is skipped.
         let findings = history_checks::left_behind(&experiment).findings.into_iter();
         let orphans = findings.filter(|finding| finding.calls.len() > 1).filter_map(|finding| {
             Some(Orphan {

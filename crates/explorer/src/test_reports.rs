@@ -84,12 +84,12 @@ pub(crate) struct TestReports {
 }
 
 impl TestReports {
-    /// Records an event that happened at the time `now`, after this many calls.
-    pub(crate) fn record(&mut self, event: TestEvent, calls: usize, now: Duration) {
+    /// Records an event that happened at the time `now`, after `call_count` calls of the run.
+    pub(crate) fn record(&mut self, event: TestEvent, call_count: usize, now: Duration) {
         // If no test is running, a new one begins. An `End` without a `Start` thus yields a test without calls.
         if self.running == 0 {
             self.started_at = now;
-            self.first_call = calls;
+            self.first_call = call_count;
             self.invariants = 0;
         }
         let TestEvent::End { name, invariants } = event else {
@@ -103,7 +103,7 @@ impl TestReports {
         if self.running == 0 {
             self.ended.push(ReportedTest {
                 name,
-                calls: self.first_call..calls,
+                calls: self.first_call..call_count,
                 started_at: self.started_at,
                 ended_at: now,
                 invariants: self.invariants,
@@ -112,7 +112,7 @@ impl TestReports {
         }
     }
 
-    /// Adds a failure to the latest test.
+    /// Adds a failure to the running test, or else to the last one that has ended.
     pub(crate) fn record_failure(&mut self, failure: TestFailure) {
         match self.ended.last_mut() {
             Some(test) if self.running == 0 => test.failures.push(failure),
@@ -150,7 +150,7 @@ impl TestReports {
             // A test that has stated fewer invariants than without faults has ended before it could check them all.
             let same_name = usual.ended.iter().filter(|other| other.name == test.name);
             let usual_invariants = same_name.map(|other| other.invariants).min();
-            let has_ended_early = usual_invariants.is_some_and(|usual| test.invariants < usual);
+            let has_ended_early = usual_invariants.is_some_and(|count| test.invariants < count);
 
             // An error response is acceptable only if something else looks for harm.
             let looks_for_harm = test.invariants > 0 || has_check;

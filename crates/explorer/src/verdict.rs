@@ -14,6 +14,8 @@
 //! A *case* is one fault at one call, and `faulted` is always that call's *position*, its index in the run. If the
 //! command makes the call only because of an earlier fault, such as a cleanup after an error, that fault's case is the
 //! *parent*, and the run has both faults.
+//!
+//! A *test package* is one of Keyrum's client libraries, with which a test suite reports its tests to the explorer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +62,7 @@ pub(crate) struct VerdictRules<'o> {
     pub(crate) usual_calls: BTreeMap<CallShape, usize>,
     /// The command's *tail* without faults: the time from its last call to its end.
     pub(crate) usual_tail: Duration,
-    /// The tests of a run without faults, as reported by Keyrum's client library if the command uses it.
+    /// The tests of a run without faults, if the command uses a test package.
     pub(crate) usual_tests: &'o TestReports,
 }
 
@@ -85,6 +87,7 @@ impl VerdictRules<'_> {
             None if self.doubt(run, case, faulted).is_some() => Verdict::Unclear,
             None if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
             None if !run.succeeded() => Verdict::FailedSafely,
+            // A transient state that no call has seen has tested nothing.
             None if case.fault == Fault::SlowTransition && !observations.saw_transient_state => Verdict::NoEffect,
             None => Verdict::Passed,
         };
@@ -112,9 +115,9 @@ impl VerdictRules<'_> {
         }
         causes.extend(run.observations.tests.violations().map(Cause::Violated).map(harm));
 
-        // The command's own failure. A run without a `status` has exceeded the timeout. If its calls show an endless
-        // wait, report that instead of the less specific `Hang`.
-        let endless_wait = if run.status.is_none() { self.endless_wait(run, case.fault, faulted) } else { None };
+        // The command's own failure, or an extra key or grant. If the calls show an endless wait, report that instead
+        // of the less specific `Hang`.
+        let endless_wait = if run.has_timed_out() { self.endless_wait(run, case.fault, faulted) } else { None };
         let failure = Cause::diagnose(run, &case.call, case.fault, self.usual_leftovers).filter(|cause| {
             let is_explained = matches!(cause, Cause::Hang(_)) && endless_wait.is_some();
             !is_explained && self.is_finding(cause, run, case)
@@ -148,7 +151,7 @@ impl VerdictRules<'_> {
         // A failure that arose only after the code had got past the faulted call.
         if let Some(test) = tests.test_of(faulted) {
             let has_continued = test.has_continued_after(observations.calls[faulted].exchange.at);
-            if has_continued && self.is_ignored(run, &case.call, faulted) {
+            if has_continued && self.lacks_needed_work(run, &case.call, faulted) {
                 doubts.push(weigh(test.invariants > 0));
             }
         } else {
@@ -171,6 +174,8 @@ impl VerdictRules<'_> {
         let assertion = assertions::find(&lines, &errors, has_old_package)?;
 
         let has_looked_for_harm = self.options.check.is_some() || observations.has_run_invariant;
+        // A test that only saw an HTTP error status is fine if something else looks for harm. Any other assertion may
+        // have detected harm, and `Weak` or `Strong` is the strength of that evidence.
         match assertion {
             PrintedAssertion::ErrorStatus if has_looked_for_harm => None,
             PrintedAssertion::Weak => Some(Doubt::Minor),
@@ -210,7 +215,7 @@ impl VerdictRules<'_> {
         };
 
         // Only an outage excuses a hang.
-        if run.status.is_none() && !is_in_outage(case) {
+        if run.has_timed_out() && !is_in_outage(case) {
             return true;
         }
 
@@ -242,7 +247,7 @@ impl VerdictRules<'_> {
             return Some(Cause::StoppedAtPage(operation));
         }
 
-        let is_ignored = run.reports_success() && self.is_ignored(run, call, faulted);
+        let claims_false_success = run.reports_success() && self.lacks_needed_work(run, call, faulted);
         // A burst throttles only for a while, so some later call should have succeeded.
         let has_not_recovered =
             case.fault == Fault::Burst && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
@@ -254,15 +259,15 @@ impl VerdictRules<'_> {
         // a loop, it must have lived on for at least half of the loop's usual duration.
         let stayed_down = has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
         let kept_running = call.span >= KEPT_RUNNING && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);
-        if stayed_down || (has_stopped && (is_ignored || kept_running)) {
+        if stayed_down || (has_stopped && (claims_false_success || kept_running)) {
             Some(Cause::NoRecovery)
         } else {
-            is_ignored.then_some(Cause::Ignored(operation))
+            claims_false_success.then_some(Cause::Ignored(operation))
         }
     }
 
     /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
-    fn is_ignored(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
+    fn lacks_needed_work(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
         self.is_left_undone(run, call, faulted) && is_needed(run, call, faulted)
     }
 
@@ -325,11 +330,11 @@ impl VerdictRules<'_> {
 /// Returns whether a fallback can do the work of a failed call. A lookup in an error handler does not do the work of a
 /// cryptographic operation or of a write.
 fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
-    let row = properties(fallback.summary.operation);
+    let fallback_kind = properties(fallback.summary.operation);
     if properties(failed.summary.operation).uses_key() {
-        row.uses_key() || row.work == Work::ExportsKey
+        fallback_kind.uses_key() || fallback_kind.work == Work::ExportsKey
     } else if failed.summary.operation.is_write() {
-        row.uses_key() || fallback.summary.operation.is_write()
+        fallback_kind.uses_key() || fallback.summary.operation.is_write()
     } else {
         // Any new call may replace another kind of call, such as a lookup.
         true
@@ -339,19 +344,19 @@ fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
 /// Returns whether the command cannot do its work without the faulted call.
 fn is_needed(run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
     let calls = &run.observations.calls;
-    let row = properties(calls[faulted].summary.operation);
-    if row.uses_key() {
+    let kind = properties(calls[faulted].summary.operation);
+    if kind.uses_key() {
         return true;
     }
 
     // The other calls of error handling, such as a cleanup, are often only an attempt. A short page is no error, so the
     // call for the next page does not count as error handling.
     let handles_error = call.parent.as_ref().is_some_and(|parent| parent.fault != Fault::ShortPage);
-    if handles_error || row.work == Work::GeneratesRandom {
+    if handles_error || kind.work == Work::GeneratesRandom {
         return false;
     }
     // The `properties` table marks the writes whose failure a program must not ignore, such as ReplicateKey.
-    if row.is_essential_write {
+    if kind.is_essential_write {
         return true;
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct Use {
     pub(crate) is_for_any_name: bool,
     /// If set, this is not one request, but stands for all that the probes may have missed.
     pub(crate) doubt: Option<Doubt>,
-    /// One decision for each surviving side.
+    /// One decision for each side in `Comparison::survivors`, in the same order.
     pub(crate) decisions: Vec<Decision>,
 }
 
@@ -178,18 +178,18 @@ impl Comparison<'_> {
         for (index, probe) in recorded.iter().chain(&requests).enumerate() {
             let is_recorded = index < recorded.len();
             let from_locations = from_each_location(probe, &locations);
-            let Some(probe) = from_locations.iter().find(|probe| lost.allows(operation, probe)) else {
+            let Some(allowed) = from_locations.iter().find(|probe| lost.allows(operation, probe)) else {
                 continue;
             };
             // Decide it in each surviving Region, but do not trust an Allow that rests on an assumed policy.
             let decide = |side| match self.decide(side, operation, &from_locations) {
-                Decision::Allowed if self.assumes_policy(side, operation, probe, is_recorded) => {
+                Decision::Allowed if self.assumes_policy(side, operation, allowed, is_recorded) => {
                     Decision::Undecided(Doubt::Principal)
                 }
                 decision => decision,
             };
             let decisions = self.survivors.iter().map(decide).collect();
-            uses.push(Use { operations, probe: probe.clone(), is_for_any_name, doubt: None, decisions });
+            uses.push(Use { operations, probe: allowed.clone(), is_for_any_name, doubt: None, decisions });
         }
 
         // A doubt adds one use, which stands for whatever the probes have missed. Recorded calls omit their session
@@ -344,10 +344,10 @@ impl Comparison<'_> {
         }
 
         // Compare the rules, both written for the surviving Region.
-        let before = terms_in(lost, operation, side.member.region());
-        let after = terms_in(side, operation, side.member.region());
-        let keeps_every_allow = before.difference(&after).all(|rule| rule.is_deny);
-        let adds_no_deny = after.difference(&before).all(|rule| !rule.is_deny);
+        let lost_rules = terms_in(lost, operation, side.member.region());
+        let surviving_rules = terms_in(side, operation, side.member.region());
+        let keeps_every_allow = lost_rules.difference(&surviving_rules).all(|rule| rule.is_deny);
+        let adds_no_deny = surviving_rules.difference(&lost_rules).all(|rule| !rule.is_deny);
         keeps_every_allow && adds_no_deny
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct Probes {
 /// The values of each field. `None` leaves the field out.
 type Choices = BTreeMap<Field, BTreeSet<Option<String>>>;
 
-/// Collects the values of each field, one rule at a time.
+/// Collects the values of each field. Call [`Self::add_rule`] for every rule, and then [`Self::finish`].
 struct Derivation<'a> {
     /// The side in the lost Region. The probes are requests to it.
     lost: &'a Side<'a>,
@@ -49,7 +49,8 @@ struct Derivation<'a> {
     /// The accounts that fill a wildcard in an ARN.
     accounts: Vec<String>,
     choices: Choices,
-    /// The wildcard patterns that the rules compare with each field.
+    /// The wildcard patterns that the rules compare with each field. Each new pattern is checked for overlaps with
+    /// these, and [`Self::add_spellings`] reads them all at the end.
     patterns: BTreeMap<Field, BTreeSet<String>>,
     /// Each rule's *witness*, a probe built to meet its conditions. They replace the combinations if those are too
     /// many.
@@ -61,7 +62,9 @@ struct Derivation<'a> {
 /// Returns the probes for one operation.
 pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOperation) -> Probes {
     let sides = || [lost].into_iter().chain(survivors);
-    // Collect the accounts that an ARN with wildcards may stand for.
+
+    // Collect the accounts that an ARN with wildcards may stand for. A source ARN's account becomes the request's
+    // `aws:SourceAccount`, so include the accounts that those conditions name.
     let mut accounts = vec![lost.member.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
     let conditions = sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| &rule.conditions);
     for condition in conditions.filter(|condition| condition.key == "aws:sourceaccount") {
@@ -87,6 +90,7 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
 }
 
 /// Returns whether the condition key `key`, in lowercase, can have different values in the principal's requests.
+/// This is unrelated to a *policy variable*, the `${KEY}` in a policy's text.
 pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
     match value_source(key) {
         // The authorizer supplies these, but a role's `aws:userid` ends with a session name that the caller chooses.
@@ -94,11 +98,12 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
         ValueSource::PrincipalTag => side.actor.may_tag_sessions,
         // A service principal belongs to no organization.
         ValueSource::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
-        // If Keyrum does not know the organization, it may be any. Its ID tells, so `aws:principalorgpaths` is looked
-        // up as `aws:principalorgid`.
+        // An organization that Keyrum does not know may be any. It is known if the authorizer has a value for its ID,
+        // so for a key such as `aws:principalorgpaths`, look up `aws:principalorgid`.
         ValueSource::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
         // Only symmetric encryption keys take an encryption context.
         ValueSource::ContextPair | ValueSource::ContextPairNames => side.member.key.spec == KeySpec::SymmetricDefault,
+        // The sender chooses all other values, or they depend on where it runs.
         _ => true,
     }
 }
@@ -169,12 +174,12 @@ impl Derivation<'_> {
 
     /// Adds the values that a condition names to a field, and makes the witness meet the condition.
     fn add_named_values(&mut self, side: &Side<'_>, condition: &Condition, field: Field, witness: &mut Probe) {
-        self.check_coverage(side, condition, &field);
+        self.record_patterns_and_doubt(side, condition, &field);
         let values = self.named_values(side, condition, &field);
 
         // A condition's first value meets it, unless the operator is negated, as in `StringNotEquals`. Witnesses have
         // no location, because locations are combined separately.
-        let helps_witness = !condition.operator_has("not") && !matches!(field, Field::Location(_));
+        let helps_witness = !condition.is_negated() && !matches!(field, Field::Location(_));
         if helps_witness && let Some(value) = values.first() {
             witness.set(&field, value);
         }
@@ -186,9 +191,9 @@ impl Derivation<'_> {
     /// A failover can change the Region in a pair's value, but never in its name (see [`Probe::moved`]). The condition
     /// is therefore read as one of the lost side, whichever side has it, so that its names are not translated.
     fn add_context_pair_names(&mut self, condition: &Condition) {
-        // No probe has this field. It only groups the patterns that `check_coverage` compares.
+        // No probe has this field. It only groups the patterns that `record_patterns_and_doubt` compares.
         let names_field = Field::ConditionKey(condition.key.clone());
-        self.check_coverage(self.lost, condition, &names_field);
+        self.record_patterns_and_doubt(self.lost, condition, &names_field);
 
         let names = self.named_values(self.lost, condition, &names_field);
         for name in names.into_iter().chain([OTHER.to_owned()]) {
@@ -211,7 +216,8 @@ impl Derivation<'_> {
         }
     }
 
-    /// Makes the probes try a field both without a value and with its [`Self::sample_value`].
+    /// Makes the probes try a field both without a value and with its [`Self::sample_value`]. Does nothing if the field
+    /// varies already.
     fn vary(&mut self, field: Field) {
         let sample = self.sample_value(&field);
         self.choices.entry(field).or_insert_with(|| [None, sample].into());
@@ -246,7 +252,8 @@ impl Derivation<'_> {
             return Vec::new();
         }
 
-        // Try each value as the lost Region would write it, and also as it is written.
+        // Try each value as the lost Region would write it, because a failover translates the ARNs in a service's
+        // request. Also try it as it is written, because other values stay unchanged (see `Probe::moved`).
         let region = self.lost.member.region();
         let mut values = Vec::new();
         for written in written_values(side, condition, field) {
@@ -261,26 +268,26 @@ impl Derivation<'_> {
 
     /// Remembers a condition's patterns, and records a doubt if some value could be decided differently from all that
     /// the probes have. That is so with ranges, `?` and partly overlapping patterns, such as `a*` and `*z`.
-    fn check_coverage(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) {
+    fn record_patterns_and_doubt(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) {
         if is_presence_flag(condition) {
             return;
         }
 
         let is_range = ["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
-        let mut is_covered = !is_range;
+        let mut probes_suffice = !is_range;
         for written in written_values(side, condition, field) {
             if condition.has_wildcards() && written.contains(['*', '?']) {
                 let pattern = translate(&written, side.member.region(), self.lost.member.region());
                 let earlier = self.patterns.entry(field.clone()).or_default();
                 if !earlier.contains(&pattern) {
                     let overlaps = earlier.iter().any(|other| may_overlap_partly(&pattern, other));
-                    is_covered &= !pattern.contains('?') && !overlaps;
+                    probes_suffice &= !pattern.contains('?') && !overlaps;
                     earlier.insert(pattern);
                 }
             }
         }
 
-        if !is_covered {
+        if !probes_suffice {
             self.doubt = Some(match field {
                 Field::Location(key) => Doubt::Location(key.clone()),
                 _ => Doubt::Values(condition.key.clone()),
@@ -363,7 +370,7 @@ fn written_values(side: &Side<'_>, condition: &Condition, field: &Field) -> Vec<
     values
 }
 
-/// Extends each probe with every combination of `choices`.
+/// Extends each probe with every combination of `choices`. `None` sorts first, so the simplest combination leads.
 fn combine(mut probes: Vec<Probe>, choices: &Choices) -> Vec<Probe> {
     for (field, values) in choices {
         let mut extended = Vec::new();
@@ -381,6 +388,7 @@ fn combine(mut probes: Vec<Probe>, choices: &Choices) -> Vec<Probe> {
 }
 
 /// Replaces each policy variable, `${KEY}` or `${KEY, 'DEFAULT'}`, with its value for a side, or else with its default.
+/// A variable with neither becomes [`OTHER`].
 fn substitute(side: &Side<'_>, text: &str) -> String {
     let Some((before, rest)) = text.split_once("${") else {
         return text.to_owned();

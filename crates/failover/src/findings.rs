@@ -36,7 +36,8 @@ pub(crate) struct Diagnosis {
     pub(crate) fix: Fix,
 }
 
-/// The change that removes a cause. Some changes list a value, such as an ARN, for each failure.
+/// The change that removes a cause. Some changes list *values*, such as ARNs, which [`Findings::add`] collects from
+/// the failures.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fix {
     Text(String),
@@ -77,6 +78,7 @@ impl Findings {
         let affected = self.affected_by(diagnosis);
         let is_new_key = affected.keys.insert(failure.key_arn.to_owned());
         let is_new_principal = affected.principals.insert(failure.principal.clone());
+        // Keep the few examples varied: take one only from a key or a principal that is new to the finding.
         if (is_new_key || is_new_principal) && affected.examples.len() < EXAMPLES_MAX {
             affected.examples.extend(failure.example.clone());
         }
@@ -85,13 +87,15 @@ impl Findings {
         affected.index
     }
 
-    /// Records a cause that concerns no particular request, and returns the index of its finding.
+    /// Records a cause that concerns no particular request, and returns the index of its finding. The diagnosis must
+    /// have a `problem`, because there are no principals and operations to list instead.
     pub(crate) fn add_key(&mut self, diagnosis: Diagnosis, key_arn: &str) -> usize {
         let affected = self.affected_by(diagnosis);
         affected.keys.insert(key_arn.to_owned());
         affected.index
     }
 
+    /// Returns the entry of a diagnosis. A new one gets the next index, so findings keep the order of their discovery.
     fn affected_by(&mut self, diagnosis: Diagnosis) -> &mut Affected {
         let index = self.0.len();
         self.0.entry(diagnosis).or_insert_with(|| Affected { index, ..Affected::default() })
@@ -178,11 +182,13 @@ impl Report {
     /// Records that a template has a resource which Keyrum skipped, and which could deny any use. Call
     /// [`conclude`](Self::conclude) afterwards.
     pub fn add_skipped_resource(&mut self, description: &str, source: &Source) {
+        // A further Deny cannot change the verdict on a key that is broken or unused.
         let fix = "Confirm that it treats all Regions alike.";
         self.add_gap(description, fix, source, |key| !matches!(key.status, Status::Broken | Status::Unused));
     }
 
-    /// Records that the loader invented a replica's primary key. Call [`conclude`](Self::conclude) afterwards.
+    /// Records that the templates have a replica without its primary key, so that the template loader invented one.
+    /// Call [`conclude`](Self::conclude) afterwards.
     pub fn add_assumed_primary(&mut self, key_id: &str, source: &Source) {
         let reason = "No template defines the primary key, so Keyrum assumed one with the default policy and no alias";
         let fix = "Add its template with another --seed-file.";

@@ -110,8 +110,14 @@ impl<'a> Attempt<'a> {
         self.obstacle(survivor).is_none() && self.missing_alias(survivor).is_none()
     }
 
+    /// Returns whether the survivor's Region authorizes at least one of the principal's successors.
     fn is_allowed(&self, survivor: &Survivor<'_>) -> bool {
         self.decisions(survivor).any(|(_, decision)| *decision == Decision::Allowed)
+    }
+
+    /// Returns whether the attempt is known to succeed on the survivor. An undecided attempt is not.
+    fn is_served_by(&self, survivor: &Survivor<'_>) -> bool {
+        self.reaches(survivor) && self.is_allowed(survivor)
     }
 }
 
@@ -131,19 +137,24 @@ impl<'a> Explanation<'a> {
 }
 
 /// The check of one key of the lost Region.
+///
+/// The caller chooses principals with the help of [`Self::named_principals`], and passes them to
+/// [`Self::principals_with_uses`] (step 1). It passes that result to [`Self::judge`] (steps 2 and 3), and to
+/// [`Self::add_notes`].
 pub(crate) struct KeyCheck<'s> {
     outage: &'s OutageCheck<'s>,
     /// The key in the lost Region.
     lost: Member<'s>,
     survivors: Vec<Survivor<'s>>,
-    /// An unreachable Region that has a member of the key's family, and so might serve its uses.
+    /// An unreachable Region that has the key's primary or a replica, and so might serve its uses.
     unreachable_member: Option<&'s Region>,
 }
 
 impl<'s> KeyCheck<'s> {
     pub(crate) fn new(outage: &'s OutageCheck<'s>, key: &'s Key) -> Self {
         let lost = Member::new(outage.lost, key);
-        // A key with the same account and ID is a survivor only if it also has the same spec and usage.
+        // A key with the same account and ID is a survivor only if it also has the same spec and usage. If it has other
+        // material, `unusable` reports that as its obstacle.
         let survivors = outage.survivors.iter().filter_map(|site| {
             let other =
                 site.state.key(key.reference()).filter(|other| (other.spec, other.usage) == (key.spec, key.usage))?;
@@ -173,7 +184,7 @@ impl<'s> KeyCheck<'s> {
         cache: &mut Cache,
     ) -> Vec<PrincipalUses<'_>> {
         let key = self.lost.key;
-        // A key that is already unusable, such as a disabled one, has no uses to lose.
+        // A key that is already unusable, such as a disabled one, counts as having no uses, not even GetPublicKey.
         if check_state(self.lost.site.state, key).is_err() {
             return Vec::new();
         }
@@ -236,38 +247,21 @@ impl<'s> KeyCheck<'s> {
         attempts
     }
 
-    /// Returns the attempts that no survivor serves, and how many attempts each of `self.survivors` fails.
-    fn failures<'a>(&'a self, principals: &'a [PrincipalUses<'a>]) -> (Vec<Attempt<'a>>, Vec<usize>) {
-        let mut failed = Vec::new();
-        let mut failure_counts = vec![0; self.survivors.len()];
-        for attempt in self.attempts(principals) {
-            let mut survives = false;
-            for (survivor, failure_count) in self.survivors.iter().zip(&mut failure_counts) {
-                if attempt.reaches(survivor) && attempt.is_allowed(survivor) {
-                    survives = true;
-                } else {
-                    *failure_count += 1;
-                }
-            }
-            if !survives {
-                failed.push(attempt);
-            }
-        }
-        (failed, failure_counts)
-    }
-
     /// Records the key's findings, and returns its entry in the report.
     pub(crate) fn judge(&self, principals: &[PrincipalUses<'_>], findings: &mut Findings) -> KeyResult {
         let key = self.lost.key;
         let selection = self.outage.selection;
         let state = self.lost.site.state;
 
-        // Find the failed attempts, and the survivor that fails the fewest. A tie goes to one without an obstacle.
-        let (failed, failure_counts) = self.failures(principals);
-        let with_counts = || self.survivors.iter().zip(&failure_counts);
-        let best = with_counts()
-            .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
-            .map(|(survivor, _)| survivor);
+        // Find the failed attempts, which no survivor is known to serve.
+        let attempts = self.attempts(principals);
+        let is_served = |attempt: &Attempt<'_>| self.survivors.iter().any(|survivor| attempt.is_served_by(survivor));
+        let failed = Vec::from_iter(attempts.iter().filter(|attempt| !is_served(attempt)));
+
+        // Find the survivor that fails the fewest of all attempts. A tie goes to one without an obstacle.
+        let failure_count =
+            |survivor: &Survivor<'_>| attempts.iter().filter(|attempt| !attempt.is_served_by(survivor)).count();
+        let best = self.survivors.iter().min_by_key(|survivor| (failure_count(survivor), survivor.obstacle.is_some()));
 
         // Record the findings, and keep their indexes in the outage's list. A key that awaits its first import has no
         // uses yet, but gets a finding because each Region will need its own import.
@@ -277,8 +271,9 @@ impl<'s> KeyCheck<'s> {
         }
 
         // Build the result. If the key has findings, `Report::conclude` later replaces its status and summary.
-        let serving_all = with_counts().filter(|(_, count)| **count == 0 && !principals.is_empty());
-        let serving_regions = Vec::from_iter(serving_all.map(|(survivor, _)| survivor.member.region().clone()));
+        let is_in_use = !principals.is_empty();
+        let serving_all = self.survivors.iter().filter(|survivor| is_in_use && failure_count(survivor) == 0);
+        let serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.member.region().clone()));
         let (status, summary) = self.verdict_without_findings(principals, &serving_regions, !failed.is_empty());
         let logical_id = || state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
         KeyResult {
@@ -298,19 +293,20 @@ impl<'s> KeyCheck<'s> {
     /// Returns the indexes of their findings.
     fn add_findings(
         &self,
-        failed: &[Attempt<'_>],
+        failed: &[&Attempt<'_>],
         best: Option<&Survivor<'_>>,
         findings: &mut Findings,
     ) -> BTreeSet<usize> {
         let mut indexes = BTreeSet::new();
         let mut reported_classes = BTreeSet::new();
-        for attempt in failed {
+        for &attempt in failed {
             let actor = &attempt.comparison.lost.actor;
             if self.outage.selection.accepts(self.lost.key, &actor.name, attempt.alias) {
                 continue;
             }
 
             // Report a stand-in only if nothing has been reported yet for this principal and class of operations.
+            // `Comparison::uses` lists a class's stand-ins last, so a real request takes precedence.
             let is_first_of_class = reported_classes.insert((actor.id, attempt.usage.operations.first()));
             if attempt.is_stand_in() && !is_first_of_class {
                 continue;

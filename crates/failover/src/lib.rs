@@ -61,7 +61,8 @@ pub struct Cluster {
     pub regions: Vec<Region>,
     /// The state of each Region that could be read.
     pub states: Vec<State>,
-    /// The Regions that serve no requests now. No use survives in them, even if their state could be read.
+    /// The Regions that serve no requests now, including all that are missing from `states`. No use survives in them,
+    /// even if their state could be read.
     pub unreachable: Vec<Unreachable>,
     /// The calls that have succeeded.
     pub calls: RecordedCalls,
@@ -82,11 +83,11 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let mut outages = Vec::new();
     let mut notes = BTreeSet::new();
     // The Regions that the check needed, but could not use.
-    let mut missed = BTreeSet::new();
+    let mut unusable = BTreeSet::new();
     for lost in lost_regions {
         // Without the lost Region's state, its uses are unknown.
         let Some(site) = site_of(lost) else {
-            missed.insert(lost);
+            unusable.insert(lost);
             outages.push(findings::unreadable_outage(lost));
             continue;
         };
@@ -95,7 +96,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         let is_target = |region: &&Region| *region != lost && request.to.as_ref().is_none_or(|to| to == *region);
         let is_down = |region: &&Region| cluster.unreachable.iter().any(|down| down.region == **region);
         let (down, up): (Vec<_>, Vec<_>) = cluster.regions.iter().filter(is_target).partition(is_down);
-        missed.extend(down.iter().copied());
+        unusable.extend(down.iter().copied());
 
         let outage = OutageCheck {
             lost: site,
@@ -108,17 +109,18 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         outages.push(outage.run(&mut notes));
     }
 
-    // Reject a check that has looked at nothing, unless a missed Region may be the reason. Then build the report.
-    if missed.is_empty() {
+    // Reject a check that has looked at nothing, unless an unusable Region may be the reason.
+    if unusable.is_empty() {
         request.require_results(&outages)?;
     }
-    notes.extend(cluster.calls.gap.clone());
 
-    // `conclude` replaces the placeholders in `result` and `text`.
+    // Build the report. `conclude` replaces the placeholders in `result` and `text`.
+    notes.extend(cluster.calls.gap.clone());
+    let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));
     let mut report = Report {
         result: Status::Ok,
         regions: cluster.regions.clone(),
-        unreachable: Vec::from_iter(cluster.unreachable.iter().filter(|down| missed.contains(&down.region)).cloned()),
+        unreachable: needed_but_down.cloned().collect(),
         outages,
         notes: notes.into_iter().collect(),
         text: String::new(),

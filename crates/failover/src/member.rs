@@ -29,7 +29,7 @@ pub(crate) struct Member<'s> {
     /// The rules of the key policy and the grants, including statements about other resources.
     pub(crate) rules: Vec<Rc<Rule>>,
     /// A number that is equal for keys of the same Region, account, spec, usage, origin and multi-Region role. It comes
-    /// from the site's *interner*, which gives equal texts equal numbers.
+    /// from the site's *interner*, which gives equal texts equal numbers. `side` puts it in its cache key.
     pub(crate) kind_id: usize,
 }
 
@@ -64,6 +64,7 @@ impl<'s> Member<'s> {
         format!("the {} in {}", self.noun(), self.region())
     }
 
+    /// Returns the member's type for a sentence. `side` also compares these texts, so they must stay distinct.
     pub(crate) fn noun(&self) -> &'static str {
         match self.key.multi_region {
             Some(MultiRegionRole::Primary) => "primary key",
@@ -143,6 +144,7 @@ impl<'s> Member<'s> {
     /// more direct match compares as greater.
     pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
         match &rule.body {
+            // A permissions boundary changes whom `NotPrincipal` exempts.
             Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
             Body::Grant(grant) => match &grant.terms.grantee {
                 // `true` selects the matching rules of current feature levels, which also compare partitions.

@@ -57,6 +57,7 @@ impl Probe {
 
     /// Returns whether a real request could have these values. No value of the encryption context may be empty. The
     /// probe may set `aws:SourceAccount` only if its source ARN has no account, as with an S3 bucket.
+    /// Otherwise the server takes that value from the ARN, and a request without a source ARN has none.
     pub(crate) fn is_possible(&self) -> bool {
         // The layout is `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`.
         let account_in_arn = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
@@ -85,6 +86,8 @@ pub(crate) fn translate(text: &str, from: &Region, to: &Region) -> String {
     text.replacen(&format!("{separator}{from}{separator}"), &format!("{separator}{to}{separator}"), 1)
 }
 
+/// `via_service` and `source_arn` are missing here, because the authorizer reads them from the caller. `Side::caller`
+/// puts them there.
 impl RequestConditions for Probe {
     fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
         let value = match key {

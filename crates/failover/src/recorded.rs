@@ -21,17 +21,19 @@ use crate::probe::Probe;
 pub(crate) struct Calls {
     /// Each request, with the operations that used it.
     pub(crate) requests: BTreeMap<Probe, Operations>,
-    /// The operations that the principal has called from a session with session policies.
+    /// The operations that the principal has called from a session with session policies. The record omits those
+    /// policies, so the check cannot tell whether they allow the replica too.
     pub(crate) with_session_policy: Operations,
 }
 
 /// The calls that the check repeats, in addition to the requests that it derives from policies and grants.
 #[derive(Default)]
 pub struct RecordedCalls {
-    /// The calls by key ARN and by caller. A role stands for its sessions.
+    /// The calls by key ARN, and then by the caller's [`short_name`], so that a role stands for its sessions.
     by_key: BTreeMap<String, BTreeMap<String, Calls>>,
-    /// The ARNs of the callers that are not declared users or roles, by key ARN.
-    others: BTreeMap<String, BTreeSet<String>>,
+    /// The ARNs or service names of the callers that are not declared users or roles, by key ARN. The declared ones
+    /// are checked anyway.
+    other_callers_by_key: BTreeMap<String, BTreeSet<String>>,
     /// A sentence for the report that says which calls are missing, if the cluster's record is absent or incomplete.
     pub gap: Option<String>,
 }
@@ -61,14 +63,15 @@ impl RecordedCalls {
             via_service: service.map(|(service, _)| service.to_owned()),
             source_arn: decision.source_arn.clone(),
             encryption_context: context,
+            // The record lacks parameters such as the algorithm. `compare` fills them in.
             conditions: BTreeMap::new(),
         };
 
-        // Remember a caller that is not a declared user or role.
+        // Remember a caller that is not a declared user or role. Only the ARNs of users and roles have a slash.
         let caller = decision.undeclared_role.as_ref().unwrap_or(&decision.principal);
         let is_root_or_service = !caller.contains('/');
         if decision.undeclared_role.is_some() || is_root_or_service {
-            self.others.entry(key_arn.clone()).or_default().insert(caller.clone());
+            self.other_callers_by_key.entry(key_arn.clone()).or_default().insert(caller.clone());
         }
 
         // File the probe under its key and caller.
@@ -87,7 +90,7 @@ impl RecordedCalls {
 
     /// Returns the root users, services and undeclared roles that have used a key.
     pub(crate) fn other_callers(&self, key_arn: &str) -> impl Iterator<Item = String> {
-        self.others.get(key_arn).into_iter().flatten().cloned()
+        self.other_callers_by_key.get(key_arn).into_iter().flatten().cloned()
     }
 }
 

@@ -15,7 +15,7 @@ use crate::probe::Probe;
 /// The result of a check.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Report {
-    /// `Ok`, `Broken` or `Unchecked`.
+    /// `Ok`, `Broken` or `Unchecked`. Accepted and unused keys count as ok.
     pub result: Status,
     /// All Regions of the cluster.
     pub regions: Vec<Region>,
@@ -86,7 +86,8 @@ pub struct KeyResult {
     pub survivors: Vec<Region>,
     /// Indexes into [`Outage::findings`].
     pub findings: Vec<usize>,
-    /// Whether the user accepts every finding about this key.
+    /// Whether the user accepts every finding about this key. JSON drops this, so [`Report::add_skipped_resource`] and
+    /// [`Report::add_assumed_primary`], which read it, need a report that was built in the same process.
     #[serde(skip)]
     pub(crate) is_accepted: bool,
 }
@@ -102,7 +103,7 @@ pub struct Finding {
     pub region: Option<Region>,
     /// The ARNs of the affected keys in the lost Region.
     pub keys: Vec<String>,
-    /// The affected principals, as they call the surviving Region.
+    /// The affected principals. If a standby role takes over from a role, this has the standby role.
     pub principals: Vec<String>,
     /// The affected policy actions, without `kms:`.
     pub operations: Vec<String>,
@@ -121,6 +122,9 @@ pub struct Finding {
 }
 
 /// The kind of a finding's cause. A key's findings are listed in this order, and the first one gives it its status.
+///
+/// The causes that break a key must therefore precede those that leave it unchecked, which start at `Condition`. Those
+/// up to `IdentityMissing` affect every request, so `text` prints no example for them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {

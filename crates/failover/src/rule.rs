@@ -67,6 +67,11 @@ impl Condition {
         windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
     }
 
+    /// Returns whether the condition holds for the values that it does not list, as with `StringNotEquals`.
+    pub(crate) fn is_negated(&self) -> bool {
+        self.operator_has("not")
+    }
+
     /// Returns whether the operator treats `*` and `?` in the values as wildcards.
     pub(crate) fn has_wildcards(&self) -> bool {
         self.operator_has("like") || self.operator_has("arn")
@@ -84,7 +89,7 @@ pub(crate) struct Rule {
     pub(crate) body: Body,
     pub(crate) layer: Layer,
     pub(crate) is_deny: bool,
-    /// The examined actions that the rule covers.
+    /// The *examined* actions, those of [`Operations::all`], that the rule covers.
     pub(crate) operations: Operations,
     pub(crate) conditions: Vec<Condition>,
     /// The entries of `Resource`. A grant has none, and neither has a statement with `NotResource`.
@@ -97,7 +102,8 @@ pub(crate) struct Rule {
     /// Whether `Resource` or `NotResource` has a policy variable.
     pub(crate) has_variable_resource: bool,
     /// A number from the [`Interner`] that rules share if they differ at most in their principals and resources, as a
-    /// statement and its copy in another Region do. The *terms* are the effect, actions and conditions.
+    /// statement and its copy in another Region do. The *terms* are the layer, effect, actions and conditions. `side`
+    /// builds cache keys from this number, so it must cover everything else that can change a decision.
     pub(crate) terms_id: usize,
     /// The resource that holds the rule, and for a statement its position in the policy.
     pub(crate) place: Place,

@@ -59,7 +59,8 @@ pub enum CheckError {
 }
 
 impl CheckError {
-    /// Appends the unreachable Regions to the message, because a selector might have matched something there.
+    /// Appends the unreachable Regions to the message, because a selector might have matched something there. This is
+    /// for the errors of [`Selection::resolve`], which are all `Invalid`.
     pub(crate) fn mentioning(self, unreachable: &[Unreachable]) -> Self {
         match unreachable {
             [] => self,
@@ -97,6 +98,7 @@ impl Request {
         // `Unused` means that no selected principal could use the key even before the outage.
         let all_unused = keys.iter().all(|key| key.status == Status::Unused);
         let regions = list(outages.iter().map(|outage| &outage.lost));
+        // Unused keys are a valid result, unless the user's choice of principals or operations may be the reason.
         let is_narrowed = !self.principals.is_empty() || !self.operations.is_empty();
         match keys.first() {
             None if self.keys.is_empty() => Err(CheckError::NoKeys(format!(
@@ -126,6 +128,7 @@ pub(crate) struct Selection {
     /// The standby role of each role that has one.
     standby: BTreeMap<String, String>,
     /// Whether `--lose` is set. Only then is it certain that the failover goes from a role to its standby role.
+    /// Otherwise each Region is lost in turn, including the standby's, whose work then returns to the original role.
     has_direction: bool,
 }
 
@@ -151,9 +154,10 @@ impl Selection {
             }
         };
 
+        // The request's map has each selector once, but two selectors can match the same role.
         let mut standby = BTreeMap::new();
-        for (role, other) in &request.standby {
-            if standby.insert(one_principal(role)?, one_principal(other)?).is_some() {
+        for (role, standby_role) in &request.standby {
+            if standby.insert(one_principal(role)?, one_principal(standby_role)?).is_some() {
                 return Err(invalid(format!("{role} has two standby roles; check one at a time, with --to")));
             }
         }
@@ -205,7 +209,7 @@ impl Selection {
         let standby = self.standby.get(name);
         // Whether `name` itself may be at work in the surviving Region.
         let stays = standby.is_none() || (has_primary && !self.has_direction);
-        // The roles for which `name` is the standby.
+        // The roles for which `name` is the standby. They count only if `name` does not hand its work on in turn.
         let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name).map(|(role, _)| role);
         originals.chain(stays.then_some(name)).chain(standby)
     }
@@ -254,6 +258,7 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
         let by_logical_id = state.stacks().key(selector, None).map_err(invalid)?.and_then(|resource| resource.key_id());
         for key in state.all_keys() {
             let mut names = vec![key.id.to_string(), key_arn(region, key.account, key.id)];
+            // `None` lists the aliases from the start.
             for (alias, _) in state.aliases_of(key.reference(), None) {
                 names.extend([alias.as_str().to_owned(), alias_arn(region, key.account, alias)]);
                 all_aliases.insert(alias.as_str());

@@ -125,6 +125,7 @@ impl<'s> Side<'s> {
                     "kms:resourcealiases" | "kms:requestalias" => Some(member.aliases.join(" ")),
                     "kms:multiregionkeytype" => Some(member.noun().to_owned()),
                     "aws:requestedregion" => Some(member.region().to_string()),
+                    // This is `None` for a tag that the member lacks, and for any condition key that is not a tag.
                     _ => member.tag(key).map(|(_, value)| value.clone()),
                 };
                 properties.extend(value.map(|value| (key, value)));
@@ -134,7 +135,8 @@ impl<'s> Side<'s> {
     }
 
     /// Appends this side's *signature*: numbers that stand for every input of its decisions. Sides with equal
-    /// signatures decide alike, so `compare` uses them as the key of its cache.
+    /// signatures decide a probe alike, so `compare` uses them as the key of its cache. It joins the signatures of
+    /// several sides, which is unambiguous because each has its number of rules.
     pub(crate) fn write_signature(&self, signature: &mut Vec<usize>) {
         let properties = self.tested_properties();
         // `usize::MAX` stands for no properties.
@@ -164,7 +166,8 @@ impl<'s> Side<'s> {
         call.apply_to(self.actor.caller.clone(), self.member.region()).ok().map(Cow::Owned)
     }
 
-    /// Returns whether the server's authorizer allows a request.
+    /// Returns whether the server's authorizer allows a request. It does not check the key state, or that the probe's
+    /// alias exists: `key_check` does.
     pub(crate) fn allows(&self, operation: GrantOperation, probe: &Probe) -> bool {
         let state = self.member.site.state;
         let key = self.member.key.reference();
@@ -197,6 +200,7 @@ impl<'s> Side<'s> {
     }
 
     /// Returns the conditions of a rule that a request does not meet. A grant's constraints are met or unmet together.
+    /// The rule may be another side's: `diagnose` uses that to ask how a rule would act in this Region.
     pub(crate) fn unmet_conditions<'r>(&self, rule: &'r Rule, probe: &Probe) -> Vec<&'r Condition> {
         if rule.conditions.is_empty() {
             return Vec::new();
@@ -217,7 +221,8 @@ impl<'s> Side<'s> {
                     context_subset: stored.context_subset.as_ref(),
                     source_arn: stored.source_arn.as_deref(),
                 };
-                // One operation stands for all: constraints apply alike to each of them, except GetPublicKey.
+                // The operation matters only in that GetPublicKey is exempt from context constraints, so the grant's
+                // first one stands for all. `allows` does not depend on this approximation.
                 let operation = rule.operations.first();
                 let is_met =
                     constraints_met(&constraints, operation, &probe.encryption_context, probe.source_arn.as_deref());

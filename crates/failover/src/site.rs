@@ -23,7 +23,7 @@ use crate::managed_policies::UnevaluatedPolicy;
 use crate::report::Place;
 use crate::rule::{Interner, Layer, Rule};
 
-/// The name of the session through which a role acts.
+/// The name of the session through which a role acts. It stands for any name that no rule tests.
 const SESSION: &str = crate::values::OTHER;
 
 /// A Region's state, with the principals that have been looked up in it.
@@ -43,7 +43,8 @@ pub(crate) enum Policies {
     Known,
     /// One that allows everything. The principal is a role that nobody has created, which callers may assume anyway.
     AssumedAllowAll,
-    /// None, because the principal can make no request. An example is a user that does not exist.
+    /// None, because the principal can make no request. Examples are a user that does not exist, and a role one of
+    /// whose policies is missing from this Region.
     NoSuchPrincipal,
 }
 
@@ -51,7 +52,7 @@ pub(crate) enum Policies {
 pub(crate) struct Actor {
     /// The ARN of the user, role, session or root user, or the name of the service.
     pub(crate) name: String,
-    /// The interner's number for `name`.
+    /// The interner's number for `name`, which is the same in every Region.
     pub(crate) id: usize,
     /// `name` in parsed form. A name that cannot be parsed is `Bare`.
     pub(crate) parsed: PrincipalName,
@@ -59,7 +60,9 @@ pub(crate) struct Actor {
     pub(crate) caller: Caller,
     pub(crate) policies: Policies,
     pub(crate) kind: PrincipalKind,
+    /// For [`Self::requester`]. Only a role or its session has one.
     role_arn: Option<String>,
+    /// For [`Self::requester`]. Empty with [`Policies::NoSuchPrincipal`].
     unique_id: String,
     /// The rules of the identity policies and of the permissions boundary.
     pub(crate) rules: Vec<Rc<Rule>>,
@@ -99,7 +102,8 @@ impl<'s> Site<'s> {
         let parsed = name.parse().unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
         let account = PrincipalName::split_account(name).map_or(account, |(account, _)| account);
 
-        // If the state cannot resolve a caller for the principal, use one that has only its name.
+        // Fall back to a caller that has only the name. That is all that a service needs, and it represents a principal
+        // that does not exist. `Caller::root` only fills the other fields: the `arn` decides who the caller is.
         let by_name = || Caller { arn: name.to_owned(), ..Caller::root(self.region(), account) };
         let mut caller = self
             .caller(name, &parsed, account)
@@ -129,13 +133,15 @@ impl<'s> Site<'s> {
             unevaluated: Vec::new(),
             has_boundary: false,
             unknown_boundary: None,
+            // An undeclared role has no trust policy to rule it out. `add_policies` sets this for a declared role.
             may_tag_sessions: caller.undeclared_role().is_some(),
         };
         self.add_policies(&mut actor);
         actor
     }
 
-    /// Returns a caller for a root user, user, role or session. A role acts through an invented session.
+    /// Returns a caller for a root user, user, role or session. A role acts through an invented session. Returns `None`
+    /// for a service, whose name is `Bare`, and for a principal that can make no request here.
     fn caller(&self, arn: &str, name: &PrincipalName, account: AccountId) -> Option<Caller> {
         let callers = HypotheticalCallers { state: self.state, now: self.now };
         let (role, session, role_arn) = match name {
@@ -157,7 +163,8 @@ impl<'s> Site<'s> {
         declared.or_else(|| callers.undeclared_caller(account, &role_arn, session))
     }
 
-    /// Adds the rules of a user's or role's policies and boundary. Other principals have none.
+    /// Sets the fields that come from a user's or role's policies: `rules`, `unevaluated`, `may_tag_sessions` and those
+    /// of the boundary. Other principals have no policies.
     fn add_policies(&self, actor: &mut Actor) {
         let state = self.state;
         let partition = self.region().partition();
@@ -167,6 +174,7 @@ impl<'s> Site<'s> {
         let (owner, inline, boundary, iam) = match identity {
             Some(Identity::User(user)) => (user.arn(partition), &user.policies, &user.boundary, &user.iam),
             Some(Identity::Role(role)) => {
+                // Any statement about tagging counts, even a Deny. A wrong `true` only makes the check more cautious.
                 let mut trust =
                     role.trust.parsed(keyrum_authz::PolicyKind::Trust).into_iter().flat_map(|trust| trust.statements());
                 actor.may_tag_sessions = trust.any(|statement| statement.covers_action("sts:tagsession"));
@@ -176,6 +184,7 @@ impl<'s> Site<'s> {
         };
 
         for policy in state.policies_of(inline, iam) {
+            // The document of such a policy is a placeholder that allows nothing.
             if state.is_unevaluated_policy(policy.name) {
                 actor.unevaluated.extend(UnevaluatedPolicy::find(policy.name));
             }
@@ -201,6 +210,7 @@ impl<'s> Site<'s> {
     fn add_boundary(&self, actor: &mut Actor, owner: &str, inline: Option<&StoredPolicy>, iam: &IamSettings) {
         let state = self.state;
         // The outer `None` means no boundary, and the inner one that the boundary's managed policy is missing.
+        // The principal is then `NoSuchPrincipal` and is denied everything, so `has_boundary` can stay false.
         if let Some(Some(document)) = state.boundary_of(inline, iam) {
             let (place, title) = match &iam.boundary_arn {
                 Some(arn) => (Place::of(arn), format!("the permissions boundary {}", resource(arn))),
@@ -239,7 +249,8 @@ impl Actor {
         !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service) && self.policies != Policies::AssumedAllowAll
     }
 
-    /// Returns the shortest name that selects the principal among those of `account`.
+    /// Returns the shortest name that selects the principal among those of `account`, such as `role/orders`. A root
+    /// user and a principal of another account keep their account ID, as in `111122223333:root`.
     pub(crate) fn label(&self, account: AccountId) -> String {
         let name = self.parsed.to_string();
         match PrincipalName::split_account(&name) {

@@ -20,14 +20,14 @@ use crate::report::{Finding, Outage, Report, Status};
 const LISTED_MAX: usize = 4;
 
 /// The most keys without findings that the text lists for one Region.
-const QUIET_KEYS_MAX: usize = 20;
+const KEYS_WITHOUT_FINDINGS_MAX: usize = 20;
 
 impl Report {
     /// Sets the statuses, the summaries and the text from the findings.
     pub fn conclude(&mut self) {
         self.outages.iter_mut().for_each(Outage::conclude);
 
-        // The worst status is the smallest.
+        // The worst status is the smallest. An unreachable Region makes the result unchecked at best.
         let statuses = self.outages.iter().flat_map(|outage| &outage.findings).map(|finding| finding.status);
         self.result = statuses.chain(self.unreachable.iter().map(|_| Status::Unchecked)).min().unwrap_or(Status::Ok);
 
@@ -49,7 +49,8 @@ impl Report {
 impl Outage {
     fn conclude(&mut self) {
         // A key takes the status of its first finding, in the order of their causes. That is its worst, because `Cause`
-        // lists the causes that break a key before those that leave it unchecked.
+        // lists the causes that break a key before those that leave it unchecked. `key.findings` holds indexes into
+        // `self.findings`. A key without any keeps the status and summary that `key_check` gave it.
         for key in &mut self.keys {
             key.findings.sort_by_key(|index| (self.findings[*index].cause, *index));
             if let Some(worst) = key.findings.first().map(|index| &self.findings[*index]) {
@@ -67,6 +68,7 @@ impl Outage {
         let total = count(self.keys.len(), "key");
         let mut result = match (number(Status::Broken), number(Status::Ok)) {
             _ if self.keys.is_empty() && self.findings.is_empty() => "no key is affected".to_owned(),
+            // Findings without keys, as when the lost Region's state could not be read.
             _ if self.keys.is_empty() => "the result is unknown".to_owned(),
             (0, 0) => "no key is known to survive".to_owned(),
             (0, 1) => format!("1 of {total} survives"),
@@ -114,9 +116,10 @@ impl Outage {
         }
 
         // List the keys without findings, up to a limit.
-        let mut quiet = self.keys.iter().filter(|key| key.findings.is_empty());
-        rows.extend(quiet.by_ref().take(QUIET_KEYS_MAX).map(|key| (key.name.as_str(), key.summary.clone())));
-        match quiet.count() {
+        let mut without_findings = self.keys.iter().filter(|key| key.findings.is_empty());
+        let listed = without_findings.by_ref().take(KEYS_WITHOUT_FINDINGS_MAX);
+        rows.extend(listed.map(|key| (key.name.as_str(), key.summary.clone())));
+        match without_findings.count() {
             0 => {}
             more => rows.push(("...", format!("{} without findings, which --json lists", count(more, "more key")))),
         }
@@ -134,7 +137,7 @@ impl Finding {
         let mut lines = vec![format!("{prefix}{}", self.problem)];
         // The causes up to `IdentityMissing` affect every request, so an example would add nothing.
         let example = self.examples.first().filter(|_| self.cause > crate::report::Cause::IdentityMissing);
-        lines.extend(example.and_then(|example| describe(&example.probe)));
+        lines.extend(example.and_then(|example| example_line(&example.probe)));
         lines.push(match &self.source {
             Some(source) => format!("{} ({}, line {}).", self.reason.trim_end_matches('.'), source.file, source.line),
             None => self.reason.clone(),
@@ -144,8 +147,9 @@ impl Finding {
     }
 }
 
-/// Returns the line that shows an example request, or `None` if it has no special part.
-fn describe(probe: &Probe) -> Option<String> {
+/// Returns the line that shows an example request, or `None` if it has no alias, service, source ARN, encryption
+/// context or condition value to show.
+fn example_line(probe: &Probe) -> Option<String> {
     let mut parts = Vec::from_iter(probe.alias.iter().map(|alias| format!("by {alias}")));
     parts.extend(probe.via_service.iter().map(|service| format!("through {service}")));
     parts.extend(probe.source_arn.iter().map(|arn| format!("for {arn}")));
@@ -157,6 +161,7 @@ fn describe(probe: &Probe) -> Option<String> {
 }
 
 /// Abbreviates each complete group of actions as a policy would: `ReEncrypt*` for ReEncryptFrom and ReEncryptTo.
+/// `operations` must have no duplicates, because a group is recognized by counting.
 pub(crate) fn actions(operations: &[String]) -> Vec<String> {
     /// The prefix of each group, and the number of its actions.
     const GROUPS: [(&str, usize); 2] = [("GenerateDataKey", 4), ("ReEncrypt", 2)];

@@ -42,7 +42,7 @@ pub(crate) enum ValueSource {
 
 /// Classifies a lowercase condition key. Source: `tests/authorization/keys.tsv`.
 pub(crate) fn value_source(key: &str) -> ValueSource {
-    const FIXED_PREFIXES: [&str; 4] = ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"];
+    const AUTHORIZER_PREFIXES: [&str; 4] = ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"];
 
     match key {
         "kms:requestalias" => ValueSource::RequestAlias,
@@ -80,7 +80,8 @@ pub(crate) fn value_source(key: &str) -> ValueSource {
         _ if key.starts_with("kms:encryptioncontext:") => ValueSource::ContextPair,
         _ if key.starts_with("kms:recipientattestation:") => ValueSource::Attestation,
         _ if key.starts_with("aws:principaltag/") => ValueSource::PrincipalTag,
-        _ if FIXED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => ValueSource::Authorizer,
+        // This arm must follow the three above, whose prefixes are special cases of these.
+        _ if AUTHORIZER_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => ValueSource::Authorizer,
         _ => ValueSource::ClientLocation,
     }
 }
@@ -97,7 +98,8 @@ pub(crate) fn resource_field(condition: &Condition) -> Option<Field> {
     }
 }
 
-/// Returns the field that a condition of [`ValueSource::ContextPair`] reads.
+/// Returns the field that a condition of [`ValueSource::ContextPair`] reads. The pair's name keeps its case, because it
+/// comes from `condition.name`, the key as the policy spells it, and not from the lowercase `condition.key`.
 pub(crate) fn context_field(condition: &Condition) -> Field {
     Field::ContextPair(condition.name["kms:EncryptionContext:".len()..].to_owned())
 }

@@ -21,13 +21,16 @@ pub(crate) const OTHER_SPELLINGS: [&str; 3] = ["x", "q", "7"];
 /// Stands for any account that no rule names.
 pub(crate) const OTHER_ACCOUNT: &str = "999999999999";
 
-/// Returns every value that an operation can give to a condition key that reads one of its parameters.
+/// Returns every value that an operation can give to a condition key that reads one of its parameters. The list is
+/// empty if the operation has no such parameter.
 pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySpec) -> Vec<String> {
     use GrantOperation::*;
     fn names(values: &[impl ToString]) -> Vec<String> {
         values.iter().map(ToString::to_string).collect()
     }
 
+    // `operation` is one that the KMS key supports. A spec has no algorithms of a kind that it lacks, so `_` suffices
+    // for an HMAC key, whose operations all take a MAC algorithm. An RSA spec, in contrast, both encrypts and signs.
     match (key, operation) {
         (_, GetPublicKey) => Vec::new(),
         ("kms:encryptionalgorithm", Sign | Verify | DeriveSharedSecret) => Vec::new(),
@@ -66,8 +69,9 @@ pub(crate) fn matching_text(pattern: &str, region: &Region, account: &str) -> St
     parts.join(":").replace('*', OTHER).replace('?', "0")
 }
 
-/// Returns the request values worth trying for one `value` of a condition, such as 5, 4 and 6 for the number 5. The
-/// first one matches `value`. A pattern with wildcards yields one [`matching_text`] for each of `accounts`.
+/// Returns the request values worth trying for one `value` of a condition, such as 5, 4 and 6 for the number 5. If
+/// there are any, the first one matches `value`, whether or not the operator is negated. A pattern with wildcards
+/// yields one [`matching_text`] for each of `accounts`.
 pub(crate) fn values_to_try(condition: &Condition, value: &str, region: &Region, accounts: &[String]) -> Vec<String> {
     if condition.operator_has("null") {
         // `Null` tests only whether there is a value, and `derive` tries both cases anyway.
@@ -91,12 +95,15 @@ pub(crate) fn values_to_try(condition: &Condition, value: &str, region: &Region,
 }
 
 /// Returns whether two patterns may share a text that is the [`matching_text`] of neither, as `a*` and `*z` share `az`.
+/// Both patterns have a wildcard. The answer errs toward `true`, because the text between wildcards is ignored.
 pub(crate) fn may_overlap_partly(one: &str, other: &str) -> bool {
     /// Returns the texts before a pattern's first wildcard and after its last one.
     fn ends(pattern: &str) -> (&str, &str) {
         let mut literals = pattern.split(['*', '?']);
         (literals.next().unwrap_or_default(), literals.next_back().unwrap_or_default())
     }
+    // If `outer` matches the text of `inner`, it matches all that `inner` does. That fails for an `outer` with `?`,
+    // which would match a `*` of `inner` as a single character.
     let includes = |outer: &str, inner: &str| !outer.contains('?') && matches_wildcards(outer, inner);
 
     let (start, end) = ends(one);

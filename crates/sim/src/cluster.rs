@@ -8,7 +8,8 @@
 //! - The *host* `eu-west-1-2`, on the network and in the trace. In the first Region, it would be `node-2`.
 //! - The `NodeName` `eu-west-1/2`, in production code and in reports.
 //!
-//! The *deployment* is the cluster's configuration, and a *scenario* is the TOML file that describes a run.
+//! The *deployment* is the cluster's configuration, and a *scenario* is the TOML file that describes a run. `region`
+//! and `region_index` need no deployment as an argument, because `keyrum_lab::names` keeps the run's in a thread-local.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -33,7 +34,7 @@ pub(crate) fn peer_addr(location: NodeLocation) -> String {
     format!("{}:{PEER_PORT}", location.host())
 }
 
-/// The current nodes of each Region. Clones share one inventory, and so see membership changes.
+/// The current nodes of each Region, by the Region's index. Clones share one inventory, and so see membership changes.
 #[derive(Clone)]
 pub(crate) struct Inventory(Arc<Mutex<Vec<BTreeSet<NodeId>>>>);
 

@@ -73,7 +73,9 @@ impl Hosts {
     /// Adds a machine and starts its software.
     pub(crate) fn add(&mut self, name: &str, tasks: TaskGroup, software: impl FnMut() -> Option<MainTask> + 'static) {
         if self.has_own_clocks || self.runtimes.is_empty() {
-            self.runtimes.push(paused_runtime(self.rng.number(), self.has_own_clocks));
+            // Only a machine's own clock can stand still, and `step` then needs the signal.
+            let signals_idle = self.has_own_clocks;
+            self.runtimes.push(paused_runtime(self.rng.number(), signals_idle));
         }
         // The last runtime is either the machine's new one, or the only one, which all machines share.
         let host = Host { runtime: self.runtimes.len() - 1, tasks, software: Box::new(software), main: Rc::default() };
@@ -82,7 +84,7 @@ impl Hosts {
         self.restart(name);
     }
 
-    /// Adds a machine that never restarts.
+    /// Adds a machine that never restarts: that of some clients, or of the operator.
     pub(crate) fn add_client(&mut self, name: &str, main: impl Future<Output = ()> + 'static) {
         let mut main = Some(Box::pin(main) as MainTask);
         self.add(name, TaskGroup::default(), move || main.take());
@@ -115,13 +117,14 @@ impl Hosts {
         }));
     }
 
-    /// Calls a function that reads a machine's monotonic clock.
+    /// Calls `read` inside a machine's runtime, so that Tokio's `Instant::now` returns that machine's time.
     pub(crate) fn with_clock_of<T>(&self, name: &str, read: impl FnOnce() -> T) -> T {
         let _context = self.runtimes[self.hosts[name].runtime].runtime.enter();
         read()
     }
 
-    /// Sets how far a machine's own monotonic clock moves in the next step.
+    /// Sets how far a machine's own monotonic clock moves in the next step only. With 0, it stands still, but the
+    /// machine's ready tasks still run.
     pub(crate) fn set_next_step_ms(&self, name: &str, ms: u64) {
         assert!(self.has_own_clocks, "the machines share one clock");
         self.runtimes[self.hosts[name].runtime].next_step_ms.set(ms);

@@ -11,7 +11,8 @@
 //!
 //! A *link* is the path between two hosts, and a *segment* is the data of one write. A fault is identified by its
 //! *number*, which is its index in the run's list of faults. `link_faults` translates the active faults into the
-//! `LinkEffect`s that configure these stages.
+//! `LinkEffect`s that configure stages 3 and 4. It configures stage 2 directly, so the effects `Dropped`, `Held` and
+//! `Slow` serve only to count the traffic that they affect.
 
 mod arrow_recorder;
 pub(crate) mod certificates;
@@ -60,12 +61,13 @@ pub(crate) struct SharedNetwork {
     /// Records who sent which message when, if the run asks for that.
     pub(crate) message_recorder: MessageRecorder,
     /// Whether TLS encrypts the traffic between nodes. If so, the *frames* (whole RPCs and responses) cannot be
-    /// recognized, and are not duplicated, reordered or recorded.
+    /// recognized, and are not duplicated, reordered or recorded. The run's setup sets it, before any node starts.
     pub(crate) uses_tls: AtomicBool,
     /// The hosts that send bytes which differ between runs of one seed, such as the random padding of imported key
     /// material. The checksum covers the times and hosts of their segments, but not the contents.
     pub(crate) unseeded_hosts: Mutex<Vec<String>>,
-    /// The latest half-open fault of each pair of hosts, by `host_pair`.
+    /// The latest half-open fault of each pair of hosts, by `host_pair`. An entry is never removed, because its
+    /// connections stay broken after the fault is cleared. A later fault covers them too, so it replaces the entry.
     half_open: Mutex<BTreeMap<(String, String), HalfOpenFault>>,
 }
 
@@ -93,8 +95,7 @@ pub(crate) struct TrafficCounts {
     pub(crate) segments: u64,
     /// The number of bytes that the checksum covers.
     pub(crate) bytes: u64,
-    /// The number of segments and connection attempts that met `LinkEffect::Dropped`. `LinkEffect::Lost` does not
-    /// count.
+    /// The number of segments and connection attempts that met `LinkEffect::Dropped`.
     pub(crate) lost: u64,
     /// The part of `lost` that was sent between nodes of different Regions.
     pub(crate) lost_between_regions: u64,
@@ -113,7 +114,7 @@ pub(crate) enum LinkEffect {
     /// Traffic has a higher latency.
     Slow,
     /// Packet loss: this many of a million segments arrive late, after a retransmission.
-    Lost(u64),
+    Retransmitted(u64),
     /// This percentage of RPCs and responses arrives twice.
     Duplicated(u64),
     /// This percentage of RPCs and responses arrives out of order.
@@ -241,7 +242,7 @@ impl SharedNetwork {
         let link_effects = links.get(from).and_then(|by_receiver| by_receiver.get(to));
         for (fault, active) in link_effects.into_iter().flatten() {
             match active {
-                LinkEffect::Lost(per_million) => faults.lose = Some((*fault, *per_million)),
+                LinkEffect::Retransmitted(per_million) => faults.lose = Some((*fault, *per_million)),
                 LinkEffect::Duplicated(percent) => faults.duplicate = Some((*fault, *percent)),
                 LinkEffect::Reordered(percent) => faults.reorder = Some((*fault, *percent)),
                 LinkEffect::Dropped | LinkEffect::Held | LinkEffect::Slow | LinkEffect::Limited(_) => {}
@@ -250,8 +251,9 @@ impl SharedNetwork {
         faults
     }
 
-    /// Returns the numbers of the faults that limit the bandwidth in one direction of a link, and their limits.
-    fn limits(&self, from: &str, to: &str) -> (Vec<usize>, Vec<Arc<LinkLimit>>) {
+    /// Returns the numbers of the faults that limit the bandwidth in one direction of a link, and their limits. The
+    /// lists are separate because `Throttle` takes a slice of limits, and the numbers serve only for counting.
+    fn bandwidth_limits(&self, from: &str, to: &str) -> (Vec<usize>, Vec<Arc<LinkLimit>>) {
         lock(&self.limits)
             .iter()
             .filter(|((sender, receiver, _), _)| sender == from && receiver == to)
@@ -260,7 +262,7 @@ impl SharedNetwork {
     }
 
     /// Passes incoming bytes to `inbound`, and counts each time that a fault acts on them.
-    fn receive(&self, inbound: &mut Inbound, bytes: &[u8], faults: InboundFaults) {
+    fn feed_inbound(&self, inbound: &mut Inbound, bytes: &[u8], faults: InboundFaults) {
         let effective_faults = inbound.receive(bytes, faults, Instant::now(), &mut lock(&self.rng));
         for fault in effective_faults {
             self.effect_counts.add(fault, 1);
@@ -391,8 +393,8 @@ impl AsyncRead for SimStream {
         }
 
         let faults = this.network.inbound_faults(&this.peer, &this.host);
-        let is_undisturbed = faults == InboundFaults::default() && this.inbound.is_empty();
-        let (limiting_faults, limits) = this.network.limits(&this.peer, &this.host);
+        let is_undisturbed = faults == InboundFaults::default() && this.inbound.is_idle();
+        let (limiting_faults, limits) = this.network.bandwidth_limits(&this.peer, &this.host);
 
         // Without faults or buffered data, read directly. Unencrypted traffic between nodes always goes through
         // `inbound`, which must know where each RPC starts in case a fault begins later.
@@ -407,7 +409,7 @@ impl AsyncRead for SimStream {
         // first, and start over whenever bytes have moved forward.
         loop {
             // Return as many of the throttled bytes as the bandwidth limits allow. Each byte counts as one action of
-            // the limiting faults.
+            // the limiting faults. If the limits have been cleared since, all bytes are allowed.
             if !this.throttled.is_empty() {
                 let now = Duration::from_millis(this.time.ms());
                 let allowed = ready!(this.throttle.poll_allowance(cx, &limits, this.throttled.len(), now));
@@ -422,6 +424,7 @@ impl AsyncRead for SimStream {
 
             // Take the bytes that are due from `inbound`. Under a bandwidth limit, they must pass the throttle first.
             let due_at = match this.inbound.read_due(buf.remaining(), Instant::now()) {
+                // The bytes are empty only if `buf` is full. Starting over would then loop forever.
                 Due::Now(bytes) if !limits.is_empty() && !bytes.is_empty() => {
                     this.throttled = bytes;
                     continue;
@@ -431,13 +434,13 @@ impl AsyncRead for SimStream {
                     return Poll::Ready(Ok(()));
                 }
                 // Returning without bytes signals the end of the file.
-                Due::Nothing if this.inbound.ended => return Poll::Ready(Ok(())),
+                Due::Nothing if this.inbound.has_ended => return Poll::Ready(Ok(())),
                 Due::Nothing => None,
                 Due::At(time) => Some(time),
             };
 
             // Nothing is due, so read from the connection into `inbound`, even while a retransmission is pending.
-            if !this.inbound.ended {
+            if !this.inbound.has_ended {
                 let mut space = [MaybeUninit::uninit(); SEGMENT_BYTES];
                 let mut segment = ReadBuf::uninit(&mut space);
                 match this.stream.poll_read(cx, &mut segment) {
@@ -445,7 +448,7 @@ impl AsyncRead for SimStream {
                         match segment.filled() {
                             [] => this.inbound.end(),
                             bytes => {
-                                this.network.receive(&mut this.inbound, bytes, faults);
+                                this.network.feed_inbound(&mut this.inbound, bytes, faults);
                                 this.record_read(bytes.len());
                             }
                         }
@@ -490,7 +493,8 @@ impl AsyncWrite for SimStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends an empty segment, which marks the end of the stream.
+    /// Sends an empty segment, which marks the end of the stream. A half-open connection needs no check here, because
+    /// its other end no longer reads.
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(self.stream.send(&[]))
     }

@@ -55,12 +55,14 @@ pub(crate) struct Machine {
     /// The tasks of the node's process.
     pub(crate) tasks: TaskGroup,
     /// Whether any of the machine's tasks ran in the last step of simulated time. If not, the node is unchanged.
+    /// The run sets this after each step.
     pub(crate) has_run: Cell<bool>,
     /// Whether the node's process is dead while the machine stays on, and so refuses connections instead of timing out.
+    /// While the run has set this, a restart of the machine does not call `run_node`.
     pub(crate) is_killed: Cell<bool>,
-    /// Whether the node is one of its Region's initial members.
+    /// Whether the node is one of its Region's initial members, which decides the peers that it starts with.
     is_initial_member: bool,
-    /// Whether the node may bootstrap its Region. An initial member may, until it loses its disk.
+    /// Whether the node may bootstrap its Region. An initial member may, until a fault loses its disk and clears this.
     pub(crate) may_bootstrap: Cell<bool>,
     /// The file with the node's versions of the *domain key*, the root key that encrypts its Region's secrets. Each
     /// node has its own file, and fetches new versions from its peers. Writes are synced, so a crash loses none.
@@ -108,11 +110,18 @@ pub(crate) struct ClusterContext {
 }
 
 /// The state of a node's process.
+///
+/// | `running` | `exit` | The node |
+/// |---|---|---|
+/// | `None` | `None` | is starting, or is down: the run clears both fields when it crashes or removes the node |
+/// | `Some` | `None` | is up |
+/// | `None` | `Refused` | has failed to start |
+/// | `Some` | `Stopped` | has stopped itself, and the run can still read its last state |
 #[derive(Default)]
 pub(crate) struct NodeProcess {
     /// How often the process has been started.
     pub(crate) boots: u64,
-    /// The handles to the node, once it has started.
+    /// The handles to the node, once it has started. They outlast a stop, so see also `Machine::is_running`.
     pub(crate) running: Option<NodeHandle>,
     /// Why the node failed to start or stopped itself, if it did.
     pub(crate) exit: Option<ExitReason>,
@@ -142,7 +151,8 @@ pub(crate) struct NodeHandle {
     pub(crate) actions: mpsc::UnboundedSender<(Option<usize>, AdminAction)>,
 }
 
-/// An administrative action that the run makes a node perform. The `Debug` output is part of the trace.
+/// An administrative action that the run makes a node perform. The `Debug` output is part of the trace, so renaming a
+/// variant changes the trace.
 #[derive(Debug)]
 pub(crate) enum AdminAction {
     /// Moves the Region's clock ahead in one jump.
@@ -163,8 +173,8 @@ pub(crate) enum AdminAction {
 impl Machine {
     /// Creates the machine of one of a Region's initial members.
     pub(crate) fn new(location: NodeLocation, disk: SimDisk, cluster: ClusterContext) -> Rc<Self> {
-        let first = first_domain_key(cluster.seed, location.region);
-        let keys = MemoryDomainKeyStore::from_keyring(&first);
+        let keyring = first_domain_key(cluster.seed, location.region);
+        let keys = MemoryDomainKeyStore::from_keyring(&keyring);
         let is_initial_member = true;
         Self::with_keys(location, disk, cluster, keys, is_initial_member)
     }
@@ -207,7 +217,7 @@ impl Machine {
     }
 
     /// Replaces the store's disk, and discards the audit records and `last_start` with it. Without `last_start`, only
-    /// the node's peers can detect the loss. The domain key file is kept.
+    /// the node's peers can detect the loss. The domain key file and `may_bootstrap` are kept.
     pub(crate) fn replace_disk(&self, disk: SimDisk) {
         self.disk.replace(disk);
         *self.last_start.borrow_mut() = Arc::default();
@@ -256,7 +266,7 @@ impl Machine {
                     service: service.clone(),
                 });
 
-                // `perform_actions` ends only if the handle is dropped, which does not stop the node.
+                // `perform_actions` ends only if the handle is dropped. That does not stop the node, so keep waiting.
                 let reason = tokio::select! {
                     reason = group.stopped() => reason,
                     () = self.perform_actions(&service, action_receiver) => group.stopped().await,
@@ -281,7 +291,7 @@ impl Machine {
         process.running.as_ref().is_some_and(|running| running.group.restart_condition().is_some())
     }
 
-    /// Performs the actions that the run sends. A failed action is not retried.
+    /// Performs the actions that the run sends, one at a time except for snapshots. A failed action is not retried.
     async fn perform_actions(
         &self,
         service: &Service,
@@ -351,7 +361,7 @@ impl Machine {
     /// Returns the keyring in the machine's domain key file, which reflects the versions that earlier boots added or
     /// destroyed.
     fn stored_keyring(&self) -> DomainKeyring {
-        let stored = |version| self.domain_keys.get(version).ok().flatten();
+        let stored_secret = |version| self.domain_keys.get(version).ok().flatten();
 
         // A keyring can neither be empty nor drop its active version. So start with the first version, derived again
         // from the seed, and add the later ones. Destroyed versions leave gaps, so try every number. Which version is
@@ -359,14 +369,14 @@ impl Machine {
         let keyring = first_domain_key(self.cluster.seed, self.location.region);
         let mut newest_version = FIRST_DOMAIN_KEY_VERSION;
         for version in FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX {
-            if let Some(secret) = stored(version) {
+            if let Some(secret) = stored_secret(version) {
                 keyring.add(version, secret.into());
                 newest_version = version;
             }
         }
 
         // If the first version has been destroyed, activate another one in order to remove it.
-        if stored(FIRST_DOMAIN_KEY_VERSION).is_none() {
+        if stored_secret(FIRST_DOMAIN_KEY_VERSION).is_none() {
             keyring.activate(newest_version);
             keyring.remove(FIRST_DOMAIN_KEY_VERSION);
         }

@@ -30,7 +30,7 @@ pub enum PlantedBug {
     ClaimedDelivery,
 }
 
-/// Every planted bug, with its name.
+/// Every planted bug, with its name. A new `Bug` needs a row here, or else `PlantedBug::name` panics for it.
 const NAMES: [(&str, PlantedBug); 25] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
@@ -81,7 +81,7 @@ impl PlantedBug {
         NAMES.iter().find(|(bug_name, _)| *bug_name == name).map(|(_, bug)| *bug)
     }
 
-    /// Returns the number of Regions that a run needs to trigger the bug.
+    /// Returns the number of Regions with which to look for the bug: 3 if it shows only between Regions, and else 1.
     pub fn regions_needed(self) -> usize {
         match self {
             Self::ClaimedDelivery

@@ -109,6 +109,9 @@ pub(crate) enum FaultAction {
 /// The state of one simulation run.
 ///
 /// A fault is identified by its number, which is its index in `plan`. A Region is identified by its index too.
+///
+/// A fault waits in `schedule` for its time, and then, if it has a `when`, in `armed` for that event. Injecting it adds
+/// it to `injected` and schedules its end, if it has one. A script appends its faults to `plan` as it reaches them.
 pub(crate) struct Run {
     // The simulated world.
     pub(crate) seed: u64,
@@ -123,7 +126,7 @@ pub(crate) struct Run {
     pub(crate) machines: Vec<Rc<Machine>>,
     /// The current nodes of all Regions.
     pub(crate) inventory: Inventory,
-    /// The number of nodes with which each Region began.
+    /// The number of nodes with which each Region began. It is a count, although it has the type of an ID.
     pub(crate) initial_nodes: NodeId,
     pub(crate) operator: Operator,
     /// The safety mechanisms that `--without` has turned off.
@@ -210,7 +213,7 @@ impl Run {
 
             let fault = self.plan[number].clone();
             match (action, fault.when) {
-                // Ignore the error, because the fault's record has the reason for skipping it.
+                // The run continues if a fault cannot be injected. `inject_fault` says what remains of that fault.
                 (FaultAction::Inject, None) => drop(self.inject_fault(number, &fault)),
                 // A fault with a `when` is only armed now, and begins once that event occurs.
                 (FaultAction::Inject, Some(event)) => self.arm(number, event),
@@ -234,7 +237,8 @@ impl Run {
     /// pointless.
     fn run_phases(&mut self) -> Result<(), Finding> {
         self.run_fault_phase()?;
-        // The script ran on past a violated invariant. That finding is already recorded, so there is none to return.
+        // Some findings do not end the fault phase, such as a violation that a script ran on past. They are already
+        // recorded, so there is none to return.
         if !self.findings.is_empty() {
             return Ok(());
         }
@@ -246,9 +250,14 @@ impl Run {
         Ok(())
     }
 
-    /// Injects and clears faults until the script ends, or without a script until `faults_until_ms`.
+    /// Returns whether the script has ended, or without a script whether `faults_until_ms` has come.
+    fn is_fault_phase_over(&self) -> bool {
+        self.is_script_over().unwrap_or(self.time.ms() >= self.faults_until_ms)
+    }
+
+    /// Injects and clears faults until the fault phase is over.
     fn run_fault_phase(&mut self) -> Result<(), Finding> {
-        while !self.is_script_over().unwrap_or(self.time.ms() >= self.faults_until_ms) {
+        while !self.is_fault_phase_over() {
             self.run_due_fault_actions();
             // Do what the script has asked for since the last step, such as injecting a fault.
             self.serve_script();
@@ -270,6 +279,7 @@ impl Run {
         for number in active {
             self.clear_fault(number);
         }
+        // This comes last, because clearing a partition can arm it again.
         self.armed.clear();
 
         self.trace.line("run", "every fault is lifted");
@@ -304,6 +314,7 @@ impl Run {
         }
 
         self.hosts.step(|| self.network.tcp.deliver());
+        // Note which nodes ran in this step. The checks skip the others, which cannot have changed.
         for machine in &self.machines {
             machine.has_run.set(machine.tasks.take_has_run());
         }
@@ -328,7 +339,8 @@ impl Run {
             checked = checked.and(Err(finding));
         }
 
-        // The liveness checks must also see a fault that is shorter than their interval.
+        // The liveness checks must also see a fault that is shorter than their interval, so they run as well if a fault
+        // began in this step or just before it.
         let has_new_fault = self.active_faults().any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
         if has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
             checked = checked.and(self.check_liveness());

@@ -24,6 +24,7 @@ pub struct Series {
     tally: SeedTally,
     simulated_ms: u64,
     /// The longest *healing* time of a run: from the end of its last fault until all Regions had recovered.
+    /// Runs that never recovered do not count.
     longest_healing_ms: u64,
     /// The sums of the runs' counters, such as calls and faults. Verdicts and the JSON call them `figures`.
     metrics: RunMetrics,
@@ -160,6 +161,7 @@ impl fmt::Display for FaultTable {
 }
 
 /// Returns the sum of two sets of metrics, field by field. It goes through JSON, so that it need not list the fields.
+/// It therefore also adds up `last_index`, which is a maximum. That sum has no meaning, and appears only in the JSON.
 fn sum(one: &RunMetrics, other: &RunMetrics) -> RunMetrics {
     let to_json = |metrics| serde_json::to_value(metrics).expect("metrics serialize to JSON");
     let mut total = to_json(one);

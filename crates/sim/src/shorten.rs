@@ -25,11 +25,12 @@ use crate::verdict::Verdict;
 ///
 /// `run` reruns the seed with a subset of its faults, and up to `parallelism` such runs are concurrent. A run that
 /// returns no verdict counts as not failing. `on_smaller` is called with the verdict of each smaller failing run, and
-/// the number of runs so far.
+/// the number of runs so far. Its last call is the result of the search. It is never called if no fault can be omitted,
+/// or if the status of `failed` is not `Failed`.
 ///
 /// A run fails in the same way if the check of the original run's first finding reports a finding again. Different
 /// faults cause different traffic, so the result may not be the smallest failing subset. However, omitting any single
-/// remaining fault removes the failure, unless runs were interrupted.
+/// remaining fault removes the failure, unless the run without it returned no verdict.
 ///
 /// Source: A. Zeller and R. Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002.
 pub async fn shorten<F: Future<Output = Option<Verdict>>>(

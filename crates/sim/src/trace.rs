@@ -70,12 +70,14 @@ impl Trace {
         writer.write(source, &message);
     }
 
-    /// Writes the buffered log messages, with the current time.
+    /// Writes the buffered log messages, with the current time. They have no time of their own, so call this before
+    /// simulated time advances.
     pub(crate) fn flush(&self) {
         self.0.borrow_mut().write_buffered_logs();
     }
 
-    /// Writes the buffered log messages. Returns the number of lines in the trace and their checksum.
+    /// Writes the buffered log messages. Returns the number of lines in the trace and their checksum. Fails if a line
+    /// could not be written to the output, which `line` does not report.
     pub(crate) fn finish(&self) -> std::io::Result<(u64, u64)> {
         let mut writer = self.0.borrow_mut();
         writer.write_buffered_logs();

@@ -25,11 +25,12 @@ pub(crate) struct Tuning {
     /// The number of log entries between two snapshots.
     pub(crate) snapshot_every: u64,
     /// The factor by which clients lengthen their pauses between requests. It applies to the workloads `sessions`,
-    /// which uses keys and aliases, and `families`, which uses multi-Region keys.
+    /// which uses keys and aliases, and `families`, which uses multi-Region keys. `run/setup.rs` applies it, with a
+    /// lower maximum for `families`.
     pub(crate) pause_factor: u32,
     /// The scenario's settings for the nodes' batches, caches and disks.
     pub(crate) limits: NodeLimits,
-    /// The settings that the seed chose, by name.
+    /// The settings that the seed chose, by name, for the run's report.
     pub(crate) randomized: BTreeMap<String, String>,
     /// Whether the run measures performance, and so uses the defaults of real nodes.
     measures: bool,
@@ -62,6 +63,7 @@ impl Tuning {
             tuning.randomized.insert("snapshot_every".to_owned(), drawn_snapshot_every.to_string());
         }
 
+        // One factor applies to all paced workloads, so a `pause` in any workload of the scenario turns it off.
         let sets_pause = scenario.into_iter().flat_map(Scenario::workload_tables).any(|table| table.pause.is_some());
         let is_paced = |workload: &Workload| matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families);
         if !measures && !sets_pause && workloads.iter().any(is_paced) {

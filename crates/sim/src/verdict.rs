@@ -28,7 +28,8 @@ use crate::{DEFAULT_NODES, Disaster};
 pub struct Verdict {
     /// The run's seed.
     pub seed: u64,
-    /// The length of the fault phase, in simulated minutes.
+    /// The requested length of the fault phase, in simulated minutes. The phase lasts longer if a random fault is still
+    /// active then, and with a script it ends when the script does.
     pub minutes: f64,
     /// The number of Regions.
     pub regions: usize,
@@ -39,7 +40,7 @@ pub struct Verdict {
     /// Whether the seed drew the whole scenario.
     #[serde(default)]
     pub swarm: bool,
-    /// The settings that the seed chose, by name.
+    /// The settings that the seed chose, by name, such as `snapshot_every`. A replay draws them again.
     #[serde(default)]
     pub randomized: BTreeMap<String, String>,
     /// The `NAME=VALUE` settings that overrode those of the scenario file.
@@ -65,7 +66,7 @@ pub struct Verdict {
     /// The responses whose correctness the run could not verify completely, by operation.
     #[serde(default)]
     pub unchecked: BTreeMap<String, Unchecked>,
-    /// The run's metrics: counts of faults, requests and their effects.
+    /// The run's metrics: counts of faults, requests and their effects. The name is that of the JSON field.
     pub figures: RunMetrics,
     /// The performance measurements, if `--measure` requested them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -148,7 +149,7 @@ impl Verdict {
         command
     }
 
-    /// Writes the faults of the plan that were selected, unless the run had all of them.
+    /// Writes the faults of the plan that were selected. Writes nothing for a run without a selection.
     fn write_selected_faults(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(selected) = &self.faults else {
             return Ok(());

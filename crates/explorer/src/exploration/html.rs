@@ -3,7 +3,7 @@
 //!
 //! The *baseline* is the run without a fault. The report shows a matrix with one row per KMS call and one column per
 //! fault. Each cell is a *case*, the run with that fault at that call, and its [`Verdict`] says how it ended. Failed
-//! cases with the same cause form a *finding*.
+//! cases with the same cause form a *finding*, unless they are *accepted*: listed in the user's `--accept` file.
 
 use std::fmt::Write;
 
@@ -67,7 +67,9 @@ fn cell(case: &Case) -> String {
         return format!("<td class=\"failed\"><a href=\"#finding-{number}\">{label}</a></td>");
     }
 
-    // Choose the CSS class. `open` marks a case that has no conclusive result.
+    // Choose the CSS class. `open` marks a verdict that is inconclusive. Unlike `Case::status`, this includes a
+    // *tolerated* case, which is unclear but lets the exploration pass. `neutral` is for the accepted cases, and for
+    // harmless verdicts such as a safe failure.
     let class = if case.verdict == Verdict::Passed {
         "passed"
     } else if case.verdict.status() == Status::Inconclusive && !case.accepted {

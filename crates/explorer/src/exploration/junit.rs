@@ -14,8 +14,9 @@ use keyrum_lab::report::Html;
 use super::{Case, Exploration, Verdict};
 
 impl Exploration {
-    /// Returns the exploration as a JUnit file. A case that neither passed nor has a finding is reported as skipped,
-    /// for example if its fault was never injected.
+    /// Returns the exploration as a JUnit file. A case with a finding is a failure. A case passes only if the command
+    /// survived the fault or failed safely. Every other case is skipped, even if it counts as passed for the exit code,
+    /// as an accepted case or a fault without effect does.
     pub(crate) fn junit(&self) -> String {
         // The test case for the whole exploration. `reasons` say why it is incomplete, and `baseline_output` is what
         // the command last printed if it failed even without faults.

@@ -14,7 +14,8 @@ const CASES_SHOWN_MAX: usize = 6;
 /// The width at which explanations wrap.
 const WIDTH: usize = 100;
 
-/// The fixed size of a row of the matrix: the call's ID, at most all faults, and the call's detail.
+/// The size of a row of the matrix: the call's ID, at most all faults, and the call's detail. It is fixed because
+/// [`columns`] takes arrays. Unused cells at the end of a row print nothing.
 const COLUMNS: usize = Fault::ALL.len() + 2;
 
 impl fmt::Display for Exploration {

@@ -16,8 +16,8 @@ use super::{ActiveRun, CommandRun, ExploreSession, RunSettings};
 use crate::fork_server::ForkServer;
 
 impl ExploreSession {
-    /// Does the same as [`Self::run`] in a child of the fork server. Returns `None` if there is no such run, so that the
-    /// caller must start a new process.
+    /// Does the same as [`Self::run`] in a child of the fork server. Returns `None` if there is no such run, so that
+    /// the caller must start a new process.
     pub(crate) async fn run_forked(&mut self, settings: RunSettings<'_>) -> Result<Option<CommandRun>, Failure> {
         let Some(mut server) = self.fork_server.take() else {
             return Ok(None);

@@ -26,11 +26,13 @@ use crate::side::Side;
 use crate::text::list;
 use crate::values::OTHER;
 
-/// Diagnoses, each with the value that its fix lists, such as the ARN to add.
+/// Diagnoses, each with the value that its fix lists, such as the ARN to add, or with `None` for a [`Fix::Text`]. The
+/// value is separate so that diagnoses which differ only in it are equal, and merge into one finding.
 pub(crate) type Causes = Vec<(Diagnosis, Option<String>)>;
 
 /// A request that only the lost side allows. A *side* pairs the principal (`actor`) with the multi-Region key's
-/// `member` in one Region. The two actors can differ, as a service's name may contain its Region.
+/// `member` in one Region. The two actors, and so their `id`s, differ if a standby role takes over, or if a service's
+/// name contains its Region.
 pub(crate) struct Denial<'a> {
     pub(crate) lost: &'a Side<'a>,
     pub(crate) survivor: &'a Side<'a>,
@@ -54,16 +56,17 @@ impl Denial<'_> {
         let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
 
         // Blame the surviving key if it allows nothing, or if the lost key's rule would leave fewer of the principal's
-        // layers lacking. `named` is how a rule names the principal: `NoMatch` < `Account` < `Role` < `Direct`.
+        // layers lacking. For example, only the lost key may name a role that has no identity policy.
+        // `named` is how the surviving key names the principal: `NoMatch` < `Account` < `Role` < `Direct`.
         let key_allow = survivor.strongest_allow(Layer::Key, self.operation, self.surviving_request);
         let mut named = key_allow.map_or(PrincipalMatch::NoMatch, |(_, named)| named);
-        if let Some((rule, named_before)) = model(Layer::Key)
+        if let Some((rule, named_by_model)) = model(Layer::Key)
             && (named == PrincipalMatch::NoMatch
-                || self.lacking_layers(named_before).len() < self.lacking_layers(named).len())
+                || self.lacking_layers(named_by_model).len() < self.lacking_layers(named).len())
         {
-            causes.extend(self.missing_on_key(rule, named_before));
+            causes.extend(self.missing_on_key(rule, named_by_model));
             // After that fix, the surviving key names the principal as the lost key does.
-            named = named_before;
+            named = named_by_model;
         }
 
         // Assume that the key is fixed, and report what the principal's policies still lack.
@@ -104,7 +107,7 @@ impl Denial<'_> {
         layers
     }
 
-    /// Returns a diagnosis whose reason is the rule's title, followed by `predicate`.
+    /// Returns a diagnosis of a statement, whose reason is the statement's title followed by `predicate`.
     fn about(&self, rule: &Rule, predicate: &str, fix: Fix) -> Diagnosis {
         let reason = format!("{} {predicate}.", rule.title);
         diagnosis(self.survivor, cause_of(rule.layer), rule.place.clone(), reason, fix)
@@ -112,8 +115,8 @@ impl Denial<'_> {
 
     /// Explains a Deny that applies to the request in the surviving Region.
     fn explicit_deny(&self, rule: &Rule) -> Causes {
-        // Find the Deny's conditions that are false in the lost Region, and so spare the request there. If one of them
-        // reads a tag or alias that differs between the keys, blame that instead of the Deny.
+        // Evaluate the survivor's Deny against the lost key and its request. The conditions that are then false would
+        // spare the request. If one of them reads a tag or alias that differs between the keys, blame that instead.
         let sparing = self.lost.unmet_conditions(rule, self.lost_request);
         if let Some(causes) =
             sparing.iter().map(|condition| self.key_differences(condition)).find(|causes| !causes.is_empty())
@@ -130,7 +133,7 @@ impl Denial<'_> {
         // or `NotResource`.
         let exemption = sparing
             .iter()
-            .filter(|condition| condition.operator_has("not"))
+            .filter(|condition| condition.is_negated())
             .find_map(|condition| self.value_to_add(condition).map(|value| (condition, value)));
         let (fix, value) = match exemption {
             Some((condition, value)) => (Fix::AddTo(format!("the values of {}", condition.name)), Some(value)),
@@ -222,17 +225,17 @@ impl Denial<'_> {
         };
 
         // Word the constraints as the request to the surviving Region needs them.
-        let stored = &terms.constraints;
+        let original = &terms.constraints;
         let mut constraints = String::new();
         // The probe only carries the context to `equivalent_probe`, which rewrites it for the surviving Region.
-        for (name, context) in [("Equals", &stored.context_equals), ("Subset", &stored.context_subset)] {
+        for (name, context) in [("Equals", &original.context_equals), ("Subset", &original.context_subset)] {
             if let Some(context) = context {
                 let probe = Probe { encryption_context: context.clone(), ..Probe::default() };
                 let context = json!(self.survivor.equivalent_probe(&probe, self.lost).encryption_context);
                 constraints += &format!(", with EncryptionContext{name} {context}");
             }
         }
-        if stored.source_arn.is_some()
+        if original.source_arn.is_some()
             && let Some(arn) = &self.surviving_request.source_arn
         {
             constraints += &format!(", with SourceArn {arn}");
@@ -246,12 +249,14 @@ impl Denial<'_> {
         diagnosis(self.survivor, Cause::Grant, Place::of(&member.arn), reason, fix)
     }
 
-    /// Explains why no identity policy, or no statement of the boundary, allows the request.
+    /// Explains why no identity policy, or no statement of the boundary, allows the request. `model` is `None` if that
+    /// layer has no Allow for it in the lost Region either, as when the lost key names the principal directly.
     fn missing_on_principal(&self, layer: Layer, model: Option<&Rule>) -> Causes {
         let survivor = self.survivor;
         let actor = &survivor.actor;
 
         // Look for a near miss: the model's own statement, or else an Allow that may cover the key in either Region.
+        // Identities are replicated, so a statement of theirs has the same `place` in every Region.
         let allows = || {
             actor
                 .rules
@@ -286,15 +291,15 @@ impl Denial<'_> {
 
         for condition in self.survivor.unmet_conditions(rule, self.surviving_request) {
             // If the condition held in the lost Region and reads a tag or alias that differs, blame that difference.
-            let holds_before = !self.lost.unmet_conditions(rule, self.lost_request).contains(&condition);
+            let held_in_lost_region = !self.lost.unmet_conditions(rule, self.lost_request).contains(&condition);
             let differences = self.key_differences(condition);
-            if holds_before && !differences.is_empty() {
+            if held_in_lost_region && !differences.is_empty() {
                 causes.extend(differences);
                 continue;
             }
 
             // Adding a value helps only if the condition is positive, and the request met it before the failover.
-            let value = self.value_to_add(condition).filter(|_| holds_before && !condition.operator_has("not"));
+            let value = self.value_to_add(condition).filter(|_| held_in_lost_region && !condition.is_negated());
             let fix = match value {
                 Some(_) => Fix::AddTo(format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(
@@ -330,7 +335,8 @@ impl Denial<'_> {
         (self.about(rule, &predicate, Fix::AddTo("Resource".to_owned())), Some(value))
     }
 
-    /// Returns the value with which a condition would match the request after the failover, as it does before.
+    /// Returns a value to add to a condition's list, so that the list matches the request to the surviving Region.
+    /// Returns `None` unless the condition compares texts or ARNs, and that request has a value for it.
     fn value_to_add(&self, condition: &Condition) -> Option<String> {
         if !condition.operator_has("string") && !condition.operator_has("arn") {
             return None;

@@ -65,6 +65,7 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
 }
 
 /// Returns the place of the first rule that reads a lowercase condition key, and a reason that ends with `problem`.
+/// The surviving side's rules come first.
 fn condition_reason(
     lost: &Side<'_>,
     side: &Side<'_>,
@@ -76,12 +77,13 @@ fn condition_reason(
     let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
         return (Place::of(&side.member.arn), format!("A policy depends on {key}, {problem}."));
     };
+    // Show the key as the policy spells it. No condition has it if the rule reads it only as a policy variable.
     let name = rule.conditions.iter().find(|condition| condition.key == key).map_or(key, |condition| &condition.name);
     (rule.place.clone(), format!("{} depends on {name}, {problem}.", rule.title))
 }
 
-/// Returns the reason and the fix for a principal whose policies Keyrum does not have. The caller completes the fix's
-/// sentence with ", or use --accept-principal."
+/// Returns the reason and the fix for a [`Doubt::ManagedPolicy`] or a [`Doubt::Principal`]. The caller completes the
+/// fix's sentence with ", or use --accept-principal."
 fn unknown_policy(
     lost: &Side<'_>,
     side: &Side<'_>,
@@ -96,6 +98,7 @@ fn unknown_policy(
         return (reason, "Replace that policy with a copy");
     }
 
+    // This is a `Doubt::Principal`, so Keyrum lacks either the boundary or the principal's own policies.
     if let Some(arn) = side.actor.unknown_boundary.as_ref().or(lost.actor.unknown_boundary.as_ref()) {
         let reason = format!("Keyrum does not have the permissions boundary {arn}.");
         return (reason, "Use a copy of that policy");
@@ -119,6 +122,7 @@ fn unknown_policy(
 }
 
 /// Returns a rule of the key that allows an operation to the principal itself, and not only to its account.
+/// The rule's conditions are ignored.
 fn naming_rule<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a Rule> {
     let mut allows = side.rules_for(operation).filter(|(rule, _)| rule.layer == Layer::Key && !rule.is_deny);
     allows.find(|(_, named)| *named > PrincipalMatch::Account).map(|(rule, _)| rule)

@@ -22,6 +22,7 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
     let target = to.map_or("another Region", Region::as_str);
 
     // The roster lists the Regions of a multi-Region key, even if a replica has not arrived there yet.
+    // `key_check` has already ruled out a replica in an unreachable Region.
     let mut roster = state.family(key.reference()).into_iter().flat_map(|family| family.roster.keys());
     let fix = match roster.find(|other| *other != region && to.is_none_or(|to| to == *other)) {
         Some(other) => {
@@ -80,7 +81,7 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
 
     // Choose the fix by the key state. If that is not the obstacle, the material is.
     let key_state = state.effective_state(key);
-    let for_material = match key.origin {
+    let material_fix = match key.origin {
         Origin::External => "Import the same key material with ImportKeyMaterial",
         _ => "Compare the Regions with `keyrum cluster status --check`, or replicate the key again",
     };
@@ -91,16 +92,16 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
         }
         KeyState::Creating => (Cause::KeyState, "Wait until the replication has finished"),
         KeyState::Unavailable => (Cause::KeyState, "Connect its custom key store"),
-        KeyState::PendingImport | KeyState::Enabled | KeyState::Updating => (Cause::MissingMaterial, for_material),
+        KeyState::PendingImport | KeyState::Enabled | KeyState::Updating => (Cause::MissingMaterial, material_fix),
     };
 
-    let material = lacks_material.then(|| format!(", and lacks key material that {} has", lost.region()));
+    let material_clause = lacks_material.then(|| format!(", and lacks key material that {} has", lost.region()));
     Some(Diagnosis {
         cause,
         region: Some(region.clone()),
         place: Some(Place::of(&member.arn)),
         problem: Some(format!("cannot be used in {region}")),
-        reason: format!("The {} there is {key_state}{}.", member.noun(), material.unwrap_or_default()),
+        reason: format!("The {} there is {key_state}{}.", member.noun(), material_clause.unwrap_or_default()),
         fix: Fix::Text(format!("{fix}.")),
     })
 }
@@ -110,14 +111,15 @@ pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -
     let region = member.region();
     let account = member.key.account;
     let id = member.key.id;
-    let place =
+    let alias_place =
         |region: &Region| Some(Place::of(&format!("arn:{}:kms:{region}:{account}:{alias}", region.partition())));
 
+    // The surviving Region either has the alias for another key, or lacks it.
     match AliasName::new(alias).ok().and_then(|name| member.site.state.alias(account, &name)) {
         Some(other) => Diagnosis {
             cause: Cause::AliasTarget,
             region: Some(region.clone()),
-            place: place(region),
+            place: alias_place(region),
             problem: Some(format!("{alias} names another key in {region}")),
             reason: format!("Its target there is {}, which has other key material.", other.target.id),
             fix: Fix::Text(format!("Point {alias} in {region} to {id}.")),
@@ -126,7 +128,7 @@ pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -
             cause: Cause::AliasMissing,
             region: Some(region.clone()),
             // The surviving Region has no alias to point to, so the place is the alias that exists.
-            place: place(lost.region()),
+            place: alias_place(lost.region()),
             problem: Some(format!("{alias} does not exist in {region}")),
             reason: format!("The alias in {} is not replicated with its key.", lost.region()),
             fix: Fix::Text(format!("Create {alias} in {region} with the target {id}, or use --accept-alias.")),

@@ -2,7 +2,8 @@
 //!
 //! `sources` calls [`translate`] before any node starts. A *stack* is one template with a name, an account and a
 //! Region. A *key seed* describes a key to create, with its aliases and replicas. An *identity* is a role, a user or a
-//! managed policy. Keyrum *loads* the resources of KMS and IAM, and *skips* all others.
+//! managed policy. Keyrum *loads* the resources of KMS and IAM, and *skips* all others. SAM, the Serverless
+//! Application Model, generates a role for each function or Step Functions *state machine* that names none.
 //!
 //! A template passes through the modules in this order:
 //!
@@ -125,6 +126,7 @@ pub(super) fn translate(
     let mut stacks = load_stacks(sources, default_account, default_region, &overrides, files, &mut report)?;
 
     // Translate, in several attempts if necessary. Each gets a copy of the report, so a failed one leaves no trace.
+    // An attempt stops at its first missing value, and `list_all` extends that error to all of them.
     let mut first_problem = None;
     let translation = loop {
         let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
@@ -132,8 +134,9 @@ pub(super) fn translate(
             Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
         };
 
-        // Try again without the roles of state machines: first those of the problem's file, then all. Version 1.4
-        // generated no such roles, and the templates that it loaded must still load.
+        // Try again without the roles of state machines: first those of the problem's file, then all. Keyrum 1.4
+        // generated no such roles, and the templates that it loaded must still load. Each retry removes a role, so the
+        // loop ends.
         let in_file = stacks.iter_mut().filter(|stack| stack.template.at.file == problem.at.file);
         let whose = if remove_state_machine_roles(in_file) {
             "this file's"
@@ -151,7 +154,8 @@ pub(super) fn translate(
         first_problem.get_or_insert(problem);
     };
 
-    // Reject a `--seed-parameter` that nothing uses. The error needs a position, so it gets line 1 of the first file.
+    // Reject a `--seed-parameter` that nothing uses. `overrides` has marked each one that was looked up, by any
+    // evaluator. The error needs a position, so it gets line 1 of the first file.
     match missing::unused_override(&Evaluator::new(&stacks, &overrides)) {
         Some(name) => Err(position(&sources[0].source.path, 1).problem(format!(
             "--seed-parameter {name} is not a parameter, nor another value that a template refers to"
@@ -243,12 +247,14 @@ fn translate_stacks(
         final_settings: keys.final_settings,
         summary: report.render(stacks),
         catalog: report.catalog,
+        // `Installation::finish` fills this in.
         installed: Default::default(),
     };
     Ok((keys.seeds, contents))
 }
 
-/// Adds the stacks to the catalog, with their resources and outputs.
+/// Adds the stacks to the catalog, with their outputs. Moves each stack's loaded resources there from
+/// `report.resources`, so the keys and identities must have been translated.
 fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     for (index, scope) in evaluator.scopes().enumerate() {
         let Stack { target, template, .. } = scope.stack;
@@ -284,7 +290,8 @@ const UNCHECKED_TYPES: &str =
     "AWS::Organizations::Policy AWS::CloudFormation::Stack AWS::CloudFormation::StackSet AWS::Serverless::Application";
 
 /// Returns whether a type that Keyrum does not load belongs to KMS or IAM, and might therefore change a decision.
-fn is_unknown_type(kind: &str) -> bool {
+/// The prefix is compared in any case, so that a misspelled `AWS::Kms::Key` is rejected rather than skipped.
+fn is_unknown_kms_or_iam_type(kind: &str) -> bool {
     let is_skipped = kind.strip_prefix("AWS::IAM::").is_some_and(|name| is_listed(SKIPPED_IAM_TYPES, name));
     let kind = kind.to_ascii_uppercase();
     !is_skipped && (kind.starts_with("AWS::KMS::") || kind.starts_with("AWS::IAM::"))
@@ -304,7 +311,7 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
         for resource in scope.stack.resources.values().filter(|resource| resource.child.is_none()) {
             let kind = &resource.kind;
             match properties_of(kind) {
-                None if is_unknown_type(kind) => {
+                None if is_unknown_kms_or_iam_type(kind) => {
                     return Err(resource.node.at.problem(format!("{kind} is not a resource type that Keyrum knows")));
                 }
                 None if is_listed(UNCHECKED_TYPES, kind) => {

@@ -42,7 +42,7 @@ pub(super) struct ArrowRecorder {
     arrows: Vec<Arrow>,
     /// The recorded RPCs that wait for a response, by the direction of that response and the RPC's number.
     open_rpcs: HashMap<(Direction, u64), RpcTopic>,
-    /// The directions in which a response to a client is due.
+    /// The directions in which a response to a client is due. HTTP has no RPC number to tell calls apart.
     open_calls: HashSet<Direction>,
 }
 
@@ -62,7 +62,8 @@ impl ArrowRecorder {
         let first_new = self.arrows.len();
         for Frame { number, kind, body } in frames {
             if let Some(kind) = RpcKind::from_byte(*kind) {
-                // This is a request. Its response will travel in the opposite direction.
+                // This is a request. Its response will travel in the opposite direction. A request without a topic, or
+                // with one that was not chosen, is skipped, and so is its response.
                 if let Some((topic, label)) = describe_request(kind, body)
                     && self.topics.contains(&topic)
                 {

@@ -66,6 +66,7 @@ impl Certificates {
     }
 
     /// Returns a node's mutual TLS configuration. Creates a certificate first if the node joined during the run.
+    /// That certificate lasts for the default period, so the node is exempt from expiries until `renew` replaces it.
     pub(crate) fn links(&self, location: NodeLocation, clock: Arc<dyn Clock>) -> Result<Links, String> {
         self.ensure(location).map_err(|error| error.to_string())?;
         let region = cluster::region(location.region);

@@ -24,7 +24,8 @@ use tokio::time::Instant;
 /// field. Then come an 8-byte RPC number, a kind byte and the body. The first frame, the handshake, has only a length
 /// and a body.
 const LENGTH_BYTES: usize = 4;
-/// The position of the kind byte, which says which RPC a frame is.
+/// The position of the kind byte, which is an `RpcKind` in a request. A response has another value, so the exemptions
+/// below cover only requests.
 const KIND_OFFSET: usize = LENGTH_BYTES + 8;
 
 /// The frame kind of AppendEntries, which must stay in order.
@@ -32,9 +33,12 @@ const APPEND: u8 = RpcKind::Append as u8;
 /// The frame kinds of a snapshot transfer, which are neither duplicated nor reordered.
 const SNAPSHOT: std::ops::RangeInclusive<u8> = (RpcKind::SnapshotBegin as u8)..=(RpcKind::SnapshotEnd as u8);
 
-/// The frame kind that delivers messages about multi-Region keys from another Region. Its duplicates may arrive much
-/// later than those of other kinds.
+/// The frame kind that delivers messages about multi-Region keys from another Region.
 const DELIVER: u8 = RpcKind::Deliver as u8;
+
+/// The longest time by which a duplicate follows its original, for most frames and for `DELIVER`.
+const DUPLICATE_DELAY_MS_MAX: u64 = 400;
+const DELIVER_DUPLICATE_DELAY_MS_MAX: u64 = 3_000;
 
 /// TCP's initial retransmission timeout, which doubles with each further loss.
 ///
@@ -83,7 +87,7 @@ pub(crate) struct Inbound {
     /// The time of a pending retransmission. Nothing is delivered before then.
     stalled_until: Option<Instant>,
     /// Whether the sender has closed the stream.
-    pub(crate) ended: bool,
+    pub(crate) has_ended: bool,
 }
 
 impl Inbound {
@@ -92,12 +96,12 @@ impl Inbound {
     }
 
     /// Returns whether nothing is pending: no buffered data, no retransmission and no end of stream.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.ready.is_empty()
             && self.delayed.is_empty()
             && self.partial.is_empty()
             && self.stalled_until.is_none()
-            && !self.ended
+            && !self.has_ended
     }
 
     /// Buffers one segment. Returns a fault's number for each time that it took effect, so that the caller can count
@@ -159,7 +163,7 @@ impl Inbound {
 
         let kind = match frame.get(KIND_OFFSET) {
             Some(kind) if !is_handshake && !SNAPSHOT.contains(kind) => *kind,
-            // The handshake and snapshot frames are delivered unchanged.
+            // The handshake, snapshot frames and frames too short to have a kind are delivered unchanged.
             _ => {
                 self.ready.extend(frame);
                 return;
@@ -172,7 +176,7 @@ impl Inbound {
         {
             effective_faults.push(fault);
             // The delay lets other frames arrive before the duplicate.
-            let delay_ms_max = if kind == DELIVER { 3_000 } else { 400 };
+            let delay_ms_max = if kind == DELIVER { DELIVER_DUPLICATE_DELAY_MS_MAX } else { DUPLICATE_DELAY_MS_MAX };
             let duplicate_at = now + Duration::from_millis(rng.between(1, delay_ms_max));
             self.delayed.push((duplicate_at, frame.to_vec()));
         }
@@ -191,7 +195,7 @@ impl Inbound {
     /// Marks the end of the stream, and moves all delayed frames and any incomplete one to `ready`, so that no byte is
     /// lost. A pending retransmission still stalls them.
     pub(crate) fn end(&mut self) {
-        self.ended = true;
+        self.has_ended = true;
         for (_, frame) in std::mem::take(&mut self.delayed) {
             self.ready.extend(frame);
         }
@@ -266,7 +270,8 @@ mod tests {
 
     /// Returns a connection between nodes whose handshake is complete.
     fn connection() -> Inbound {
-        let mut inbound = Inbound::new(true);
+        let carries_plain_frames = true;
+        let mut inbound = Inbound::new(carries_plain_frames);
         let handshake = [&3_u32.to_be_bytes()[..], &[1, 2, 3]].concat();
         let mut rng = SeededRng::new(1, "test");
         let faults =

@@ -38,14 +38,14 @@ impl LinkFault {
         matches!(self, Self::Drop | Self::Hold)
     }
 
-    /// Returns the fault as the network's streams see it.
+    /// Returns the fault as the network's streams see it. They only count a delay, so they do not need its length.
     fn effect(self) -> LinkEffect {
         match self {
             Self::Drop => LinkEffect::Dropped,
             Self::Hold => LinkEffect::Held,
             Self::Slow { .. } => LinkEffect::Slow,
             Self::Limit(rate) => LinkEffect::Limited(rate),
-            Self::Lose(per_million) => LinkEffect::Lost(per_million),
+            Self::Lose(per_million) => LinkEffect::Retransmitted(per_million),
             Self::Duplicate(percent) => LinkEffect::Duplicated(percent),
             Self::Reorder(percent) => LinkEffect::Reordered(percent),
         }
@@ -102,7 +102,8 @@ pub(crate) struct LinkFaultTable {
 }
 
 impl LinkFaultTable {
-    /// Injects the fault with this number, which is its index in the run's fault plan.
+    /// Injects the fault with this number, which is its index in the run's fault plan. Replaces the links of an earlier
+    /// call with the same number.
     pub(crate) fn inject(&mut self, number: usize, link_faults: Vec<FaultedLink>, network: &SharedNetwork) {
         self.faults.insert(number, link_faults);
         self.update_network(network);
@@ -137,6 +138,7 @@ impl LinkFaultTable {
         }
 
         // Update only the links whose state has changed. A link that no longer has a fault gets the default state.
+        // A link that is in both maps is set twice, and the second call changes nothing.
         for pair @ (from, to) in self.routes.keys().chain(routes.keys()) {
             if self.routes.get(pair) != routes.get(pair) {
                 network.tcp.set_route(from, to, routes.get(pair).copied().unwrap_or_default());

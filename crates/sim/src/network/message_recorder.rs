@@ -7,7 +7,9 @@
 //! first message then took 4 ms, and the second 26 ms.
 //!
 //! Between nodes, the bytes form *frames*, each of which is one RPC or response. A message may hold part of a frame or
-//! several frames, so [`FrameParser`] follows the stream to tell the report what a message carries.
+//! several frames, so [`FrameParser`] follows the stream to tell the report what a message carries. A frame's
+//! *kind* is the byte in its header that names the RPC. A message's *category*, a `MessageKind`, is the report's
+//! coarser grouping of those kinds and of the clients' traffic.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -54,11 +56,11 @@ struct RecordedTraffic {
     roles: Vec<(u64, usize, Role)>,
     /// The number of messages sent so far. Messages are numbered from 0.
     sent: usize,
-    /// The sampling interval: a message is recorded if its number is a multiple of this.
+    /// The sampling interval: a message is recorded if its number is a multiple of this. `enable` sets it to 1.
     sample_every: usize,
     /// The recorded messages. Message `n` is at index `n / sample_every`.
     samples: Vec<RecordedMessage>,
-    connections: HashMap<Direction, InFlight>,
+    connections: HashMap<Direction, StreamProgress>,
     /// Records the *arrows* of the report's space-time diagram, if it has one. An arrow shows one request or response
     /// between the timelines of two hosts.
     arrows: Option<ArrowRecorder>,
@@ -75,8 +77,9 @@ struct RecordedMessage {
 
 /// The state of one direction of a connection. The byte counts are totals since the connection was opened.
 #[derive(Default)]
-struct InFlight {
-    frames: FrameParser,
+struct StreamProgress {
+    /// Used only between nodes.
+    parser: FrameParser,
     sent_bytes: u64,
     read_bytes: u64,
     /// The messages that have not been read completely, oldest first.
@@ -94,7 +97,10 @@ struct UnreadMessage {
 
 impl MessageRecorder {
     /// Starts the recording. With `topics`, also records a space-time diagram of the clients' requests and of the RPCs
-    /// that serve one of these topics.
+    /// that serve one of these topics. A *topic* is the purpose of an RPC.
+    ///
+    /// Call this before any connection opens, and only in a run without TLS, because `FrameParser` must see each
+    /// stream in plaintext from its first byte.
     pub(crate) fn enable(&self, topics: Option<&'static [RpcTopic]>) {
         *lock(&self.0) = Some(RecordedTraffic {
             sample_every: 1,
@@ -121,32 +127,31 @@ impl MessageRecorder {
     /// Records one write to a connection as a message. `from` and `to` are the names of the two hosts.
     pub(crate) fn record_write(&self, at_ms: u64, [from, to]: [&str; 2], direction: Direction, bytes: &[u8]) {
         self.if_enabled(|traffic| {
-            // Choose the message's category. Only nodes have a Region, so any other host is a client.
-            let in_flight = traffic.connections.entry(direction).or_default();
+            // Choose the message's category. Only nodes have a Region, so any other host counts as a client.
+            let stream = traffic.connections.entry(direction).or_default();
             let is_from_node = cluster::region_of(from).is_some();
             let is_to_node = cluster::region_of(to).is_some();
             let between_nodes = is_from_node && is_to_node;
-            let kind = if between_nodes {
-                in_flight.frames.parse_write(bytes)
+            let (category, frames) = if between_nodes {
+                stream.parser.parse_write(bytes)
             } else if is_to_node {
-                MessageKind::ClientRequest
+                (MessageKind::ClientRequest, Vec::new())
             } else {
-                MessageKind::Response
+                (MessageKind::Response, Vec::new())
             };
 
-            // Record its arrows. Between nodes, they come from the frames that `parse_write` has just completed.
-            // Take these even without a diagram, so that they do not pile up.
-            let frames = std::mem::take(&mut in_flight.frames.complete);
+            // Record its arrows. Between nodes, they come from the frames that this write has completed.
             let arrows = match &mut traffic.arrows {
                 None => Range::default(),
                 Some(arrows) if between_nodes => arrows.record_frames(at_ms, [from, to], direction, &frames),
                 Some(arrows) => arrows.record_http(at_ms, [from, to], direction, bytes),
             };
 
-            // Remember where the message ends, so that `record_read` can tell when it has arrived.
-            in_flight.sent_bytes += bytes.len() as u64;
-            in_flight.unread.push_back(UnreadMessage { end: in_flight.sent_bytes, number: traffic.sent, arrows });
-            traffic.add_message(at_ms, from, to, kind);
+            // Remember where the message ends, so that `record_read` can tell when it has arrived. `traffic.sent` is
+            // its number until `add_message` counts it.
+            stream.sent_bytes += bytes.len() as u64;
+            stream.unread.push_back(UnreadMessage { end: stream.sent_bytes, number: traffic.sent, arrows });
+            traffic.add_message(at_ms, from, to, category);
         });
     }
 
@@ -154,13 +159,13 @@ impl MessageRecorder {
     /// is then fully read.
     pub(crate) fn record_read(&self, at_ms: u64, direction: Direction, bytes: usize) {
         self.if_enabled(|traffic| {
-            let Some(in_flight) = traffic.connections.get_mut(&direction) else {
+            let Some(stream) = traffic.connections.get_mut(&direction) else {
                 return;
             };
 
-            in_flight.read_bytes += bytes as u64;
-            while let Some(UnreadMessage { end, number, arrows }) = in_flight.unread.front()
-                && *end <= in_flight.read_bytes
+            stream.read_bytes += bytes as u64;
+            while let Some(UnreadMessage { end, number, arrows }) = stream.unread.front()
+                && *end <= stream.read_bytes
             {
                 // Only a sampled message has an entry to complete.
                 if number.is_multiple_of(traffic.sample_every) {
@@ -170,7 +175,7 @@ impl MessageRecorder {
                 if let Some(recorder) = &mut traffic.arrows {
                     recorder.record_arrival(at_ms, arrows.clone());
                 }
-                in_flight.unread.pop_front();
+                stream.unread.pop_front();
             }
         });
     }
@@ -270,10 +275,10 @@ struct FrameParser {
     /// The number of bytes of the current frame that have not been written yet.
     remaining_bytes: usize,
     /// The category of the previous write.
-    last_kind: Option<MessageKind>,
-    /// The frame whose body is being written.
+    last_category: Option<MessageKind>,
+    /// The frame whose body is being written. `None` between frames, and during the handshake, whose body is skipped.
     current: Option<Frame>,
-    /// The frames that have been completed since `record_write` last took them.
+    /// The frames that have been completed in the current write. Empty between writes.
     complete: Vec<Frame>,
 }
 
@@ -281,9 +286,9 @@ impl FrameParser {
     /// Parses one write, and returns the category of the first frame whose header ends in it. A write without such a
     /// frame continues the previous write, and gets its category. The handshake counts as `OtherRequest`.
     ///
-    /// Also adds the frames that these bytes finish to `complete`.
-    fn parse_write(&mut self, mut bytes: &[u8]) -> MessageKind {
-        let mut first_kind = None;
+    /// Also returns the frames that these bytes finish.
+    fn parse_write(&mut self, mut bytes: &[u8]) -> (MessageKind, Vec<Frame>) {
+        let mut first_category = None;
         while !bytes.is_empty() {
             // Consume the body of the current frame, as far as this write has it.
             let (body, rest) = bytes.split_at(self.remaining_bytes.min(bytes.len()));
@@ -299,14 +304,15 @@ impl FrameParser {
             let (header, rest) = rest.split_at(missing_bytes.min(rest.len()));
             self.header.extend_from_slice(header);
             if self.header.len() == header_bytes {
-                let kind = self.begin_frame();
-                first_kind = first_kind.or(kind);
+                let category = self.begin_frame();
+                first_category = first_category.or(category);
             }
             bytes = rest;
         }
 
-        self.last_kind = first_kind.or(self.last_kind);
-        self.last_kind.unwrap_or(MessageKind::OtherRequest)
+        self.last_category = first_category.or(self.last_category);
+        let category = self.last_category.unwrap_or(MessageKind::OtherRequest);
+        (category, std::mem::take(&mut self.complete))
     }
 
     /// Consumes the complete `header`, and returns its frame's category, or `None` for the handshake.
@@ -397,9 +403,9 @@ mod tests {
         recorder.record_connect((receiver, sender));
         recorder.record_read(50, (sender, receiver), 500);
 
-        let Animation { hosts, messages, sampling_interval: each, .. } = recorder.take().0;
+        let Animation { hosts, messages, sampling_interval, .. } = recorder.take().0;
         assert_eq!(hosts, ["us-east-1/1", "eu-west-1/2"]);
-        assert_eq!((each, &messages.since_previous_ms[..]), (1, &[10, 2, 2, 6][..]));
+        assert_eq!((sampling_interval, &messages.since_previous_ms[..]), (1, &[10, 2, 2, 6][..]));
         assert_eq!(messages.in_flight_ms, [6, 4, 26, -1]);
         use MessageKind::{Entries, OtherRequest, Vote};
         assert_eq!(messages.kinds, [OtherRequest, Vote, Vote, Entries]);
@@ -417,9 +423,9 @@ mod tests {
             recorder.record_read(at_ms + at_ms % 100, direction, 1);
         }
 
-        let Animation { sampling_interval: each, messages, .. } = recorder.take().0;
+        let Animation { sampling_interval, messages, .. } = recorder.take().0;
         // The limit was reached twice, so the sampling interval has doubled twice.
-        assert_eq!(each, 4);
+        assert_eq!(sampling_interval, 4);
         assert_eq!(messages.since_previous_ms.len(), usize::try_from(count.div_ceil(4)).unwrap());
         let took = (0..count).step_by(4).map(|at_ms| i64::try_from(at_ms % 100).unwrap());
         assert!(messages.in_flight_ms.iter().copied().eq(took));

@@ -8,6 +8,10 @@
 //! A *route* is one direction of the link between two hosts. A *hold* on a route keeps its segments until the hold
 //! ends, and a *cut*, or partition, drops them. A dropped segment is never retransmitted, so its connection stalls
 //! until one end closes it. A connection attempt that is dropped fails as refused. Buffers have no limit.
+//!
+//! A connection opens when `ListenSocket::accept` takes a `Segment::Connect`, and creates a `Stream` and a `Socket` for
+//! each end. Only dropping a `Stream` removes its `Socket`; a reset just marks it. The drop takes the lock on
+//! `TcpState`, so a `Stream` must never be dropped while that lock is held.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
@@ -30,15 +34,18 @@ pub(crate) const LATENCY_MS_MAX: u64 = 10;
 /// The ports of the connecting ends.
 const EPHEMERAL_PORTS: std::ops::Range<u64> = 10_000..65_536;
 
-/// The indexes of a sending and a receiving host.
-type Direction = (usize, usize);
+/// A host's position in `TcpState::hosts`.
+type HostIndex = usize;
+
+/// A sending and a receiving host.
+type Direction = (HostIndex, HostIndex);
 
 /// The state of one direction of a link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Route {
     /// Whether a partition drops all segments.
     pub(crate) is_cut: bool,
-    /// Whether segments wait in `Network::held` instead of traveling. A cut takes precedence.
+    /// Whether segments wait in `TcpState::held` instead of traveling. A cut takes precedence.
     pub(crate) is_held: bool,
     /// A fixed latency that replaces the random one.
     pub(crate) latency_ms: Option<u64>,
@@ -48,24 +55,24 @@ pub(crate) struct Route {
 
 /// The network of a run. Clones are the same network.
 #[derive(Clone)]
-pub(crate) struct Tcp(Arc<Mutex<Network>>);
+pub(crate) struct Tcp(Arc<Mutex<TcpState>>);
 
 /// The state behind a `Tcp`.
-struct Network {
+struct TcpState {
     time: SimTime,
     rng: SeededRng,
     /// The names of the hosts. Everywhere else, a host is its index in this list.
     hosts: Vec<Arc<str>>,
     /// The routes that have a fault. Any other route is *healthy*, which is `Route::default()`.
     routes: BTreeMap<Direction, Route>,
-    /// The segments in flight, by time of arrival and order of sending.
+    /// The segments in flight, by time of arrival in milliseconds, and then by `segments_sent` at their sending.
     in_flight: BTreeMap<(u64, u64), (Direction, Segment)>,
     /// The segments that wait until their route is no longer held.
     held: Vec<(Direction, Segment)>,
     /// The number of segments put in flight so far. It orders those that arrive in the same millisecond.
     segments_sent: u64,
     /// The listening sockets, by host index and port.
-    listeners: BTreeMap<(usize, u16), mpsc::UnboundedSender<Attempt>>,
+    listeners: BTreeMap<(HostIndex, u16), mpsc::UnboundedSender<Attempt>>,
     /// The open sockets, by ID. See `other_end`.
     sockets: BTreeMap<u64, Socket>,
     /// The number of connections that have been accepted. It numbers them from 1.
@@ -78,7 +85,7 @@ fn other_end(socket_id: u64) -> u64 {
 }
 
 /// A connection attempt: the connecting host, and the channel on which it receives its end of the connection.
-type Attempt = (usize, oneshot::Sender<Stream>);
+type Attempt = (HostIndex, oneshot::Sender<Stream>);
 
 /// A packet on a link. `socket_id` identifies the receiving socket.
 enum Segment {
@@ -100,9 +107,9 @@ struct Socket {
     reader: Option<Waker>,
 }
 
-impl Network {
+impl TcpState {
     /// Returns the index of a host, and adds the host if it is new.
-    fn host_index(&mut self, name: &str) -> usize {
+    fn host_index(&mut self, name: &str) -> HostIndex {
         self.hosts.iter().position(|host| **host == *name).unwrap_or_else(|| {
             self.hosts.push(name.into());
             self.hosts.len() - 1
@@ -142,6 +149,7 @@ impl Network {
     }
 
     /// Handles a segment that has arrived, and wakes the socket's reader. Data for a closed socket causes a reset.
+    /// A connection attempt goes to the listener instead.
     fn receive(&mut self, (from, to): Direction, segment: Segment) {
         let socket = match segment {
             Segment::Connect { port, reply } => {
@@ -179,7 +187,7 @@ impl Network {
 
 impl Tcp {
     pub(crate) fn new(seed: u64, time: SimTime) -> Self {
-        Self(Arc::new(Mutex::new(Network {
+        Self(Arc::new(Mutex::new(TcpState {
             time,
             // The label separates these random numbers from others that come from the same seed.
             rng: SeededRng::new(seed, "latencies"),
@@ -231,7 +239,8 @@ impl Tcp {
             Route { is_cut: true, .. } => {}
             Route { is_held: true, .. } => network.held.append(&mut affected),
             Route { is_cut: false, is_held: false, .. } => {
-                affected.into_iter().for_each(|segment| network.schedule(0, segment));
+                let latency_ms = 0;
+                affected.into_iter().for_each(|segment| network.schedule(latency_ms, segment));
             }
         }
     }
@@ -271,7 +280,7 @@ impl Tcp {
 }
 
 /// Returns a made-up IP address that is unique to a host index, with this port.
-fn address(host: usize, port: u16) -> SocketAddr {
+fn address(host: HostIndex, port: u16) -> SocketAddr {
     // 250 hosts share each third byte, so that the last byte is never 0 or 255.
     (Ipv4Addr::new(192, 168, (host / 250) as u8, (host % 250) as u8 + 1), port).into()
 }
@@ -279,7 +288,7 @@ fn address(host: usize, port: u16) -> SocketAddr {
 /// A listening socket.
 pub(crate) struct ListenSocket {
     tcp: Tcp,
-    host: usize,
+    host: HostIndex,
     port: u16,
     attempts: mpsc::UnboundedReceiver<Attempt>,
 }
@@ -353,7 +362,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Reads from the next segment in sequence, if it has arrived.
+    /// Reads from the next segment in sequence, if it has arrived. One call never reads more than one segment.
     pub(crate) fn poll_read(&mut self, cx: &Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut network = lock(&self.tcp.0);
         let socket = network.sockets.get_mut(&self.id).expect("a stream has its socket");

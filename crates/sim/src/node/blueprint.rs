@@ -61,7 +61,7 @@ impl StartRecord for LastStart {
 
 impl Machine {
     /// Returns the blueprint for one start of the node's process. `boot` counts those starts, so that each gets
-    /// different random numbers.
+    /// different random numbers. Fails if the node's certificates or the attestation root cannot be loaded.
     pub(super) fn blueprint(&self, boot: u64) -> Result<Blueprint, String> {
         let host = self.location.host();
         let region = cluster::region(self.location.region);
@@ -96,6 +96,7 @@ impl Machine {
             audit: Some(AuditTarget::Memory(self.audit.borrow().clone())),
             endpoint: Self::endpoint_settings(),
             console: None,
+            // The API trusts the client information that a proxy forwards with this token.
             api: (
                 listen_on(API_PORT),
                 Options { proxy: Some(ProxyToken::from_admin_token(ADMIN_TOKEN)), ..Options::default() },
@@ -113,6 +114,7 @@ impl Machine {
         let deployment = &self.cluster.deployment;
         let key_stores = self.cluster.key_stores.as_ref();
         let roots = attestation_roots(deployment.attestation_root.as_deref()).map_err(|error| error.to_string())?;
+        // The deployment's `request_quotas` is a factor that scales the quotas.
         let quotas = |factor| Arc::new(RequestQuotas::new(&cluster::region(self.location.region), factor));
         Ok(Settings {
             test_clock: true,
@@ -130,6 +132,7 @@ impl Machine {
         })
     }
 
+    /// Returns the settings of the node's KMS API. Reads are linearizable unless a request selects a weaker mode.
     fn endpoint_settings() -> EndpointSettings {
         EndpointSettings {
             default_account: account(),

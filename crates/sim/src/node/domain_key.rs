@@ -13,7 +13,8 @@ use keyrum_state::DomainKeyStage;
 pub(crate) async fn destroy_or_rotate(service: &Service) -> Result<String, String> {
     let status = service.domain_key().domain_key_status().await.map_err(|error| error.to_string())?;
     let is_retired = |stage| matches!(stage, DomainKeyStage::Retired { .. });
-    if let Some(old) = status.versions.iter().find(|status| is_retired(status.stage))
+    // Despite its name, `destroy_domain_key` only withdraws the version.
+    if let Some(old) = status.versions.iter().find(|version| is_retired(version.stage))
         && service.domain_key().destroy_domain_key(old.version).await.is_ok()
     {
         return Ok(format!("version {} is withdrawn", old.version));

@@ -15,7 +15,7 @@ use keyrum_types::NodeId;
 pub(crate) struct RaftEvents {
     /// Whether the node has restarted and was not polled since.
     is_restart: bool,
-    /// `None` before the first poll.
+    /// `None` before the first poll, so a vote that the node has loaded from its disk is no event.
     ballot: Option<Ballot>,
     is_leader: bool,
     /// The number of snapshots that the node has begun to receive.
@@ -35,7 +35,8 @@ impl RaftEvents {
         Self { is_restart: boot > 1, ..Self::default() }
     }
 
-    /// Returns the events since the last call.
+    /// Returns the events since the last call. `is_changing_membership` says whether the run has a pending membership
+    /// change in the node's Region. A change of members is detected only between two polls for which it is true.
     pub(crate) fn poll(&mut self, group: &Group, is_changing_membership: bool) -> Vec<Event> {
         // Read the node's current state.
         let is_leader = group.is_leader();
@@ -54,7 +55,7 @@ impl RaftEvents {
         if self.is_restart {
             events.push(Event::NodeRestarted);
         }
-        // A candidate's vote for itself does not count as a cast vote.
+        // Accepting a new leader counts as a cast vote, but a candidate's vote for itself does not.
         let has_new_ballot = self.ballot.is_some_and(|old| old < ballot);
         if has_new_ballot && ballot.candidate != group.node() {
             events.push(Event::VoteCast);
@@ -66,6 +67,7 @@ impl RaftEvents {
             events.push(Event::SnapshotInstall);
         }
         if let (Some(old), Some(new)) = (&self.members, &now.members) {
+            // A removed learner is no event.
             if new.voters != old.voters {
                 events.push(Event::MembershipChange);
             } else if new.learners.len() > old.learners.len() {

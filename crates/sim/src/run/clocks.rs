@@ -36,7 +36,7 @@ impl Run {
     pub(crate) fn skew_clocks(&self) {
         for (fault_number, injected) in self.active_faults() {
             let elapsed_ms = self.time.ms() - injected.since_ms;
-            // A drift divides by the duration, so it must not be 0.
+            // A drift divides by the duration, so a fault without one counts as lasting 1 ms.
             let duration_ms = injected.fault.lasts.map_or(1, millis).max(1);
             for effect in &injected.effects {
                 if let Effect::Clock(node, change) = effect {
@@ -45,6 +45,7 @@ impl Run {
                     && elapsed_ms == away_advance_at_ms(duration_ms)
                 {
                     for region in 0..self.inventory.region_count() {
+                        // `None` credits the advance to no fault's effect count.
                         self.send_to_leader(region, None, AdminAction::AdvanceClock { by_ms });
                     }
                 }
@@ -87,6 +88,8 @@ impl Run {
                 // Rounding the total, and not each step, keeps the errors from adding up.
                 let on_node_ms = |ms: u64| (ms as f64 * speed) as u64;
                 let step_ms = on_node_ms(elapsed_ms + STEP_MS) - on_node_ms(elapsed_ms);
+                // Only a step that differs on a running node adds to the fault's *effect count*, which shows that the
+                // fault has tested something. The setting lasts for one step, so a rate needs no correction.
                 if step_ms != STEP_MS && self.find_machine(node).is_some_and(|machine| machine.is_running()) {
                     self.hosts.set_next_step_ms(&node.host(), step_ms);
                     self.effect_counts.add(fault_number, 1);
@@ -95,8 +98,10 @@ impl Run {
         }
     }
 
-    /// Corrects a node's wall clock, and returns how often the node read it while it was wrong. The next step restores
-    /// the offsets of other faults.
+    /// Corrects a node's wall clock, and returns how often the node read it while it was wrong.
+    ///
+    /// The clock has only one offset, so this also undoes other active faults on it. An `Offset` or a `Drift` sets its
+    /// offset again after the next step, but a `Jump` only at its next jump, up to `JUMP_EVERY_MS` later.
     pub(super) fn correct_clock(&self, node: NodeLocation) -> u64 {
         let Some(machine) = self.find_machine(node) else {
             return 0;

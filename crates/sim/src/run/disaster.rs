@@ -51,7 +51,7 @@ const STAGE_LIMIT_MS: u64 = 180_000;
 const SETTLE_LIMIT_MS: u64 = 10_000;
 
 /// Returns a finding of the `disaster` check.
-fn failure(message: impl std::fmt::Display) -> Finding {
+fn finding(message: impl std::fmt::Display) -> Finding {
     Finding::new(CHECK, message)
 }
 
@@ -114,17 +114,17 @@ impl Run {
         self.trace.line("operator", format_args!("the first attempt ended on its own: {has_finished}"));
         load.stop();
         self.wait_for(STAGE_LIMIT_MS, |_| {
-            if load.has_stopped() { Ok(()) } else { Err(failure("a request did not complete")) }
+            if load.has_stopped() { Ok(()) } else { Err(finding("a request did not complete")) }
         })?;
 
         // Run the recovery again, which must now finish, and check the keys.
         let recovered = self.run_as_operator(self.recovery(disaster, victim, &remaining))?;
-        recovered.map_err(|cause| failure(format_args!("the recovery failed: {cause}")))?;
+        recovered.map_err(|cause| finding(format_args!("the recovery failed: {cause}")))?;
         self.trace_keys("after the recovery", &self.leader_states(&remaining).unwrap_or_default());
         self.check_recovered_keys(&remaining, &surviving_materials)?;
 
         // Check that the clients' ciphertexts still decrypt. The first `?` is for a timeout, the second for a failure.
-        let decrypted = self.run_as_operator(load.decrypt_all(remaining))?.map_err(failure)?;
+        let decrypted = self.run_as_operator(load.decrypt_all(remaining))?.map_err(finding)?;
         self.metrics.decrypted += decrypted;
         self.trace.line("run", format_args!("{decrypted} decryptions succeeded after the {disaster}"));
         Ok(())
@@ -151,7 +151,7 @@ impl Run {
         let exists = |key: &KeyId| recovered_materials.iter().any(|(id, _)| id == key);
         let mut missing = surviving_materials.difference(&recovered_materials);
         if let Some((key, material)) = missing.find(|(key, _)| exists(key)) {
-            return Err(failure(format_args!("the recovery discarded material {material} of key {key}")));
+            return Err(finding(format_args!("the recovery discarded material {material} of key {key}")));
         }
         Ok(())
     }
@@ -180,7 +180,7 @@ impl Run {
         let host = survivor.host();
         let disk = self.machine(survivor).disk.borrow().shared();
         let cannot_force_quorum =
-            |cause: &dyn std::fmt::Display| failure(format_args!("node {survivor} cannot form a quorum: {cause}"));
+            |cause: &dyn std::fmt::Display| finding(format_args!("node {survivor} cannot form a quorum: {cause}"));
         let store =
             Store::open(disk, Path::new(&host), StoreConfig::default()).map_err(|error| cannot_force_quorum(&error))?;
         let regions = (0..self.inventory.region_count()).map(cluster::region).collect();
@@ -192,7 +192,8 @@ impl Run {
         Ok(())
     }
 
-    /// Stops a node as a power loss would, so that its unsynced writes are lost.
+    /// Stops a node as a power loss would, so that its unsynced writes are lost. `Run::crash` cannot do this, because
+    /// it needs a fault of the plan, and a disaster is none.
     fn power_off(&mut self, location: NodeLocation) {
         self.trace.line(&location.host(), "loses power");
         let machine = self.machine(location).clone();
@@ -201,7 +202,8 @@ impl Run {
         self.hosts.kill(&location.host());
     }
 
-    /// Removes a node permanently, without a membership change.
+    /// Removes a node permanently, without a membership change. The clients and the operator no longer call it, because
+    /// they take their nodes from the inventory.
     fn destroy(&mut self, location: NodeLocation) {
         self.power_off(location);
         self.inventory.remove(location);
@@ -211,7 +213,7 @@ impl Run {
     fn leader_states(&self, regions: &[usize]) -> Result<Vec<Arc<State>>, Finding> {
         let leader_state_or_finding = |region: &usize| {
             self.leader_state(*region)
-                .ok_or_else(|| failure(format_args!("{} has no leader", cluster::region(*region))))
+                .ok_or_else(|| finding(format_args!("{} has no leader", cluster::region(*region))))
         };
         regions.iter().map(leader_state_or_finding).collect()
     }
@@ -246,6 +248,7 @@ impl Run {
         remaining: &[usize],
     ) -> impl Future<Output = Result<(), Failure>> + use<> {
         // Both commands work through a `Reconciler`, which has an admin client for one node of each remaining Region.
+        // A remaining Region has no destroyed node in the inventory, so its first node will do.
         let admin_client = |region: &usize| {
             (cluster::region(*region), admin(&self.operator.world, self.inventory.nodes_in(*region)[0]))
         };
@@ -276,9 +279,10 @@ impl Run {
 
     /// Runs a task on the operator's machine, and returns its output. Returns a finding if it exceeds `STAGE_LIMIT_MS`.
     fn run_as_operator<T: 'static>(&mut self, task: impl Future<Output = T> + 'static) -> Result<T, Finding> {
+        // `try_recv` needs mutable access, and `wait_for` takes an `Fn`.
         let result = RefCell::new(self.operator.start(&mut self.hosts, task));
         self.wait_for(STAGE_LIMIT_MS, |_| {
-            result.borrow_mut().try_recv().map_err(|_| failure("the operator did not finish in time"))
+            result.borrow_mut().try_recv().map_err(|_| finding("the operator did not finish in time"))
         })
     }
 

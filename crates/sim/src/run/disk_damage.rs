@@ -56,6 +56,9 @@ impl DamageKind {
 }
 
 /// The damage to one node's disk, and the node's reaction so far.
+///
+/// It stays in `Run::damaged_disks` until the node is removed, even after the fault has ended. Harmless damage can
+/// therefore stay for the rest of the run, and keep all other disks of its Region from being damaged.
 pub(crate) struct DiskDamage {
     /// The number of the fault that caused the damage.
     fault: usize,
@@ -178,7 +181,8 @@ impl Run {
         self.damaged_disks.insert(location, damage);
     }
 
-    /// Crashes a node and swaps its disk for `disk`, which is empty or an old copy, as `kind` says.
+    /// Crashes a node and swaps its disk for `disk`, which is empty or an old copy, as `kind` says. The node starts
+    /// again when the fault is cleared. Skips a node that another fault has already brought down.
     pub(crate) fn swap_disk(&mut self, location: NodeLocation, fault: usize, disk: SimDisk, kind: DamageKind) {
         if !self.may_damage_disk(location) || self.down.contains_key(&location) {
             return;
@@ -214,11 +218,13 @@ impl Run {
         // Check the nodes that have run since their damage, and are not being replaced yet.
         let mut to_replace = Vec::new();
         for (&location, damage) in &mut self.damaged_disks {
+            // `self.machine` would borrow all of `self`, including `damaged_disks`.
             let Some(machine) = self.machines.iter().find(|machine| machine.location == location) else {
                 continue;
             };
             let process = machine.process.borrow();
-            if damage.boots_before == Some(process.boots) || damage.is_being_replaced {
+            let awaits_restart = damage.boots_before == Some(process.boots);
+            if awaits_restart || damage.is_being_replaced {
                 continue;
             }
 
@@ -230,7 +236,8 @@ impl Run {
 
             // A node that failed to start or stopped itself must name the damage.
             if let Some(ExitReason::Refused(reason) | ExitReason::Stopped(reason)) = &process.exit {
-                // A node whose disk is also failing may have exited for that reason instead.
+                // A node whose disk is also failing may have exited for that reason instead. That fault restarts the
+                // node when it ends, and the node is checked then.
                 if self.failing_disks.contains_key(&location) {
                     continue;
                 }

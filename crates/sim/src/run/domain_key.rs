@@ -22,6 +22,7 @@ impl Run {
     pub(crate) fn check_domain_keys_settled(&self) -> Result<(), Finding> {
         for machine in &self.machines {
             let process = machine.process.borrow();
+            // The caller, `check_healed`, has already required every node to run.
             let Some(running) = &process.running else {
                 continue;
             };
@@ -31,8 +32,8 @@ impl Run {
         Ok(())
     }
 
-    /// Adds a Region's retired and destroyed domain key versions to the metrics. A rotation *retires* the active
-    /// version.
+    /// Adds a Region's retired and destroyed domain key versions to the metrics. Each rotation *retires* one version,
+    /// so a destroyed version counts as a rotation too. Call this after healing, when no version is `Withdrawn`.
     pub(crate) fn count_domain_keys(&mut self, state: &State) {
         for (_, record) in state.domain_key_versions() {
             match record.stage {
@@ -52,7 +53,7 @@ fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
     let node = machine.location.node;
     for (version, record) in state.domain_key_versions() {
         let secret = machine.domain_keys.get(version).map_err(|error| error.to_string())?;
-        let stored = secret.map(|secret| secret.fingerprint());
+        let stored_fingerprint = secret.map(|secret| secret.fingerprint());
         match record.stage {
             DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
                 let stage = record.stage.name();
@@ -62,10 +63,12 @@ fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
                      {confirmed}"
                 ));
             }
-            DomainKeyStage::Destroyed if stored.is_some() => {
+            DomainKeyStage::Destroyed if stored_fingerprint.is_some() => {
                 return Err(format!("node {node} still has the destroyed domain key version {version}"));
             }
-            DomainKeyStage::Active | DomainKeyStage::Retired { .. } if stored != Some(record.fingerprint) => {
+            DomainKeyStage::Active | DomainKeyStage::Retired { .. }
+                if stored_fingerprint != Some(record.fingerprint) =>
+            {
                 return Err(format!("node {node} does not have domain key version {version}"));
             }
             DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {}

@@ -97,7 +97,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         inspections: &options.inspections,
     };
 
-    // Simulate, check the recorded history, and complete the verdict.
+    // Simulate, check the recorded history, and complete the verdict. The simulation's findings move to the experiment,
+    // where they join those of the checkers. `conclude` then puts those that decide the result back in the verdict.
     let mut experiment = simulate_catching_panics(&mut verdict, &setup);
     check_history(&mut experiment, std::mem::take(&mut verdict.findings), scenario);
     verdict.simulated_ms = time.ms();
@@ -125,7 +126,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
 }
 
 /// Brings the options within their limits, and adds the built-in workloads, which generate the clients' requests. A
-/// scenario overrides the numbers of Regions and nodes, and supplies the workloads.
+/// scenario overrides the numbers of Regions and nodes, and supplies the workloads. Without one, a deployment that
+/// names its Regions overrides their number.
 fn resolve_options(options: &mut SimOptions) {
     let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
     let topology = scenario.map(|scenario| &scenario.topology);
@@ -221,6 +223,7 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     if let Some(disaster) = verdict.disaster
         && run.findings.is_empty()
     {
+        // `None` marks the disaster, and turns off the checks of `health.rs`.
         run.health = None;
         let recovered = run.run_disaster(disaster, setup.seed);
         run.findings.extend(recovered.err());
@@ -235,6 +238,7 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
 fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: Option<&Scenario>) {
     let results = &mut experiment.check_results;
     results.push(CheckResult::from_findings(INVARIANTS, findings));
+    // A scenario fails if it restricts a fault to operations that no built-in client calls.
     results.extend(scenario.and_then(Scenario::check_faults_are_reachable));
 
     // A scenario can state the outcome that it expects of each check, where `True` means passed. `LIVE_CHECKS` need a

@@ -48,6 +48,7 @@ impl Run {
                 other => cluster::region(other).to_string(),
             };
             let entry_count = merged.len();
+            // A Region without a running node has no state to check.
             let Some(state) = self.state_of(region) else {
                 continue;
             };
@@ -160,11 +161,12 @@ impl Run {
         (merged, one_history::is_complete(&histories))
     }
 
-    /// Saves the event history of a node that is about to be removed.
+    /// Saves the event history of a node that is about to be removed. If the node is down or cannot read its history,
+    /// nothing is saved, and the merged history may turn out incomplete.
     pub(crate) fn archive_history(&mut self, location: NodeLocation) {
         let machine = self.machine(location);
 
-        // This read is outside simulated time, so it must not wait for a slow disk.
+        // This read is outside simulated time, so it must not wait for a slow disk. Suspend the latency for it.
         let slow_ms = machine.disk_latency.ms.swap(0, Ordering::Relaxed);
         let node_history =
             machine.process.borrow().running.as_ref().and_then(|running| read_history(location.node, running).ok());
@@ -239,6 +241,7 @@ impl Run {
         verdict.without.clone_from(&experiment.without);
         verdict.findings = self.findings;
         verdict.figures = self.metrics;
+        // The time from the end of the faults to the recovery, or `None` if the cluster never healed.
         verdict.healed_after_ms = experiment.healed_at_us.map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
     }
 
@@ -300,6 +303,7 @@ impl Run {
 /// Returns a gap if `--faults` selects faults that the plan does not have.
 fn unplanned_faults(verdict: &Verdict) -> Option<String> {
     let planned = verdict.plan.len();
+    // Faults are numbered from 0, so this is the lowest selected number beyond the plan.
     let number = verdict.faults.as_ref()?.range(planned..).next()?;
     Some(format!(
         "--faults selects fault {number}, but the plan has {}, numbered from 0; check the seed and the other flags",

@@ -21,18 +21,19 @@ const RECOVERY_EVERY_MS: u64 = 10;
 impl Run {
     /// Advances time until the cluster has healed. At the deadline, returns the reason why it has not.
     pub(super) fn wait_until_healed(&mut self) -> Result<(), Finding> {
-        let mut health = Ok(());
+        // The deadline is many checks away, so this initial value is never returned.
+        let mut last_check = Ok(());
         let deadline = self.time.ms() + HEAL_MS_MAX + self.settling_allowance_ms;
         while self.time.ms() < deadline {
             self.step()?;
             if self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
-                health = self.check_healed();
-                if health.is_ok() {
+                last_check = self.check_healed();
+                if last_check.is_ok() {
                     break;
                 }
             }
         }
-        health
+        last_check
     }
 
     /// Checks that the clients are idle, every Raft group has healed, and all background work has finished.
@@ -50,16 +51,19 @@ impl Run {
         }
 
         self.check_domain_keys_settled()?;
+        // A *family* is a multi-Region key with its replicas.
         if self.has_families() { self.check_families_converged() } else { Ok(()) }
     }
 
-    /// Passes the nodes' status to the measurement of the recovery time, while that measurement is in progress.
+    /// Passes the nodes' status to the measurement of the recovery time, which begins whenever a fault is cleared.
+    /// The cluster does not count as recovered while a membership change is pending.
     pub(super) fn measure_recovery(&mut self) {
         if self.time.ms().is_multiple_of(RECOVERY_EVERY_MS)
             && self.recovery.is_pending()
             && self.check_membership_settled().is_ok()
         {
-            self.recovery.observe(self.time.ms() * 1_000, &self.members_by_region());
+            let now_us = self.time.ms() * 1_000;
+            self.recovery.observe(now_us, &self.members_by_region());
         }
     }
 
@@ -82,12 +86,12 @@ fn member_status(machine: &Machine) -> MemberStatus {
         (None, Some(_)) => Ok(()),
     };
 
-    let (leader, log) = match &process.running {
-        None => (None, (None, None)),
+    let (leader, last_log, applied) = match &process.running {
+        None => (None, None, None),
         Some(node) => {
             let status = node.group.status();
-            (status.leader, (status.last_log, status.applied))
+            (status.leader, status.last_log, status.applied)
         }
     };
-    MemberStatus { node: machine.location.node, running, leader, log }
+    MemberStatus { node: machine.location.node, running, leader, log: (last_log, applied) }
 }

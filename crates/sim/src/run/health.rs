@@ -42,7 +42,8 @@ use crate::network::link_faults::LinkFault;
 /// The statuses of a Region's running nodes.
 pub(super) type Statuses = BTreeMap<NodeLocation, NodeStatus>;
 
-/// Leases are safe while every clock runs at more than this fraction of every other clock's rate.
+/// Leases are safe while every clock runs at more than this fraction of every other clock's rate. A lease lasts
+/// this fraction of the time for which the followers promise not to vote. See `consensus/src/election/timing.rs`.
 const CLOCK_RATE_RATIO_MIN: f64 = 6.0 / 7.0;
 
 /// The state of the checks. Regions are identified by their indexes.
@@ -56,7 +57,7 @@ pub(super) struct HealthChecks {
 }
 
 impl HealthChecks {
-    /// Returns for how long a node's disk has certainly been hanging.
+    /// Returns for how long a node's disk has certainly been hanging, or 0. The `ready` check already measures this.
     pub(super) fn hung_for_ms(&self, node: NodeLocation, now_ms: u64) -> u64 {
         self.readiness.get(&node).map_or(0, |check| check.hung_for_ms(now_ms))
     }
@@ -93,7 +94,8 @@ impl Run {
         let size = self.inventory.nodes_in(region).len();
         let allowance_ms = self.scenario.as_ref().map_or(0, |scenario| millis(scenario.topology.election_allowance()));
 
-        // Report which leader each node follows, and which nodes have no reason to leave it.
+        // Report which leader each node follows, and which nodes have no reason to leave `leader`. That is the leader
+        // of the previous observation, because the check asks whether it has been deposed since.
         let elections = checks.elections.entry(region).or_default();
         let follows =
             |status: &NodeStatus| Some((status.node, Ballot { term: status.term, candidate: status.leader? }));
@@ -109,13 +111,15 @@ impl Run {
         let quorum = elections.stable_quorum(now_ms, readiness::LIMIT_MS + allowance_ms, size).unwrap_or_default();
 
         // The `ready` check starts over for a node of this Region that is down, or whose clock runs at a wrong rate.
+        // The latter gets a new check at every call, so no time limit expires for it while the fault lasts.
         let must_start_over = |node: &NodeLocation| !statuses.contains_key(node) || self.has_clock_rate_fault(*node);
         checks.readiness.retain(|node, _| node.region != region || !must_start_over(node));
         for (&node, status) in statuses {
-            let mut peers = statuses.keys().filter(|peer| **peer != node);
+            // A node is also alone if all of its peers are down.
+            let mut running_peers = statuses.keys().filter(|peer| **peer != node);
             let situation = Situation {
                 disk_ms: self.disk_latency_ms(node),
-                is_alone: status.voters.len() > 1 && peers.all(|peer| self.is_partitioned(node, *peer)),
+                is_alone: status.voters.len() > 1 && running_peers.all(|peer| self.is_partitioned(node, *peer)),
                 is_in_stable_quorum: quorum.contains(&node.node),
             };
             let check = checks.readiness.entry(node).or_default();
@@ -173,12 +177,12 @@ impl Run {
         });
 
         // Any other fault than a delay between Regions counts as a disruption, even if it is in a third Region.
-        let has_only_delays = self
+        let has_other_fault = self
             .active_faults()
-            .all(|(_, injected)| matches!(injected.between_regions, Some(LinkChange::Delay { .. })));
+            .any(|(_, injected)| !matches!(injected.between_regions, Some(LinkChange::Delay { .. })));
         LinkState {
             latency_ms: latencies.max().unwrap_or(0),
-            is_disrupted: !has_only_delays || self.check_membership_settled().is_err() || self.instability().is_some(),
+            is_disrupted: has_other_fault || self.check_membership_settled().is_err() || self.instability().is_some(),
             allowance_ms: self.settling_allowance_ms,
         }
     }
@@ -200,6 +204,7 @@ impl Run {
         }
 
         let statuses = self.statuses(winner.region);
+        // A winner that has exited since has no status. No term is below 0, so the check then passes.
         let term = statuses.get(&winner).map_or(0, |status| status.term);
         let Some(old) = statuses.values().find(|status| status.holds_lease && status.term < term) else {
             return Ok(());

@@ -156,7 +156,8 @@ impl Run {
     }
 
     /// Injects a fault of the plan, and schedules its end. Returns the reason as an error if the fault cannot be
-    /// injected.
+    /// injected. If its targets cannot be resolved, the fault is recorded as skipped. If one of its effects fails, the
+    /// fault stays recorded and active until it is cleared, and only the caller learns the reason.
     pub(crate) fn inject_fault(&mut self, fault_number: usize, fault: &FaultPlan) -> Result<(), String> {
         let from_us = self.recording.recorder.now_us();
         let injected = self.resolve_fault(fault).inspect_err(|reason| {
@@ -165,6 +166,7 @@ impl Run {
         })?;
 
         // Record the fault's start. Its `window` is its entry in the run's report, with its period and the cut links.
+        // From here on, `fault` has node IDs in place of targets such as "leader".
         let fault = injected.fault.clone();
         let region = injected.region;
         self.trace.line("fault", format_args!("#{fault_number} {fault}"));
@@ -175,7 +177,8 @@ impl Run {
 
         // A fault of an instantaneous kind is cleared after 1 ms. Any other fault without a duration lasts until the
         // script heals it.
-        let lasts_ms = fault.lasts.map(millis).or((!fault.kind.has_duration()).then_some(1));
+        let is_instantaneous = !fault.kind.has_duration();
+        let lasts_ms = fault.lasts.map(millis).or(is_instantaneous.then_some(1));
         if let Some(lasts_ms) = lasts_ms {
             let until_ms = injected.since_ms + lasts_ms.max(1);
             self.schedule.insert((until_ms, fault_number, FaultAction::Clear));
@@ -298,6 +301,7 @@ impl Run {
                 // `ForgetPast` takes a snapshot, and purges the log up to it.
                 Effect::Purge(node) => self.send_to_node(location_of(&node), cause, AdminAction::ForgetPast),
                 Effect::SecondStart(node) => self.start_second_process(location_of(&node), number),
+                // `TurnDomainKey` destroys a retired version of the domain key, or else rotates the key.
                 Effect::RotateDomainKey(region) => {
                     self.send_to_leader(index_of(&region), cause, AdminAction::TurnDomainKey)
                 }
@@ -348,7 +352,7 @@ impl Run {
     }
 
     /// Makes a running node's disk fail by calling `fail` on it. The node goes down in the manner of `crash` once it
-    /// has noticed the failure, or else when the fault is cleared.
+    /// has exited (see `crash_exited_machines`), or else when the fault is cleared (see `restart_nodes_of_fault`).
     fn fail_disk(&mut self, node: NodeLocation, number: usize, crash: Crash, fail: impl FnOnce(&SimDisk)) {
         if !self.machine(node).is_running() {
             return;
@@ -389,6 +393,7 @@ impl Run {
         // Record the fault's end, and restart the measurement of the time to recovery, which is in microseconds.
         self.trace.line("fault", format_args!("#{fault_number} is over"));
         self.recovery.clear_fault(self.time.ms() * 1_000, &self.members_by_region());
+        // After a partition between Regions, count the multi-Region operations that it kept from finishing.
         self.count_delayed_operations(fault_number);
         self.recording.record_fault_end(fault_number);
 
@@ -484,6 +489,7 @@ impl Run {
     }
 
     /// Stops a node without warning until its fault ends. A node that is already down stays down for the earlier fault.
+    /// The fault's `crash` field says how the node goes down, so it must be set first.
     pub(crate) fn crash(&mut self, node: NodeLocation, fault_number: usize) {
         if self.down.contains_key(&node) {
             return;

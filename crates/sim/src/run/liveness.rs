@@ -59,7 +59,7 @@ impl Run {
         self.scenario.as_ref()?.topology.unstable_leader_reason()
     }
 
-    /// Returns the Raft status of each running node of a Region.
+    /// Returns the Raft status of each running node of a Region. A node that is down or has exited has no entry.
     pub(super) fn statuses(&self, region: usize) -> Statuses {
         let mut statuses = Statuses::new();
         for location in self.inventory.nodes_in(region) {
@@ -88,6 +88,8 @@ impl Run {
             return NodeProgress::default();
         };
 
+        // A leader whose disk hangs must transfer its leadership. If it takes too long, report it as no leader, so that
+        // the `served` check requires another one.
         let hung_for_ms = self.health.as_ref().map_or(0, |checks| checks.hung_for_ms(member, self.time.ms()));
         let mut progress = NodeProgress {
             is_leader: status.role == Role::Leader && hung_for_ms <= HUNG_LEADER_MS_MAX,
@@ -128,7 +130,8 @@ impl Run {
         // The request and the response each cross the link.
         let delay_ms = 2 * latency_ms + self.disk_latency_ms(one).max(self.disk_latency_ms(other));
 
-        // Add the time that the RPC takes without faults.
+        // The limit also covers the time that the RPC takes without faults: the scenario's round trip, and the
+        // simulated network's own latency in each direction. The result leaves that time out.
         let round_trip_ms = self.scenario.as_ref().map_or(0, |scenario| scenario.topology.node_round_trip_ms);
         let timeout = self.machine(one).cluster.timing.election_timeout();
         let total_ms = delay_ms + u64::from(round_trip_ms) + 2 * LATENCY_MS_MAX;

@@ -12,6 +12,9 @@
 //! The *operator's machine* is a simulated host that calls the nodes' admin APIs. The *inventory* is the simulator's
 //! list of the nodes of all Regions, and a *member* is a node in it. A new node is in the inventory from step 1, before
 //! it has joined its Raft group.
+//!
+//! An attempt begins with the *guard*, `GroupStatus::with_quorum`. It allows the change only if the Region's leader
+//! reaches a quorum, and would still do so without the node that is leaving.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -52,10 +55,10 @@ pub(crate) enum ChangeKind {
 
 /// A requested membership change and its progress.
 pub(crate) struct PendingChange {
-    /// The number of the fault that requested the change, or `None` for the replacement of a damaged node.
+    /// The index in the run's plan of the fault that requested the change, or `None` if it replaces a damaged node.
     fault: Option<usize>,
     kind: ChangeKind,
-    /// The new node, once it is chosen.
+    /// The node that an `Added` change has created, which all its attempts reuse. Always `None` for a removal.
     new_node: Option<NodeLocation>,
     /// The channel for the result of the attempt that is in progress, if there is one.
     attempt: Option<oneshot::Receiver<Result<(), String>>>,
@@ -111,7 +114,7 @@ impl Run {
     }
 
     /// Handles the result of the current attempt at a change, or starts the next attempt. Returns whether the change is
-    /// finished.
+    /// finished, because it has either succeeded or been dropped.
     fn poll_change(&mut self, region: usize, change: &mut PendingChange) -> bool {
         let now_ms = self.time.ms();
         // Collect the result of the attempt in progress. After a failure, wait before the next one.
@@ -138,7 +141,8 @@ impl Run {
             ChangeKind::Added => {
                 let new = *change.new_node.get_or_insert_with(|| self.create_node(region));
                 if self.damaged_disks.get(&new).is_some_and(DiskDamage::is_being_replaced) {
-                    // A fault has damaged the new node. Drop this change, because the replacement adds another node.
+                    // A fault has damaged the new node. Drop this change, because the replacement that is queued behind
+                    // it adds another node, and removes this one.
                     return true;
                 }
                 // An operator would wait for the node to run before adding it.
@@ -181,7 +185,7 @@ impl Run {
             let name = cluster::node_name(node);
             let admins = || members.iter().map(|member| admin(&world, *member)).collect();
 
-            // The guard limits its own waits.
+            // The guard limits its own waits, so it runs outside `ATTEMPT_LIMIT`.
             let leaving = (kind != ChangeKind::Added).then_some(&name);
             let group = GroupStatus::with_quorum(&name.region, admins, leaving).await;
             let group = group.map_err(|error| error.to_string())?;

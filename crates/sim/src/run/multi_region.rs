@@ -59,7 +59,7 @@ pub(crate) struct RegionMonitor {
     /// The value that `latest` had at the last `check_families`, which compares the two and resets this to `None`. It
     /// stays `None` while `latest` is unchanged.
     last_checked: Option<Arc<State>>,
-    /// The finding that the Region's clock went backward, if it did.
+    /// The finding that the Region's clock went backward, if it did. `advance` sets it, and `Run::step` takes it.
     pub(crate) clock_regression: Option<Finding>,
 }
 
@@ -135,8 +135,9 @@ impl Run {
         self.monitors.len() > 1
     }
 
-    /// Returns the current cut, in the order of the Regions. It is consistent because all states are from one instant:
-    /// none has applied a message that its sender's state has not yet sent.
+    /// Returns the current cut. It is consistent because all states are from one instant: none has applied a message
+    /// that its sender's state has not yet sent. A Region that has applied nothing is missing, so a position in the
+    /// result is not a Region's index.
     fn consistent_cut(&self) -> Vec<&State> {
         self.monitors.iter().filter_map(RegionMonitor::state).collect()
     }
@@ -151,13 +152,8 @@ impl Run {
     /// Checks the cut and records its members. Also fires the triggers of multi-Region events, and may set off the
     /// planted bug. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
-        // Check the messages between Regions, then that no member has gone back to an older version of its family's
-        // shared properties since the previous cut, and then the families themselves.
-        let earlier = Vec::from_iter(self.monitors.iter_mut().filter_map(|monitor| monitor.last_checked.take()));
-        let members = self.family_members();
-        let checked = channels::check_cut(&self.consistent_cut())
-            .and_then(|()| earlier.iter().try_for_each(|before| families::check_order(before, &members)))
-            .and_then(|()| families::check_cut(&members));
+        // A finding is returned only at the end, because a run with a mechanism switched off may continue after it.
+        let checked = self.check_current_cut();
         self.metrics.cuts += 1;
         self.record_family_members();
 
@@ -170,8 +166,23 @@ impl Run {
         checked
     }
 
+    /// Checks the messages between Regions, then that no member has gone back to an older version of its family's
+    /// shared properties since the previous call, and then the families themselves.
+    fn check_current_cut(&mut self) -> Result<(), Finding> {
+        // Only the Regions that have advanced since the previous call have an earlier state.
+        let earlier = Vec::from_iter(self.monitors.iter_mut().filter_map(|monitor| monitor.last_checked.take()));
+        let members = self.family_members();
+
+        channels::check_cut(&self.consistent_cut())?;
+        for before in &earlier {
+            families::check_order(before, &members)?;
+        }
+        families::check_cut(&members)
+    }
+
     /// Returns an event for each move and rotation in progress, placed in the Region that it waits for. A move adds a
-    /// second event for the last step that it completed, placed in the Region that took that step.
+    /// second event for the last step that it completed, placed in the Region that took that step. The events describe
+    /// the current cut, not a change, so every call repeats them until the operation progresses.
     fn family_events(&self) -> Vec<Occurrence> {
         let mut occurred = Vec::new();
         let mut add = |event, region| occurred.push(Occurrence { event, region, node: None });
@@ -188,11 +199,12 @@ impl Run {
             // A move has four steps: the primary requests it, the target reserves the role, the primary steps down, and
             // the target steps up, which ends its reservation. The old primary stays `SteppedDown` until it hears of
             // that.
-            match (transition, is_reserved) {
-                (Transition::SteppedDown, true) => add(Event::PrimarySteppedDown, from),
-                (Transition::SteppedDown, false) => add(Event::PrimarySteppedUp, to),
-                (_, true) => add(Event::PrimaryReserved, to),
-                (_, false) => add(Event::PrimaryRequested, from),
+            let has_stepped_down = matches!(transition, Transition::SteppedDown);
+            match (has_stepped_down, is_reserved) {
+                (false, false) => add(Event::PrimaryRequested, from),
+                (false, true) => add(Event::PrimaryReserved, to),
+                (true, true) => add(Event::PrimarySteppedDown, from),
+                (true, false) => add(Event::PrimarySteppedUp, to),
             }
         }
         occurred
@@ -228,6 +240,9 @@ impl Run {
 
     /// Counts the operations that are still unfinished when a partition ends, because it delayed them throughout.
     /// Rearms a partition that was triggered by such an operation but came too late to delay it.
+    ///
+    /// `clear_fault` calls this for every fault. Only a partition between Regions has entries in `interrupted`, from
+    /// `record_interrupted_operations`, so the call does nothing for other faults.
     pub(crate) fn count_delayed_operations(&mut self, fault: usize) {
         // A move that has progressed in the meantime no longer compares equal, so it does not count.
         let pending = self.pending_operations();
@@ -245,7 +260,8 @@ impl Run {
         self.metrics.rotations_held += rotations;
 
         // Let a partition that missed its operation wait for the next one. Other kinds of fault can have the same
-        // trigger and are not repeated. Nor is a fault that a line of a scenario's script injected.
+        // trigger and are not repeated. Nor is a fault that a line of a scenario's script injected, which would
+        // otherwise come back after the script has healed it.
         let planned = &self.plan[fault];
         let delayed_nothing = match planned.when {
             Some(Event::PrimaryMoves) => moves == 0,
@@ -266,15 +282,11 @@ impl Run {
     /// Sets off `ClaimedDelivery`, if it is the run's planted bug: a deliberate defect that the checks must detect. It
     /// makes a Region drop messages that have not arrived. The other planted bugs take effect elsewhere.
     fn trigger_planted_bug(&mut self) {
-        if self.time.ms() < self.next_planted_bug_ms {
+        if self.planted_bug != Some(PlantedBug::ClaimedDelivery) || self.time.ms() < self.next_planted_bug_ms {
             return;
         }
 
-        let proposal = match self.planted_bug {
-            Some(PlantedBug::ClaimedDelivery) => self.claimed_delivery(),
-            Some(PlantedBug::LyingDisks | PlantedBug::ForgetfulNode | PlantedBug::InCode(_)) | None => None,
-        };
-        if let Some((region, command)) = proposal {
+        if let Some((region, command)) = self.claimed_delivery() {
             self.next_planted_bug_ms = self.time.ms() + PLANT_EVERY_MS;
             // `None` says that the action belongs to no fault of the plan.
             self.send_to_leader(region, None, AdminAction::Propose(Box::new(command)));
@@ -282,7 +294,7 @@ impl Run {
     }
 
     /// Returns a command that falsely marks all of a Region's pending messages to one other Region as delivered, with
-    /// the index of the sending Region.
+    /// the index of the sending Region. Returns `None` if no Region has pending messages.
     fn claimed_delivery(&self) -> Option<(usize, Command)> {
         let has_pending = |state: &State, to: &Region| state.outbox(to).next().is_some();
         for state in self.consistent_cut() {

@@ -8,6 +8,12 @@
 //!
 //! Each Region has a `RegionMonitor`, which remembers the earlier votes and digests, and the latest state that any of
 //! its nodes has reached. The checks across Regions compare those states.
+//!
+//! A *machine* is a node's simulated host. Its process gets a handle, `running`, once the node has started, and an
+//! `exit` if the node fails to start or stops itself. A node that stops itself keeps its handle, so both can be set.
+//!
+//! The checks also update the monitors and the trace, so none is skipped after a failure. They are therefore joined
+//! with `Result::and`, which evaluates its argument, and not with `?`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -98,8 +104,8 @@ impl Run {
 
     /// Checks that a node's vote has not gone back.
     fn check_vote(&mut self, location: NodeLocation, node: &NodeHandle) -> Result<(), Finding> {
-        // A failing disk may lose a vote that was never sent. A node on a swapped disk shows that disk's vote until it
-        // detects the loss.
+        // A failing disk may lose a vote that was never sent. A node whose disk a fault has swapped for another shows
+        // that disk's vote until it detects the loss.
         let has_swapped_disk = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_swapped);
         if has_swapped_disk || self.failing_disks.contains_key(&location) {
             return Ok(());
@@ -108,12 +114,14 @@ impl Run {
     }
 
     /// If a node has applied new entries, checks its digest against those of the other nodes at the same log index.
+    /// Also offers its state to the Region's monitor, which keeps the latest one.
     fn check_digest(
         &mut self,
         location: NodeLocation,
         node: &mut NodeHandle,
         changes: &mut StepChanges,
     ) -> Result<(), Finding> {
+        // An error means that the node has stopped, in which case `check_node` reads its last state.
         if !node.applied.has_changed().unwrap_or(false) {
             return Ok(());
         }
@@ -132,6 +140,7 @@ impl Run {
 
     /// Checks why a node has exited, if it has. Only a disk fault excuses a node that fails to start or stops itself.
     fn check_exit(&self, location: NodeLocation, exit: Option<&ExitReason>) -> Result<(), Finding> {
+        // A *damaged* disk was corrupted, wiped or restored from an old copy. A *failing* one has a fault now.
         let has_disk_fault = self.damaged_disks.contains_key(&location) || self.failing_disks.contains_key(&location);
         match exit {
             // `Refused` means that the node did not start. It is unrelated to the refusal of a command.
@@ -140,7 +149,7 @@ impl Run {
                 Err(Finding::new(RUN, message))
             }
             Some(ExitReason::Stopped(reason)) => no_self_stop::check(location, reason, has_disk_fault),
-            _ => Ok(()),
+            Some(ExitReason::Refused(_)) | None => Ok(()),
         }
     }
 
@@ -180,6 +189,7 @@ impl Run {
         if let Some((node, _)) = elected
             && *last_leader != Some(node)
         {
+            // A Region's first leader is not a change.
             self.metrics.leader_changes += u64::from(last_leader.is_some());
             *last_leader = Some(node);
             let leader = NodeLocation { region, node };

@@ -23,7 +23,7 @@ use crate::cluster::{self, NodeLocation};
 /// The names of the keys whose changes are recorded, which are the first keys of the run.
 const KEY_NAMES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
-/// The Raft state of a node that is not running.
+/// The Raft state of a node that is not running. Only the role has a meaning, and the other fields are placeholders.
 const DOWN: RaftState = RaftState { role: Role::Down, term: 0, vote: 0, has_leader: false, has_lease: false };
 
 /// Compares each node with what it was after the previous step.
@@ -31,14 +31,17 @@ const DOWN: RaftState = RaftState { role: Role::Down, term: 0, vote: 0, has_lead
 pub(super) struct NodeObserver {
     recorded: SpaceTime,
     nodes: BTreeMap<NodeLocation, Observed>,
-    /// The keys and the key policies, in the order in which they appeared. Their positions give them short names.
+    /// The keys, in the order in which they appeared on any node. A key's position selects its name in `KEY_NAMES`, and
+    /// the keys beyond those names are not drawn.
     keys: Vec<KeyId>,
+    /// The distinct key policies, in the order in which they appeared. The first is called `policy 1`.
     policies: Vec<StoredPolicy>,
 }
 
 /// One node, as it was after the previous step.
 #[derive(Default)]
 struct Observed {
+    /// `None` until the node is first observed.
     raft: Option<RaftState>,
     /// The log index of the state that `facts` describes.
     applied: LogIndex,
@@ -61,7 +64,9 @@ impl Run {
         for machine in &self.machines {
             let node = machine.location;
             let process = machine.process.borrow();
+            // A node that has stopped itself keeps its `running` handle, but is drawn as down.
             if let (Some(running), None) = (&process.running, &process.exit) {
+                // This runs outside the simulated hosts, so select the node's own clock for reading its status.
                 self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group));
             } else {
                 let last_log = 0;
@@ -112,11 +117,12 @@ impl NodeObserver {
         }
     }
 
-    /// Records a node's Raft state, if it has changed.
+    /// Records a node's Raft state, if it has changed, and forgets the facts of a node that is down. `last_log`, the
+    /// index at which its log ends, is only attached to the record: a longer log alone is not a change.
     fn observe_raft(&mut self, at_ms: u64, node: NodeLocation, raft: RaftState, last_log: LogIndex) {
         let observed = self.nodes.entry(node).or_default();
         if raft.role == Role::Down {
-            // A restarted node rebuilds its keys from its disk.
+            // A restarted node rebuilds its keys from its disk, and their facts are then recorded again.
             observed.applied = 0;
             observed.facts.clear();
         }

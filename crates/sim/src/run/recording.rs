@@ -26,7 +26,7 @@ use crate::cluster::NodeLocation;
 pub(crate) struct Recording {
     /// Records the clients' requests, and supplies the time of every observation.
     pub(crate) recorder: Recorder,
-    /// The reason, if the faults have exceeded what Raft tolerates.
+    /// The reason, if the faults have exceeded what Raft tolerates. `record_undetectable_loss` sets it.
     pub(crate) beyond_fault_model: Option<String>,
     /// The names of the Regions in which that has happened.
     pub(crate) regions_beyond_fault_model: BTreeSet<String>,
@@ -34,8 +34,10 @@ pub(crate) struct Recording {
     pub(crate) policies_from_us: Rc<Cell<Option<u64>>>,
     /// When the final reads began, after the cluster had healed.
     pub(crate) final_reads_from_us: Option<u64>,
+    /// The windows, in the order in which the faults began or were skipped.
     faults: Vec<FaultWindow>,
-    /// The index in `faults` of each fault, by its number in the plan.
+    /// The index in `faults` of each fault's latest window, by its number in the plan. A fault has several windows if
+    /// it began again, as a partition does that `multi_region.rs` rearms.
     fault_indexes: BTreeMap<usize, usize>,
     leaders: Vec<LeaderObservation>,
     members: Vec<MemberObservation>,
@@ -81,7 +83,7 @@ impl Recording {
         self.faults.push(fault);
     }
 
-    /// Records a fault that could not be injected.
+    /// Records a fault that could not be injected, as a window that ends when it begins.
     pub(crate) fn record_skipped_fault(&mut self, number: usize, fault: FaultWindow, reason: &str) {
         self.record_fault_start(
             number,
@@ -126,11 +128,13 @@ impl Recording {
     /// Converts the recording of a finished run into an experiment.
     pub(crate) fn into_experiment(self) -> Experiment {
         let ended_us = self.recorder.now_us();
+        // A *gap* is something that the run should have tested but did not: here, calls beyond the recorder's limit.
         let gaps = Vec::from_iter(self.recorder.overflow());
         let (clients, calls) = self.recorder.take();
         Experiment {
             simulated: true,
             gaps,
+            // If the Regions never all enforced key policies, no part of the run counts as enforced.
             policies_from_us: self.policies_from_us.get().unwrap_or(ended_us),
             regions_beyond_fault_model: self.regions_beyond_fault_model,
             final_reads_from_us: self.final_reads_from_us,
@@ -171,13 +175,14 @@ impl Run {
         self.recording.record_members(current);
     }
 
-    /// Returns the experiment of a finished run. A fault's *effects* are the occasions on which it acted.
+    /// Returns the experiment of a finished run. Call this only once, because it moves the observations out of the run.
+    /// A fault's *effects* are the occasions on which it acted.
     pub(crate) fn take_experiment(&mut self) -> Experiment {
         let mut recording = std::mem::take(&mut self.recording);
         for (number, index) in &recording.fault_indexes {
             // Attach each fault's number of effects. A random fault that had no effect does not count against the run,
             // because the `exercised` check only requires enough effects in total. A `scheduled` fault, which the
-            // scenario lists, must take effect, so it keeps a count of 0.
+            // scenario lists, must take effect, so it keeps a count of 0. The random one gets `None` instead.
             let count = self.effect_counts.count(*number);
             let window = &mut recording.faults[*index];
             window.effects = (count > 0 || window.scheduled).then_some(count);
@@ -203,11 +208,16 @@ impl Run {
         let states = self.monitors.iter().filter_map(RegionMonitor::state);
         experiment.clock_reached_ms = states.map(|state| state.clock().0).max();
 
-        // Add the times at which the phases ended. A run that never reached the final reads has not healed.
-        experiment.load_until_us = self.faults_until_ms.min(self.time.ms()) * 1_000;
-        experiment.faults_until_us = self.recovery.cleared_us.unwrap_or(0);
-        let recovered_us = self.recovery.recovered_us.unwrap_or(experiment.faults_until_us);
-        experiment.healed_at_us = experiment.final_reads_from_us.map(|_| recovered_us);
+        // The clients' load ends with the fault phase, or with the run if a failure ended that first.
+        let fault_phase_end_ms = self.faults_until_ms.min(self.time.ms());
+        experiment.load_until_us = fault_phase_end_ms * 1_000;
+
+        // The time to heal counts from the clearing of the last fault, which can be before the end of the fault phase.
+        // Both times are 0 in a run without faults. A run that never reached the final reads has not healed.
+        let last_cleared_us = self.recovery.cleared_us.unwrap_or(0);
+        let recovered_us = self.recovery.recovered_us.unwrap_or(last_cleared_us);
+        experiment.faults_until_us = last_cleared_us;
+        experiment.healed_at_us = experiment.final_reads_from_us.is_some().then_some(recovered_us);
 
         if let Some(script) = &self.script {
             script.run.record(&mut experiment);

@@ -43,9 +43,10 @@ pub(crate) struct ActiveScript {
     pub(crate) requests: ControlRequests,
     /// The functions that the script's `inspect` lines call, by name.
     pub(crate) inspections: BTreeMap<String, Inspection>,
-    /// The lines that wait for an event, such as an election. They are answered where the run detects events.
+    /// The lines that wait for an event, such as an election. `Run::fire` in `triggers.rs` answers them.
     pub(crate) awaiting: Vec<AwaitedEvent>,
     /// The lines that wait for a fault, such as a membership change, to take effect, each with the fault's number.
+    /// `serve_script` answers them once the fault's count in `Run::effect_counts` is above 0.
     pub(crate) completing: Vec<(usize, ControlReply)>,
     /// The `fault heal` lines that wait for the nodes to complete the key rotations that the fault held back, each with
     /// its token from `finish_rotations`.
@@ -80,9 +81,9 @@ impl Run {
         Some(script.is_over() && (script.has_failed() || !has_listed_faults_left()))
     }
 
-    /// Clears the script's fault with the number `only`, or all of its faults for `None`. Returns whether one of them
-    /// held back key rotations.
-    fn heal_script_faults(&mut self, only: Option<usize>) -> bool {
+    /// Clears the script's fault with the number `only`, or all of its faults for `None`. If one of them held back key
+    /// rotations, the nodes now complete those, and the result is the token from `finish_rotations` to wait for.
+    fn heal_script_faults(&mut self, only: Option<usize>) -> Option<Weak<()>> {
         let should_clear =
             |number: &usize| self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number);
         let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
@@ -94,7 +95,7 @@ impl Run {
         for number in to_clear {
             self.clear_fault(number);
         }
-        releases_rotations
+        releases_rotations.then(|| self.finish_rotations())
     }
 
     /// Replies to the script lines whose faults have completed, and executes the script's new requests.
@@ -124,8 +125,8 @@ impl Run {
                     result => result.map(Value::from),
                 },
                 ControlRequest::Heal(only) => {
-                    if self.heal_script_faults(only) {
-                        script.healing.push((self.finish_rotations(), reply));
+                    if let Some(rotations_token) = self.heal_script_faults(only) {
+                        script.healing.push((rotations_token, reply));
                         continue;
                     }
                     Ok(Value::Null)
@@ -152,6 +153,7 @@ impl Run {
                         .iter()
                         .map(|view| &view.status)
                         .find(|status| status.region == node.region.as_str() && status.node == node.id);
+                    // `status` is `None` if the node is not running.
                     field.value(status)
                 }
                 ControlRequest::Inspect(name) => match script.inspections.get(&name) {
@@ -222,6 +224,7 @@ impl Run {
             // The clocks stop at each key rotation that falls due. `Duration::MAX` lifts the limit on the time spent on
             // those stops, because nobody waits for simulated time.
             let report = advance_in_steps(moves, Duration::MAX).await;
+            // A warning fails the script's line too.
             let problem = report.error().or(report.warning);
             reply.send(problem.map_or(Ok(Value::Null), Err))
         }));
@@ -236,7 +239,8 @@ impl Run {
         let running =
             nodes.into_iter().filter(|node| self.machine(*node).is_running()).map(cluster::node_name).collect();
 
-        // Settling refuses to wait under some faults, so list the active ones as real nodes would report them.
+        // Settling refuses to wait under some faults, so list the active ones as real nodes would report them: by node,
+        // with the fault's number as its ID.
         let mut faults = Vec::new();
         for (number, injected) in self.active_faults() {
             for (node, fault) in node_faults(&injected.effects) {
@@ -257,7 +261,8 @@ impl Run {
         }));
     }
 
-    /// Runs a Region's part of `keyrum cluster status --check` on the operator's machine.
+    /// Runs a Region's part of `keyrum cluster status --check` on the operator's machine. The reply is the list of
+    /// problems. It is `Ok` even if there are some, because the script judges them.
     fn check_fault_tolerance(&mut self, region: Region, reply: ControlReply) {
         let world = self.operator.world.clone();
         let nodes = self.inventory.nodes_in(cluster::index_of(&region));

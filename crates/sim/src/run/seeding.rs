@@ -48,7 +48,8 @@ pub(super) struct Seeded {
     last_indexes: BTreeMap<usize, LogIndex>,
     /// The accounts with seeded keys, except the account that the run's clients use.
     pub(super) other_accounts: BTreeSet<AccountId>,
-    /// The identities after the installation, with the logical IDs by which templates name their resources.
+    /// The identities after the installation, with the logical IDs by which templates name their resources. A fault
+    /// that names one is resolved against this list. `None` if nothing was installed.
     pub(super) identities: Option<IdentityList>,
 }
 
@@ -60,6 +61,7 @@ impl Seeded {
 }
 
 /// Returns the deployment of the run's scenario file, or else that of its options, with one name for each Region.
+/// If it names no Regions, the run takes as many of the default names as it needs.
 pub(super) fn deployment_of(options: &SimOptions) -> Deployment {
     let mut deployment = match &options.scenario {
         Some((_, scenario)) => scenario.topology.deployment(),
@@ -89,6 +91,7 @@ impl Run {
     /// Puts the deployment's contents on the disks of the run's *machines*, the simulated hosts, which have not run
     /// yet. `provision` is the installer, which creates the identities and keys.
     pub(super) fn install_deployment(&mut self, provision: Option<&Arc<dyn Provision>>) -> Result<(), Finding> {
+        // All machines have the same cluster settings, so any of them will do.
         if !self.machines[0].cluster.deployment.has_contents() {
             return Ok(());
         }
@@ -98,7 +101,7 @@ impl Run {
         let provision = provision.expect("a deployment with seed files or identities needs `SimOptions::provision`");
         let mut installation = Installation::start(self);
         let identities = installation.provision(provision.clone());
-        let result = identities.and_then(|identities| self.note_contents(&installation, identities));
+        let result = identities.and_then(|identities| self.check_and_record_contents(&installation, identities));
 
         // Stop the temporary nodes, and hand what they keep outside the shared disk to the run's machines. Crashing the
         // disk first loses no writes, but keeps a node from writing anything more while it is dropped.
@@ -114,12 +117,17 @@ impl Run {
     }
 
     /// Tells the run's checks which keys and identities exist. Also tells its *script*, the fixed sequence of steps
-    /// that a scenario file may have.
-    fn note_contents(&mut self, installation: &Installation, identities: IdentityList) -> Result<(), Failure> {
+    /// that a scenario file may have. Fails if the contents do not suit the checks or the script.
+    fn check_and_record_contents(
+        &mut self,
+        installation: &Installation,
+        identities: IdentityList,
+    ) -> Result<(), Failure> {
         // Note each Region's last log index and its keys. Reject a key that is the primary in two Regions.
         let services = installation.services().ok_or("a node has stopped")?;
         let mut primary_regions = BTreeMap::new();
-        for (machine, service) in self.machines.iter().zip(services) {
+        // `services` has one entry for each of the installation's machines, in the same order.
+        for (machine, service) in installation.machines.iter().zip(services) {
             let region = machine.location.region;
             let state = service.group().state();
             let last_index = self.seeded.last_indexes.entry(region).or_default();
@@ -135,8 +143,9 @@ impl Run {
                 if key.multi_region != Some(MultiRegionRole::Primary) {
                     continue;
                 }
-                let first_region = *primary_regions.entry(key.reference()).or_insert(region);
-                if first_region != region {
+                // Every node of a Region reports the key, so only a second Region is a conflict.
+                let primary_region = *primary_regions.entry(key.reference()).or_insert(region);
+                if primary_region != region {
                     let message = format!(
                         "the seed files define {} as a primary key in two Regions, which the checks cannot tell from \
                          a bug; describe one of them under `replicas`",
@@ -165,6 +174,7 @@ impl Run {
 struct Installation {
     cluster: ClusterContext,
     hosts: Hosts,
+    /// One temporary machine for each of the run's machines, in the same order.
     machines: Vec<Rc<Machine>>,
     operator: Operator,
 }
@@ -197,6 +207,7 @@ impl Installation {
         let mut hosts = Hosts::new(run.seed, has_own_clocks);
         let mut machines = Vec::new();
         for machine in &run.machines {
+            // A clone of a simulated disk shares its files.
             let machine = Machine::new(machine.location, machine.disk.borrow().clone(), cluster.clone());
             // The installation lies in the run's past, so that no clock goes backward when the run begins.
             machine.clock.set_offset_ms(-i64::from(LEAD_MS));
@@ -228,7 +239,8 @@ impl Installation {
     fn provision(&mut self, provision: Arc<dyn Provision>) -> Result<IdentityList, Failure> {
         // Wait for the nodes, and create admin API clients for those of the home Region, which manages the identities.
         let services = self.run_until(|| self.services())?;
-        let home_nodes = self.cluster.inventory.nodes_in(0);
+        let home_region = 0;
+        let home_nodes = self.cluster.inventory.nodes_in(home_region);
         let home: Vec<_> = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node)).collect();
 
         // Install, and wait until the other Regions have applied the resulting messages, such as those that create
@@ -238,6 +250,7 @@ impl Installation {
             while !wait_for_deliveries(&services).await {}
             Ok::<_, Failure>(home[0].identities().await?)
         });
+        // The `?` is for the time limit. The value is the task's own result.
         self.run_until(|| result.try_recv().ok())?
     }
 

@@ -5,7 +5,8 @@
 //! requests and expectations. A *machine* is a simulated host, which outlives the crashes of its node.
 //!
 //! The *plan* lists all faults of the run, and a fault's *number* is its index there. The seed determines the plan
-//! before the run starts. The faults are injected during the *fault phase*, after which the cluster heals.
+//! before the run starts, and only a script appends faults later. The faults are injected during the *fault phase*,
+//! after which the cluster heals.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +72,12 @@ const DURATION_MS_MAX: u64 = 1 << 35;
 /// When a script begins, unless the Regions are not ready by then. The times of its scenario's faults count from here.
 const SCRIPT_BEGINS: Duration = Duration::from_secs(3);
 
+/// The index of the client machine that runs the script and the client of the `left-behind` checker.
+const FIRST_CLIENT_HOST: usize = 0;
+
+/// The host name of the mock custom key stores, which are outside the cluster.
+const KEY_STORE_HOST: &str = "outside";
+
 /// The inputs from which a `Run` is created. [`SimOptions`](crate::SimOptions) documents most of them.
 #[derive(Clone, Copy)]
 pub(crate) struct RunSetup<'r> {
@@ -82,6 +89,7 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) deployment: &'r Deployment,
     /// The installer of the deployment's identities and keys.
     pub(crate) provision: Option<&'r Arc<dyn Provision>>,
+    /// The requested length of the fault phase. `plan_faults` describes when the actual length differs.
     pub(crate) minutes: f64,
     pub(crate) time: &'r SimTime,
     pub(crate) trace: &'r Trace,
@@ -111,7 +119,9 @@ impl Run {
         let mut rng = SeededRng::new(setup.seed, "run");
         let mut cluster = setup.cluster_context(&mut rng);
         let (plan, faults_until_ms) = setup.plan_faults();
+        // Each machine gets a copy of `cluster`, so complete it first.
         cluster.certificates = setup.configure_tls(&cluster, &plan);
+        setup.configure_message_recording(&cluster);
         let (mut hosts, machines) = setup.start_machines(&cluster, &plan);
         let clients = setup.start_clients(&cluster, &machines, &mut hosts);
 
@@ -203,7 +213,7 @@ impl RunSetup<'_> {
             keyrum_runtime::lock(&network.unseeded_hosts).extend((0..CLIENT_HOSTS).map(client_host));
         }
 
-        let key_stores = self.has_key_stores().then(|| MockKeyStores::new(&self.world(&network, "outside")));
+        let key_stores = self.has_key_stores().then(|| MockKeyStores::new(&self.world(&network, KEY_STORE_HOST)));
         let script_begins = scenario.and_then(Scenario::script).map(|_| SCRIPT_BEGINS);
 
         ClusterContext {
@@ -294,32 +304,33 @@ impl RunSetup<'_> {
             None => standard_plan(seed, self.region_names(), self.nodes, faults_until_ms, self.has_key_stores()),
         };
 
-        // Shift the faults to the start of the script, or else extend the phase to cover the random faults.
-        for (number, fault) in plan.iter_mut().enumerate() {
-            if script.is_some() {
+        // With a script, shift the faults to its start. The fault phase has no time limit, as it ends with the script.
+        if script.is_some() {
+            for fault in &mut plan {
                 fault.at += SCRIPT_BEGINS;
-            } else if fault.origin == Origin::Random && self.is_selected(number) {
-                faults_until_ms = faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
             }
+            return (plan, u64::MAX);
         }
 
-        // With a script, the fault phase has no time limit, because it ends with the script.
-        if script.is_some() {
-            faults_until_ms = u64::MAX;
+        // Otherwise, extend the phase to cover the random faults.
+        for (_, fault) in self.selected_faults(&plan) {
+            if fault.origin == Origin::Random {
+                faults_until_ms = faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
+            }
         }
         (plan, faults_until_ms)
     }
 
     /// Previews the changes that a fault will make, each an `Effect`, so that the machines can be prepared for them.
     /// Targets such as `leader` are not resolved yet, so the node IDs mean nothing, and changes to links may be
-    /// missing.
+    /// missing. A fault that cannot be previewed yields none. If it is invalid, its injection reports that.
     fn planned_effects(&self, fault: &FaultPlan, inventory: &Inventory) -> Vec<Effect> {
         let nodes = Vec::from_iter(inventory.all().into_iter().map(cluster::node_name));
         fault.effects(&nodes, self.seed).unwrap_or_default()
     }
 
     /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
-    /// Otherwise enables the recording of messages if it was requested, because encrypted messages cannot be recorded.
+    /// TLS is off otherwise, because no seed controls its random numbers.
     fn configure_tls(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> Option<Rc<Certificates>> {
         // Collect the Region and the time of each expiry.
         let mut expiries = BTreeSet::new();
@@ -332,13 +343,18 @@ impl RunSetup<'_> {
         }
         let certificates = Certificates::expiring(expiries, &cluster.inventory);
 
-        let network = &cluster.network;
-        network.uses_tls.store(certificates.is_some(), Ordering::Relaxed);
-        if self.records_messages && certificates.is_none() {
-            let topics = self.space_time.map(|mechanism| mechanisms::profile(mechanism).topics);
-            network.message_recorder.enable(topics);
-        }
+        cluster.network.uses_tls.store(certificates.is_some(), Ordering::Relaxed);
         certificates
+    }
+
+    /// Enables the recording of messages if it was requested. Encrypted messages cannot be recorded, so
+    /// `cluster.certificates` must already show whether the run uses TLS.
+    fn configure_message_recording(&self, cluster: &ClusterContext) {
+        if self.records_messages && cluster.certificates.is_none() {
+            // The *topics* are the kinds of message that the diagram of a mechanism shows.
+            let topics = self.space_time.map(|mechanism| mechanisms::profile(mechanism).topics);
+            cluster.network.message_recorder.enable(topics);
+        }
     }
 
     /// Creates and starts the nodes' machines.
@@ -346,7 +362,8 @@ impl RunSetup<'_> {
         let seed = self.seed;
         self.trace.line("run", format_args!("seed {seed}, snapshots every {}", cluster.tuning.snapshot_every));
 
-        // Each machine needs its own monotonic clock only if a fault changes the rate of one.
+        // Each machine needs its own monotonic clock only if a fault changes the rate of one. Unlike for TLS, the
+        // whole plan counts, so the selection of faults does not change how the clocks are set up.
         let script = self.scenario.and_then(Scenario::script);
         let has_clock_rates = plan
             .iter()
@@ -424,12 +441,12 @@ impl RunSetup<'_> {
         let expected = self.scenario.map(Scenario::expected).unwrap_or_default();
         if expected.contains_key(LEFT_BEHIND) {
             let (task, client) = left_behind::inspector_client(&workload_context);
-            tasks_by_host.entry(0).or_default().push(task);
+            tasks_by_host.entry(FIRST_CLIENT_HOST).or_default().push(task);
             progress.push(client);
         }
 
-        // The script runs on the first client machine.
-        let script = self.start_script(&workload_context, &recording, tasks_by_host.entry(0).or_default());
+        let first_host_tasks = tasks_by_host.entry(FIRST_CLIENT_HOST).or_default();
+        let script = self.start_script(&workload_context, &recording, first_host_tasks);
 
         // Add the client machines, each of which runs its tasks concurrently.
         for host in 0..CLIENT_HOSTS {
@@ -472,7 +489,8 @@ impl RunSetup<'_> {
     }
 }
 
-/// Returns a workload with its pauses lengthened by the factor that applies to its kind.
+/// Returns a workload with its pauses lengthened by the factor that applies to its kind. `Tuning::choose` draws a
+/// factor only if the run has one of the two kinds below, so keep its list in step.
 fn paced(workload: &Workload, pause_factor: u32, multi_region_pause_factor: u32) -> Workload {
     let pause_factor = match workload.kind {
         // `Sessions` clients use their own keys and aliases, and `Families` clients their own multi-Region keys.

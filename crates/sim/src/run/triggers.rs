@@ -97,7 +97,7 @@ impl Run {
     }
 
     /// Injects the armed faults that these events trigger, and resumes the script lines that wait for them. An armed
-    /// fault that could not end within the fault phase is discarded.
+    /// fault that could not end within the fault phase is discarded, whether or not its event is among these.
     pub(crate) fn fire(&mut self, occurred: &[Occurrence]) {
         if let Some(script) = &mut self.script {
             let has_occurred = |awaited: &AwaitedEvent| occurred.iter().any(|occurrence| occurrence.resumes(awaited));
@@ -106,6 +106,7 @@ impl Run {
             }
         }
 
+        // Take all armed faults out, and put back those that must keep waiting.
         for number in std::mem::take(&mut self.armed) {
             let planned = &self.plan[number];
             // `inject_fault` clears an instantaneous fault after 1 ms.
@@ -133,20 +134,22 @@ impl Run {
         }
     }
 
-    /// Returns whether a fault has a trigger that has not fired.
+    /// Returns whether a fault has a trigger that has not fired. Firing leaves a record of the fault, even if the fault
+    /// then has to be skipped.
     pub(crate) fn is_unfired(&self, number: usize) -> bool {
         self.plan[number].when.is_some() && !self.recording.has_fault(number)
     }
 
-    /// Returns a finding for each trigger of the scenario that never fired. With `expects_random`, adds one if no
-    /// trigger fired among the faults that the seed chose.
+    /// Returns a finding for each trigger that the scenario names and that never fired. The triggers of *random*
+    /// faults, which the seed chose, need not all fire. With `expects_random`, adds a finding if none of them did.
     pub(crate) fn unfired_triggers(&self, expects_random: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut random_fired = false;
-        for (number, planned) in self.plan.iter().enumerate() {
-            if !self.is_unfired(number) {
-                random_fired |= planned.when.is_some() && planned.origin == Origin::Random;
-            } else if planned.origin != Origin::Random {
+        for (number, planned) in self.plan.iter().enumerate().filter(|(_, planned)| planned.when.is_some()) {
+            let has_fired = !self.is_unfired(number);
+            if planned.origin == Origin::Random {
+                random_fired |= has_fired;
+            } else if !has_fired {
                 let message = format!(
                     "this trigger never fired: #{number} {planned}; add a fault or workload that \
                      causes the trigger's event early enough for the triggered fault to end \

@@ -22,7 +22,8 @@ use super::stacks::{Resource, Stack};
 
 /// The properties of a function or state machine that SAM moves to the role that it generates, separated by spaces.
 const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Policies RolePath";
-/// The properties that SAM moves to other generated resources.
+/// The properties that SAM moves to other generated resources. Keyrum does not model those, so the references in these
+/// properties are not checked.
 const DETACHED_PROPERTIES: &str =
     "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
 
@@ -206,7 +207,8 @@ fn keeps_property(resource: &Resource, name: &str) -> bool {
         // SAM does not split these. `None` is a type that is not SAM's.
         None | Some("Application" | "SimpleTable") => true,
         Some("Function" | "StateMachine") => !is_listed(ROLE_PROPERTIES, name) && !is_listed(DETACHED_PROPERTIES, name),
-        // Keyrum does not know how SAM splits its other types.
+        // Keyrum does not know how SAM splits its other types. Ignore their properties rather than warn of a false
+        // cycle.
         Some(_) => false,
     }
 }
@@ -215,14 +217,16 @@ impl<'a> References<'a> {
     /// Collects the names in a resource's `DependsOn` and properties.
     fn of(scope: Scope<'a>, resource: &'a Resource) -> Self {
         let mut references = Self::default();
-        // A generated role shares its owner's definition, but the `DependsOn` there counts only for the owner.
+        // A generated role shares the definition of its *owner*, the function or state machine, but the `DependsOn`
+        // there counts only for the owner.
         if resource.sam_owner.is_none() {
             let explicit = resource.node.one_or_many_of("DependsOn");
             references.names.extend(explicit.iter().filter_map(|name| name.text().ok()));
         }
 
         // A function or state machine depends on the role that SAM generates for it, `<ID>Role`. If the shared
-        // definition has a `Role` property, that role may not be generated at all.
+        // definition has a `Role` property, that role exists only if an `Fn::If` there yields no value, so assume no
+        // dependency.
         if let Some(role) = scope.stack.resources.get(&format!("{}Role", resource.id))
             && role.sam_owner.is_some()
             && role.node.find(&["Properties", "Role"]).is_none()
@@ -257,7 +261,8 @@ impl<'a> References<'a> {
                     }
                 }
             }
-            // Only the branch that the condition selects counts, and neither does if the condition is unknown.
+            // Only the branch that the condition selects counts, and neither does if the condition is unknown. Return
+            // early, because the search below would visit both.
             Some(("Fn::If", [condition, then, otherwise])) => {
                 if let Ok(is_true) = scope.condition(condition) {
                     self.add(scope, if is_true { then } else { otherwise });

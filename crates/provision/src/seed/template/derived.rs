@@ -46,7 +46,7 @@ fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// Returns the name at the end of an ARN, or else the whole text.
-fn last_part(text: &str) -> String {
+fn name_without_arn(text: &str) -> String {
     text.rsplit(':').next().unwrap_or(text).to_owned()
 }
 
@@ -71,9 +71,11 @@ pub(super) fn derive(
         if let Some(name) = property(name_property)?.filter(|name| !name.is_empty()) {
             return Ok(name);
         }
+        // AWS requires the name of a FIFO queue or topic to end in `.fifo`.
         let is_fifo = property("FifoQueue")?.or(property("FifoTopic")?).as_deref() == Some("true");
         Ok(target.generated_name(&resource.id) + if is_fifo { ".fifo" } else { "" })
     };
+    // The hash has 32 hexadecimal digits, and the table asks for no more.
     let hex = |digits: &str| {
         let digits: usize = digits.parse().expect("the table gives a number of digits");
         format!("{hash:032x}")[..digits].to_owned()
@@ -90,8 +92,8 @@ pub(super) fn derive(
             "name" => name()?,
             "lowercase" => name()?.to_lowercase(),
             "relative" => name()?.trim_start_matches('/').to_owned(),
-            "function" => last_part(&name()?),
-            "layer" => last_part(&property(name_property)?.unwrap_or_else(|| resource.id.clone())),
+            "function" => name_without_arn(&name()?),
+            "layer" => name_without_arn(&property(name_property)?.unwrap_or_else(|| resource.id.clone())),
             "partition" => region.partition().to_owned(),
             "region" => region.to_string(),
             "account" => account.to_string(),
@@ -109,6 +111,7 @@ pub(super) fn derive(
             _ if let Some(digits) = variable.strip_prefix("hex") => hex(digits),
             _ if let Some(digits) = variable.strip_prefix("HEX") => hex(digits).to_uppercase(),
             _ if let Some(separator) = variable.strip_prefix("bus") => {
+                // The property is either the bus's name or its ARN.
                 let bus = property("EventBusName")?.unwrap_or_default();
                 match bus.rsplit(":event-bus/").next() {
                     None | Some("" | "default") => String::new(),

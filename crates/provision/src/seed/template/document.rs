@@ -48,7 +48,7 @@ const REPAIRS_MAX: usize = 250;
 #[derive(Default)]
 pub(super) struct Reader {
     /// The memory that the files have taken so far.
-    bytes: usize,
+    memory_bytes: usize,
     /// The flaws that were tolerated: irregular forms, repeated names, and characters that YAML misreads.
     pub(super) warnings: Vec<(Position, String)>,
 }
@@ -79,6 +79,7 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
             Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }
+            // A marker counts as a value too. Only `keys` must be a name.
             Event::Scalar(name, ..) if depth == 1 => looks_like_template |= MARKERS.contains(&&*name),
             _ => {}
         }
@@ -142,8 +143,8 @@ fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Positio
 impl Reader {
     /// Counts `bytes` toward [`MEMORY_BYTES_MAX`].
     fn charge(&mut self, at: &Position, bytes: usize) -> Result<()> {
-        self.bytes += bytes;
-        if self.bytes > MEMORY_BYTES_MAX {
+        self.memory_bytes += bytes;
+        if self.memory_bytes > MEMORY_BYTES_MAX {
             return Err(at.problem("the templates and their nested stacks are too large together; load only the stacks that have keys or roles"));
         }
         Ok(())
@@ -169,7 +170,7 @@ impl Reader {
         let warnings_max = self.warnings.len() + REPAIRS_MAX;
         loop {
             let error = match events(&text, &start) {
-                Ok(events) => return self.build(&events, &start),
+                Ok(events) => return self.build_document(&events, &start),
                 Err(error) => error,
             };
             let line = error.marker().line();
@@ -189,7 +190,7 @@ impl Reader {
     }
 
     /// Builds the tree of a file, which must have exactly one YAML document.
-    fn build(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<Node> {
+    fn build_document(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<Node> {
         if events.len() > EVENTS_MAX {
             return Err(start.problem("the file has more than a million values"));
         }
@@ -199,7 +200,7 @@ impl Reader {
 
         // Find where each anchored value starts, and build the first document.
         let anchors = events.iter().enumerate().filter_map(|(index, (event, _))| Some((event.anchor_id()?, index)));
-        let mut builder = Builder { reader: self, events, anchors: anchors.collect(), bytes: 0 };
+        let mut builder = Builder { reader: self, events, anchors: anchors.collect(), expanded_bytes: 0 };
         let mut next = 0;
         let document = builder.build(&mut next, 0)?;
 
@@ -218,7 +219,7 @@ struct Builder<'a> {
     /// The index of the first event of each anchored value, by the anchor's ID.
     anchors: BTreeMap<usize, usize>,
     /// The size of the values so far, which counts toward [`EXPANDED_BYTES_MAX`].
-    bytes: usize,
+    expanded_bytes: usize,
 }
 
 impl Builder<'_> {
@@ -229,8 +230,8 @@ impl Builder<'_> {
         let mappings = usize::from(matches!(event, Event::MappingStart(..))) + usize::from(event.tag().is_some());
         self.reader.charge(at, bytes + mappings * MAPPING_BYTES)?;
 
-        self.bytes += bytes;
-        if self.bytes > EXPANDED_BYTES_MAX {
+        self.expanded_bytes += bytes;
+        if self.expanded_bytes > EXPANDED_BYTES_MAX {
             return Err(at.problem(
                 "the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors",
             ));
@@ -238,7 +239,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Builds the value that starts at the event `next`, and advances `next` past it.
+    /// Builds the value that starts at the event `next`, and advances `next` past it. `next` stays in bounds, because
+    /// the parser has accepted the whole text, and so every list and mapping has its end event.
     fn build(&mut self, next: &mut usize, depth: usize) -> Result<Node> {
         let (event, at) = &self.events[*next];
         *next += 1;

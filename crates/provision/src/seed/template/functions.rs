@@ -40,7 +40,7 @@ pub(super) struct Evaluator<'a> {
     pub(super) is_searching_parameter_store: Cell<bool>,
     /// The number of calls of [`Scope::evaluate`] that are in progress.
     depth: Cell<usize>,
-    /// The size of the results so far.
+    /// The size of the results so far. It never shrinks, so after [`RESULT_BYTES_MAX`] every evaluation fails.
     bytes: Cell<usize>,
 }
 
@@ -91,7 +91,8 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Evaluates every function in a value, and removes the items and fields that are `AWS::NoValue`.
+    /// Evaluates every function in a value, and removes the items and fields that are `AWS::NoValue` or empty (null).
+    /// The result, or any value inside it, may be unknown.
     pub(super) fn evaluate(self, node: &Node) -> Result<Node> {
         let depth = self.evaluator.depth.get();
         if depth > DEPTH_MAX {
@@ -127,7 +128,8 @@ impl Scope<'_> {
         self.evaluate(node)?.text().map(str::to_owned)
     }
 
-    /// Evaluates the operands of a function. If any is unknown, the error has the missing values of all.
+    /// Evaluates the operands of a function. If any is unknown, the error has the missing values of all. Calling
+    /// [`Self::text`] on each would report only those of the first.
     fn operands<const N: usize>(self, operands: [&Node; N]) -> Result<[Node; N]> {
         let values = operands.iter().map(|node| self.evaluate(node)).collect::<Result<Vec<_>>>()?;
         fail_if_any(values.iter().filter_map(|value| value.require_known().err()))?;
@@ -218,6 +220,7 @@ impl Scope<'_> {
                 let separator = separator.text()?;
                 let text = whole.text()?;
                 self.charge(at, text.matches(separator).count() * VALUE_BYTES)?;
+                // `with_text` passes `derived_from`, the mark of a value of a skipped resource, on to each part.
                 Ok(at.node(Value::List(text.split(separator).map(|part| whole.with_text(part)).collect())))
             }
             ("Fn::Select", [index, items]) => {
@@ -241,6 +244,7 @@ impl Scope<'_> {
                 self.evaluate(value)
             }
             ("Fn::Base64", [text]) => Ok(at.text(STANDARD.encode(self.text(text)?))),
+            // These two take the argument as a whole, even if it is a list.
             ("Fn::Length", _) => Ok(at.text(self.evaluate(argument)?.list()?.len().to_string())),
             ("Fn::ToJsonString", _) => Ok(at.text(to_json(&self.evaluate(argument)?)?.to_string())),
 
@@ -282,6 +286,7 @@ impl Scope<'_> {
 }
 
 /// Returns the name and argument of the function that a mapping such as `{Ref: Key}` calls, if it calls one.
+/// Next to other fields, `Ref` and `Condition` are ordinary names, but one that starts with `Fn::` is an error.
 fn function_call(fields: &Map) -> Result<Option<(&String, &Node)>> {
     let is_only_field = fields.len() == 1;
     let call = fields.iter().find(|(name, argument)| match name.as_str() {

@@ -56,7 +56,7 @@ struct LocatedPolicy {
     lines: Vec<Position>,
 }
 
-/// The policies of a role, user or group.
+/// The policies of a role, user or group. They exclude those of a user's groups until `permissions_with_groups`.
 #[derive(Default, Clone)]
 struct Permissions {
     /// The inline policies, by name.
@@ -126,7 +126,7 @@ fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderNa
 }
 
 impl Translation<'_> {
-    /// Converts a policy in a template to a validated JSON document.
+    /// Converts a policy in a template to a validated JSON document. `node` may also be the policy as JSON text.
     fn read_policy(&mut self, node: &Node, kind: PolicyKind) -> Result<LocatedPolicy> {
         let document = to_document(node, kind, self.report)?;
         Ok(LocatedPolicy { policy: StoredPolicy::new(document.text), lines: document.statements })
@@ -299,13 +299,15 @@ impl Translation<'_> {
     /// ARN, and any other becomes an inline policy.
     fn attach(&mut self, item: &Evaluated<'_>) -> Result<()> {
         let properties = &item.properties;
+        // A managed policy was added earlier, and is read again only to find out whether it may deny.
         let document = self.read_policy(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
         let may_deny = super::policy::may_deny(document.policy.text());
 
-        let mut has_holder = false;
-        for (kind, one, several) in HOLDERS {
-            for name in properties.items_of(several)?.iter().chain(properties.get(one)?) {
-                has_holder = true;
+        let mut names_any_holder = false;
+        for (kind, name_property, list_property) in HOLDERS {
+            for name in properties.items_of(list_property)?.iter().chain(properties.get(name_property)?) {
+                // A holder that is skipped below counts too.
+                names_any_holder = true;
                 let Some(permissions) = self.find_and_report_holder(item, kind, name, may_deny)? else {
                     continue;
                 };
@@ -320,7 +322,7 @@ impl Translation<'_> {
         }
 
         // Only a managed policy can exist without a holder.
-        if !has_holder && item.resource.kind != MANAGED_POLICY {
+        if !names_any_holder && item.resource.kind != MANAGED_POLICY {
             return Err(properties.at.problem("the policy names no role, user or group"));
         }
         Ok(())
@@ -344,6 +346,7 @@ impl Translation<'_> {
 
     /// Builds a user or role with all of its policies.
     fn build_principal(&mut self, item: &Evaluated<'_>) -> Result<Identity> {
+        // `HolderName` needs the type as a `&'static str`.
         let kind = if item.resource.kind == USER { USER } else { ROLE };
         let IamName { name, path, unique_id: id, arn } = item.scope.iam_name(item.resource)?;
         let Permissions { inline, iam, .. } = self.permissions_with_groups(item, &holder_name(item, kind, &name))?;
@@ -398,8 +401,8 @@ impl Translation<'_> {
 }
 
 impl Permissions {
-    /// Adds an inline policy. Rejects a different one of the same name, because in AWS the order of deployment would
-    /// decide between the two.
+    /// Adds an inline policy. An identical one may be repeated. Rejects a different one of the same name, because in
+    /// AWS the order of deployment would decide between the two.
     fn add_inline(&mut self, name: &Node, document: LocatedPolicy) -> Result<()> {
         match self.inline.insert(name.text()?.to_owned(), document.clone()) {
             Some(other) if other.policy != document.policy => Err(name.at.problem(format!(

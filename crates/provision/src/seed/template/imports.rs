@@ -12,7 +12,8 @@ use super::functions::Scope;
 use super::node::{Needs, Node, Position, Result, Value};
 
 impl<'a> Scope<'a> {
-    /// Returns the value of `{{resolve:NAME}}`, if the user or a loaded stack supplies it.
+    /// Returns the value of `{{resolve:NAME}}`, if the user or a loaded stack supplies it, and otherwise `None`. Only
+    /// the `output:` form fails instead, if its stack or output does not exist.
     ///
     /// Deviation: `output:STACK.OUTPUT` is Keyrum's own form. In a parameter, it replaces the script that would pass
     /// one stack's output to the next.
@@ -40,11 +41,13 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the value of the `AWS::SSM::Parameter` resource named `path`, if there is exactly one in this stack's
-    /// *place*, which is its account and Region. The value is marked as derived for the reference `name`.
+    /// *place*, which is its account and Region. The value is marked as *derived* for the reference `name`: Keyrum
+    /// has computed it for a resource that it does not create, and reports it to the user if a policy has it.
     pub(super) fn stored_parameter(self, path: &str, name: &str) -> Option<Node> {
         // The search evaluates each parameter's `Name`, which must not start another search.
         let was_searching = self.evaluator.is_searching_parameter_store.replace(true);
         if was_searching {
+            // The flag stays set for the outer search, which clears it.
             return None;
         }
         let candidates = Vec::from_iter(self.evaluator.resources().filter(|(scope, resource)| {

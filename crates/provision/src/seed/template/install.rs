@@ -12,7 +12,9 @@
 //! 3. [`converge`](Installation::converge) creates the missing identities. Only then do the new keys get their
 //!    policies, because a key policy refers to a role by its unique ID. A key without a stored policy is *unfinished*,
 //!    and the next start completes it if this one is interrupted.
-//! 4. [`finish`](Installation::finish) handles the *leftovers*: the resources that the templates no longer have.
+//! 4. If that [has updated](Installation::has_updated) anything, the caller repeats steps 2 and 3 once. A key that is
+//!    enabled again may lack replicas, and a policy may name a role that was created again after it.
+//! 5. [`finish`](Installation::finish) handles the *leftovers*: the resources that the templates no longer have.
 //!
 //! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
 //! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
@@ -66,7 +68,8 @@ pub(in crate::seed) struct StackContents {
     pub(super) summary: String,
     /// The loaded stacks, with their resources and outputs.
     pub(in crate::seed) catalog: Catalog,
-    /// The catalog's stacks, with the ARNs and IDs that the last installation has found.
+    /// The catalog's stacks, with the ARNs and IDs that the last installation has found, for the ready file. Empty
+    /// until [`Installation::finish`] sets it, through a shared reference.
     pub(in crate::seed) installed: Mutex<Vec<LoadedStack>>,
 }
 
@@ -75,17 +78,20 @@ pub(in crate::seed) struct Installation<'a> {
     contents: &'a StackContents,
     /// The keys of all seed files.
     seeds: Vec<&'a KeySeed>,
+    /// The Regions' nodes, and copies of their states that show a change only after the next `refresh`.
     regions: Regions<'a>,
     /// Whether to change and remove existing resources.
     update: bool,
     /// The resources of today's templates.
     wanted: Stacks,
     /// The new record: `wanted`, plus the leftovers, tags and policies that remain from the old record.
+    /// `begin` stores it. In an update, `finish` drops those remains once they are removed, and stores it again.
     recorded: Stacks,
     /// The ARNs in `wanted` that did not exist at `begin`. Empty if the cluster had no stacks, because everything is
     /// new then and need not be reported.
     absent_at_begin: Vec<String>,
     identities_created: usize,
+    /// The differences so far. Each resource has a set of them, so a second `converge` repeats none.
     notice: Notice,
     /// The data directory's list of the file from which each stack was last loaded.
     files: &'a StackFiles,
@@ -209,7 +215,7 @@ impl<'a> Installation<'a> {
     /// is reported at the file position `start`.
     pub(in crate::seed) async fn converge(&mut self, start: &Position) -> Result<()> {
         self.install_identities().await?;
-        // Read the Regions again, because the key policies need the new identities.
+        // Read the Regions again, to see the keys that the caller has created, and the new identities.
         self.regions.refresh().await.map_err(|cause| start.problem(cause))?;
         self.install_keys().await
     }
@@ -293,7 +299,7 @@ impl<'a> Installation<'a> {
         format!("{cause} (other resources differ from the templates, which --update-stacks resolves)")
     }
 
-    /// Returns whether existing resources were changed.
+    /// Returns whether [`converge`](Self::converge) has changed existing resources.
     pub(in crate::seed) fn has_updated(&self) -> bool {
         self.update && !self.notice.changes.is_empty()
     }
@@ -313,7 +319,8 @@ impl<'a> Installation<'a> {
         self.regions.transact(identity, run).await
     }
 
-    /// Creates a missing identity. Only an update creates one that was deleted, or whose managed policy is missing.
+    /// Creates a missing identity. Only an update creates one that was deleted, or whose managed policy is missing. By
+    /// then, the update has created the templates' managed policies, which come first.
     fn create_identity(&self, transaction: &mut IamTransaction<'_>, wanted: Identity) -> InstalledIdentity {
         let state = transaction.state;
         let mut differences = Differences::default();
@@ -358,7 +365,8 @@ impl<'a> Installation<'a> {
         InstalledIdentity { is_created: false, differences }
     }
 
-    /// Finishes, compares or updates a key and its aliases. Returns the ARN and the differences of each one compared.
+    /// Finishes, compares or updates a key and its aliases in one Region. Returns the ARN and the differences of each
+    /// one compared. The caller has already created the key, unless that was impossible.
     async fn install_key(
         &self,
         settings: &FinalSettings,
@@ -399,7 +407,8 @@ impl<'a> Installation<'a> {
             compared.push((arn, key_update.differences));
         }
 
-        // Compare the key's aliases, and in an update also correct them.
+        // Compare the key's aliases, and in an update also correct them. The caller has created the missing ones, so an
+        // unfinished key needs no exception here.
         for alias in seed.aliases_in(region) {
             let alias_update = KeyUpdate::of_alias(state, alias, *key);
             if self.update {
@@ -426,8 +435,8 @@ impl<'a> Installation<'a> {
             let label = label(resource);
             let is_new = exists && self.absent_at_begin.contains(&resource.arn);
             // An identity that an update has created again is already listed, with its deletion as a change.
-            let is_in_notice = self.notice.changes.contains_key(&label);
-            if is_new && !is_in_notice {
+            let is_listed_as_changed = self.notice.changes.contains_key(&label);
+            if is_new && !is_listed_as_changed {
                 self.notice.created.push(label);
             } else if !exists && is_key {
                 // Only a replica can still be missing.

@@ -128,7 +128,8 @@ impl Keys {
             return Err(expected());
         }
 
-        // Assume a primary key if no stack defines it. A single template has one Region, so it cannot define both.
+        // If no stack defines the primary key, add a seed that `is_assumed`: a stand-in from which to replicate. A
+        // single template always needs one, because it has one Region, and so cannot define both keys.
         let index = match self.seeds.iter().position(|(_, seed)| seed.key == key) {
             Some(index) => index,
             None => {

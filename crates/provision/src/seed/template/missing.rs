@@ -39,7 +39,8 @@ pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Prob
     let mut needs = Needs::default();
     needs.add(&first);
     for (scope, resource) in evaluator.resources() {
-        if super::properties_of(&resource.kind).is_none() {
+        let is_skipped = super::properties_of(&resource.kind).is_none();
+        if is_skipped {
             continue;
         }
         match scope.is_deployed(&resource.node) {
@@ -92,7 +93,7 @@ fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, defined_policies: &BTr
     needs
 }
 
-/// Describes the missing values, if there are several.
+/// Describes the missing values, if there are several. A single one is already described by its own error.
 fn describe(needs: &Needs) -> Option<String> {
     let mut needs: Vec<_> = needs.iter().collect();
     let count = needs.len();
@@ -129,6 +130,7 @@ pub(super) fn unused_override<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a st
 
 /// Evaluates each reference within a value, which marks the supplied values as used.
 fn look_up_all(scope: Scope<'_>, node: &Node) {
+    // A plain text may refer to a supplied value too, as a dynamic reference or as a managed policy's ARN.
     let is_reference = match &node.value {
         Value::Text(text) => text.contains("{{resolve:") || text.contains(":policy/"),
         Value::Map(fields) => fields.keys().any(|name| name == "Ref" || name.starts_with("Fn::")),

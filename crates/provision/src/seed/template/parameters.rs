@@ -20,6 +20,7 @@ impl Scope<'_> {
     pub(super) fn parameter(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
         let kind = definition.require("Type")?.text()?;
         let is_stored = kind.starts_with("AWS::SSM::Parameter::Value");
+        // This covers `CommaDelimitedList` and `List<...>`, also inside a Parameter Store type.
         let is_list = kind.contains("List");
 
         let value = if is_stored {
@@ -65,6 +66,7 @@ impl Scope<'_> {
         let passed = self.passed_by_parent(name)?;
         let path = passed.as_ref().or(definition.get("Default")?).and_then(|path| path.text().ok());
 
+        // Without a supplied value, look the path up. If that fails too, keep the error that asks for a value.
         self.supplied_or_missing(name, "is stored in Parameter Store", at)
             .or_else(|missing| path.and_then(|path| self.stored_parameter(path, name)).ok_or(missing))
     }

@@ -8,7 +8,10 @@
 //! Keyrum decides requests to KMS, STS and IAM. A missing value cannot change such a decision in a statement whose
 //! actions all belong to other services, or as a `Resource` or `NotResource` that is known to be another service's ARN.
 //!
-//! In those two places, a placeholder also replaces a *derived* value: one that Keyrum computed for a resource that it
+//! There is one exception: [`PASS_ROLE`] counts as another service's action here, so a placeholder can change whether
+//! IAM's AddRoleToInstanceProfile is allowed. It never changes a decision of KMS or STS.
+//!
+//! In the same places, a placeholder also replaces a *derived* value: one that Keyrum computed for a resource that it
 //! does not create, such as a queue's ARN. The stored policy then stays the same when a later version of Keyrum can
 //! derive values for more resource types.
 
@@ -21,11 +24,17 @@ use super::document;
 use super::node::{Needs, Node, Position, Result, Value, is_listed};
 use super::report::Report;
 
+/// The only IAM action whose statements accept placeholders, so that the user need not supply their values.
+///
+/// On AWS, a service such as Lambda checks it when it is given a role. Keyrum checks it only in
+/// AddRoleToInstanceProfile. There, a placeholder matches no role, although the real value might have.
+const PASS_ROLE: &str = "iam:PassRole";
+
 /// A valid policy.
 pub(super) struct Document {
     /// The policy as JSON.
     pub(super) text: String,
-    /// The first line of each statement.
+    /// The first line of each statement, in the order of the statements in `text`.
     pub(super) statements: Vec<Position>,
 }
 
@@ -97,14 +106,17 @@ pub(super) fn json_items(value: &Json) -> &[Json] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-/// Returns whether a valid policy has a Deny that is not limited to the actions of other services.
+/// Returns whether a valid policy has a Deny that is not limited to the actions of other services. The caller
+/// refuses to skip such a policy, because Keyrum would then allow more than AWS does.
+///
+/// Unlike [`accepts_any_placeholder`], this makes no exception for [`PASS_ROLE`]: a Deny of that action counts.
 pub(super) fn may_deny(text: &str) -> bool {
-    let is_other_action = |action: &Json| action.as_str().is_some_and(is_other_services_action);
+    let is_of_other_service = |action: &Json| action.as_str().is_some_and(is_other_services_action);
     let policy: Json = serde_json::from_str(text).unwrap_or_default();
     json_items(&policy["Statement"]).iter().any(|statement| {
         let is_deny = statement["Effect"] != "Allow";
         // With `NotAction`, the absent `Action` reads as one null item, which is not another service's action.
-        is_deny && !json_items(&statement["Action"]).iter().all(is_other_action)
+        is_deny && !json_items(&statement["Action"]).iter().all(is_of_other_service)
     })
 }
 
@@ -120,10 +132,10 @@ fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
     }
 }
 
-/// Replaces the missing and derived values of a statement that cannot change a decision. Adds their names to
+/// Replaces a statement's missing and derived values in the places that the module comment lists. Adds their names to
 /// `placeholders`.
 fn insert_placeholders(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
-    let never_applies = never_applies(statement);
+    let accepts_any = accepts_any_placeholder(statement);
     let mut placeholder_for = |node: &Node| {
         let name = node.first_missing_or_derived().unwrap_or_default();
         placeholders.insert(name.to_owned());
@@ -139,32 +151,34 @@ fn insert_placeholders(statement: &mut Node, placeholders: &mut BTreeSet<String>
             continue;
         }
         match name.as_str() {
-            // The statement decides nothing, so one test may stand for its whole condition.
-            "Condition" if never_applies => {
+            // The condition's outcome is treated as irrelevant, so one valid test stands for all of it.
+            "Condition" if accepts_any => {
                 let test = field.at.map([("keyrum:Placeholder", placeholder_for(field))]);
                 *field = field.at.map([("StringEquals", test)]);
             }
             "Resource" | "NotResource" => {
                 for entry in one_or_many_mut(field) {
-                    if entry.first_missing_or_derived().is_some() && (never_applies || is_other_services_arn(entry)) {
+                    if entry.first_missing_or_derived().is_some() && (accepts_any || is_other_services_arn(entry)) {
                         *entry = placeholder_for(entry);
                     }
                 }
             }
+            // Any other field keeps a derived value. A missing one stays unknown, so the user must supply it.
             _ => {}
         }
     }
 }
 
-/// Returns whether a statement has only actions of other services, which Keyrum never decides. `iam:PassRole` counts as
-/// one of them, although Keyrum's AddRoleToInstanceProfile checks it.
-fn never_applies(statement: &Node) -> bool {
-    let is_other_action = |action: &Node| {
+/// Returns whether placeholders may replace a statement's condition and any of its resources. They may if each action
+/// belongs to another service or is [`PASS_ROLE`]. A `NotAction` or an unknown action could cover KMS, so it does not
+/// qualify.
+fn accepts_any_placeholder(statement: &Node) -> bool {
+    let is_exempt = |action: &Node| {
         let action = action.text().unwrap_or_default();
-        action == "iam:PassRole" || is_other_services_action(action)
+        action == PASS_ROLE || is_other_services_action(action)
     };
     let actions = statement.find(&["Action"]).map(Node::one_or_many);
-    actions.is_some_and(|actions| actions.iter().all(is_other_action))
+    actions.is_some_and(|actions| actions.iter().all(is_exempt))
 }
 
 /// Returns whether an action, such as `s3:GetObject`, belongs to another service.
@@ -178,6 +192,7 @@ fn is_other_services_arn(node: &Node) -> bool {
         Value::Unknown(problem) => problem.missing.as_ref().map_or("", |missing| &missing.prefix),
         _ => node.text().unwrap_or_default(),
     };
+    // The pattern requires a colon after the service, because without it the service's name may be incomplete.
     matches!(prefix.split(':').collect::<Vec<_>>()[..], ["arn", _, service, _, ..] if is_other_service(service))
 }
 

@@ -51,6 +51,7 @@ fn policies_of<'a>(item: &'a Evaluated<'_>) -> Vec<PolicyProperty<'a>> {
 }
 
 /// Checks the policies of all resources. `identities` has the users and roles that the templates define.
+/// `report` must come from the translation, because the lockout check reads each stack's resources from it.
 pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mut Report) {
     let accounts = resources.iter().map(|item| item.scope.stack.target.account).collect();
     for item in resources {
@@ -70,6 +71,7 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
 
             let policy: Json = serde_json::from_str(&document.text).unwrap_or_default();
             let statements = json_items(&policy["Statement"]);
+            // `document.statements` has the line of each of these statements, in the same order.
             for (statement, at) in statements.iter().zip(&document.statements) {
                 note_unknown_principals(statement, at, &accounts, identities, report);
             }
@@ -106,6 +108,7 @@ fn note_unknown_principals(
         let is_in_stack_account = account_of(arn).is_some_and(|account| accounts.contains(&account));
         // Services create their own roles, and every account has a root user.
         let needs_no_definition = arn.contains(":role/aws-service-role/") || arn.ends_with(":root");
+        // With `AllAccounts`, a name that no template defines does not fall back to the root user.
         if is_in_stack_account && !needs_no_definition && !identities.principal_exists(arn, Enforcement::AllAccounts) {
             report.catalog.unknown_principals.entry(arn.to_owned()).or_insert_with(|| at.clone());
         }
@@ -153,7 +156,7 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
     };
 
     // The deployer may be the root user, or a principal of the account that the policy names. It cannot be a user or
-    // role of the same stack.
+    // role of the same stack, which does not exist until the stack is deployed.
     let root = format!("arn:{}:iam::{account}:root", key.scope.stack.target.region.partition());
     let named = policy.named_principals().filter_map(|principal| match principal {
         NamedPrincipal::Arn(arn) if account_of(arn) == Some(account) => Some(arn),

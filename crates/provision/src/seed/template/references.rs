@@ -148,8 +148,10 @@ impl<'a> Scope<'a> {
         }
 
         let kind = resource.kind.as_str();
-        let is_loaded = [KEY, REPLICA_KEY, ROLE, USER, GROUP, MANAGED_POLICY].contains(&kind);
-        if is_loaded && !self.is_deployed(&resource.node)? {
+        // For these types, the match below lists every known attribute. Any other type, even a loaded one such as an
+        // alias, falls back to `skipped_attribute`.
+        let has_fixed_attributes = [KEY, REPLICA_KEY, ROLE, USER, GROUP, MANAGED_POLICY].contains(&kind);
+        if has_fixed_attributes && !self.is_deployed(&resource.node)? {
             return Err(at.problem(format!("{} is not created, because its condition is false", resource.id)));
         }
 
@@ -162,12 +164,13 @@ impl<'a> Scope<'a> {
             (ROLE | USER | GROUP, REF) => self.iam_name(resource)?.name,
             (ROLE | USER | GROUP, "Arn") | (MANAGED_POLICY, REF | "PolicyArn") => self.iam_name(resource)?.arn,
             (ROLE, "RoleId") | (MANAGED_POLICY, "PolicyId") => self.iam_name(resource)?.unique_id,
+            // Keyrum skips a provider, but its URL determines its ARN, which is thus neither supplied nor derived.
             ("AWS::IAM::OIDCProvider", REF | "Arn") if let Some(url) = self.property(resource, "Url")? => {
                 let target = &self.stack.target;
                 let url = url.text()?.trim_start_matches("https://");
                 format!("arn:{}:iam::{}:oidc-provider/{url}", target.region.partition(), target.account)
             }
-            _ if is_loaded => {
+            _ if has_fixed_attributes => {
                 return Err(at.problem(format!("Keyrum does not know the attribute {attribute} of {kind}")));
             }
             _ => return self.skipped_attribute(resource, attribute, name, at),
@@ -203,7 +206,7 @@ impl<'a> Scope<'a> {
 
         // Derive the value from the resource's properties, or report it as missing.
         let attribute_problem = self.missing_attribute(resource, attribute, name, at);
-        match derive(&self.stack.target, resource, attribute, |name| self.text_property(resource, name)) {
+        match derive(&self.stack.target, resource, attribute, |property| self.text_property(resource, property)) {
             Ok(Some(text)) => Ok(Node { derived_from: Some(name.into()), ..at.text(text) }),
             // A property is itself missing, as with `QueueName: !Ref Name`. Ask the user for `Name`, as a deployment
             // would, but let the error describe the unknown value as this attribute, `Queue.Arn`.

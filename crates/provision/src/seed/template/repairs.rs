@@ -14,6 +14,7 @@ pub(super) fn repair(text: &str, error: &ScanError, bytes_max: usize) -> Option<
             indent_quoted(text, before, bytes_max)?,
             "this line continues a quoted text, but is not indented as YAML requires; indent it further",
         ),
+        // If there is a space already, another one would not help.
         ErrorKind::CommentNotSeparated if after.starts_with('#') && !before.ends_with(' ') => {
             (format!("{before} {after}"), "YAML requires a space before this comment; add one")
         }
@@ -45,6 +46,7 @@ fn indent_quoted(text: &str, before: &str, bytes_max: usize) -> Option<String> {
     let end = start + closing_quote_offset(&text[start..])?;
 
     let quoted = &text[start..end];
+    // Indent each continuation line beyond the column of the opening quote.
     let spaces = unclosed.marker().col() + 1;
     if text.len() + quoted.lines().count() * spaces > bytes_max {
         return None;

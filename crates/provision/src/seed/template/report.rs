@@ -35,7 +35,8 @@ pub(super) struct Report {
     pub(super) unevaluated: BTreeSet<String>,
     /// The lines about the values in policies that were derived for skipped resources.
     derived: BTreeSet<String>,
-    /// The resources that have an ARN, by the stack's index and the logical ID.
+    /// The resources that have an ARN, by the stack's index and the logical ID. After the checks, `template` moves them
+    /// into the catalog's stacks, and [`defines`](Self::defines) no longer finds them.
     pub(super) resources: BTreeMap<usize, BTreeMap<String, LoadedResource>>,
     /// The catalog, still without its stacks.
     pub(super) catalog: Catalog,

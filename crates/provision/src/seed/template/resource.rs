@@ -44,6 +44,7 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
     let at = &node.at;
     let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
 
+    // A generated role's ID is its owner's with a suffix, so the warning about the owner is enough.
     if !is_word(id) && resource.sam_owner.is_none() {
         report.warn(at, format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits"));
     }
@@ -91,7 +92,7 @@ impl<'a> Evaluated<'a> {
         Some(self.properties.find(&["Description"])?.text().unwrap_or_default().to_owned())
     }
 
-    /// Returns the tags of the stack and of the resource.
+    /// Returns the tags of the stack and of the resource. Of two tags with one name, the resource's or the later wins.
     pub(super) fn tags(&self) -> Result<BTreeMap<String, String>> {
         let mut tags = self.scope.stack.target.tags.clone();
         for tag in self.properties.items_of("Tags")? {

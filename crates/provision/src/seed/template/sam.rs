@@ -42,7 +42,7 @@ const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["SERVICE.amazonaws.com"]}}]}"#;
 
 /// Returns the tags of a generated role: SAM's own `sam_tag`, those in the template's `Globals` section, and those of
-/// the role's owner.
+/// the role's owner. They are in this order because a later tag replaces an earlier one of the same name.
 fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Result<Vec<Node>> {
     // SAM writes tags as a mapping, and IAM as a list of `{Key, Value}`.
     let to_tag = |(name, value): (&String, &Node)| {
@@ -51,6 +51,7 @@ fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Res
 
     let at = &resource.node.at;
     let mut tags = vec![at.map([("Key", at.text(sam_tag)), ("Value", at.text("SAM"))])];
+    // `scope.property` would return only one of the two mappings, but tags are merged.
     for node in [scope.global(resource, "Tags"), resource.node.find(&["Properties", "Tags"])].into_iter().flatten() {
         let node = scope.evaluate(node)?;
         match node.value {
@@ -88,7 +89,7 @@ pub(super) fn role<'a>(
         }
     }
 
-    // Translate the owner's properties into those of a role.
+    // Translate the owner's properties into those of a role. `Value::Null` stands for an absent property.
     let tags = role_tags(scope, resource, sam_tag)?;
     let path = scope.property(resource, "RolePath")?;
     let (inline, attached) = policies(scope, resource)?;

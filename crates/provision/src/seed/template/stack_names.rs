@@ -78,6 +78,15 @@ pub(super) enum EarlierFile {
 }
 
 /// The record of a data directory: the file of each of its stacks.
+///
+/// A start uses it in this order:
+///
+/// 1. [`read`](Self::read) loads the entries of earlier starts.
+/// 2. [`assign`](Self::assign) names the stacks, and updates the entries in memory only.
+/// 3. Once the nodes run, `install` checks the [`guesses`](Self::guesses), and may reject the start.
+/// 4. Only then does it [`write`](Self::write) the record, because a stored name is never checked again.
+///
+/// A reset of the cluster repeats the last two steps, which then do nothing.
 #[derive(Default)]
 pub(in crate::seed) struct StackFiles {
     /// The data directory, unless it is temporary.
@@ -86,11 +95,11 @@ pub(in crate::seed) struct StackFiles {
     stacks: Vec<StackFile>,
     /// This start's guesses, from [`assign`](Self::assign).
     guesses: Vec<Guess>,
-    /// Whether this start has stored the record.
+    /// Whether this start has stored the record. It is atomic because `install` has only a shared reference.
     is_written: AtomicBool,
 }
 
-/// Returns the name of a file up to its first dot, as a stack name.
+/// Returns the name of a file up to its first dot, as a stack name. Leading dots are ignored.
 pub(super) fn default_name(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.split('.').find(|part| !part.is_empty()).unwrap_or("stack");
@@ -116,8 +125,8 @@ fn is_recordable(file: &Path) -> bool {
     file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
 }
 
-/// Returns a stack's *place*: its account and Region, as the record stores them.
-fn place(target: &Target) -> String {
+/// Returns a stack's *place*, its account and Region, as the text that the record stores.
+fn place_text(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
 
@@ -136,7 +145,7 @@ impl StackFile {
     fn is_claimed(&self, claims: &[Claim<'_>]) -> bool {
         claims
             .iter()
-            .filter(|claim| place(&claim.target) == self.place)
+            .filter(|claim| place_text(&claim.target) == self.place)
             .any(|claim| if claim.is_named { claim.target.name == self.stack } else { self.is_from(claim.file) })
     }
 }
@@ -225,7 +234,8 @@ impl StackFiles {
         }
     }
 
-    /// Returns the stack name for one of the `claims`.
+    /// Returns the stack name for one of the `claims`, by the three rules of the module comment. A name from the user
+    /// ends the search at once, so the later rules can take `claim.target.name` for the file's default name.
     fn choose_name(&self, claim: &Claim<'_>, claims: &[Claim<'_>]) -> String {
         self.given_name(claim)
             .or_else(|| self.moved_name(claim, claims))
@@ -235,7 +245,7 @@ impl StackFiles {
     /// Replaces the entry for a claim's stack. A file that cannot be recorded leaves the stack without an entry.
     fn record(&mut self, claim: &Claim<'_>) {
         let stack = claim.target.name.clone();
-        let place = place(&claim.target);
+        let place = place_text(&claim.target);
         self.stacks.retain(|earlier| earlier.stack != stack || earlier.place != place);
 
         let file = absolute(claim.file);
@@ -247,14 +257,14 @@ impl StackFiles {
 
     /// Returns the entry for the stack with this name in the account and Region of `target`.
     fn entry(&self, name: &str, target: &Target) -> Option<&StackFile> {
-        self.stacks.iter().find(|earlier| earlier.stack == name && earlier.place == place(target))
+        self.stacks.iter().find(|earlier| earlier.stack == name && earlier.place == place_text(target))
     }
 
     /// Returns a claim's *namesakes*: the entries in its account and Region whose stack names a file of its name could
     /// have received, such as `template` and `orders-template` for `template.yaml`.
     fn namesakes(&self, claim: &Claim<'_>) -> Vec<&StackFile> {
         let default = &claim.target.name;
-        let place = place(&claim.target);
+        let place = place_text(&claim.target);
         let suffix = format!("-{default}");
         Vec::from_iter(self.stacks.iter().filter(|earlier| {
             let has_directory_prefix = earlier.stack.ends_with(&suffix) && default_name(&earlier.file) == *default;

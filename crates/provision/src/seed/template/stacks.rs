@@ -156,7 +156,7 @@ pub(super) struct Loader<'a> {
     /// The number of files that the loader has read.
     files_read: usize,
     pub(super) reader: Reader,
-    /// The index of the seed file that is being read.
+    /// The index of the seed file that is being read. The caller increments it after each seed file.
     pub(super) seed_file: usize,
 }
 
@@ -190,6 +190,7 @@ impl<'a> Loader<'a> {
                 let file = artifact.require("properties")?.require("templateFile")?;
                 let template = self.read(&dir.join(file.text()?), &file.at)?;
                 let mut target = target_of(id, artifact, defaults)?;
+                // The result is not needed: the manifest names the stack, so its name is never guessed.
                 target.apply_pseudo_parameters(self.overrides, &template.at)?;
                 self.add_stack(template, target, None)?;
             }
@@ -224,7 +225,8 @@ impl<'a> Loader<'a> {
     }
 
     /// Rejects a stack whose name, account and Region also occur in another seed file. Key IDs are derived from these,
-    /// so the two stacks would share their keys.
+    /// so the two stacks would share their keys. Within one seed file, the remedy in this error does not apply, and
+    /// `keys` rejects a key that two such stacks both define.
     fn check_name(&self, target: &Target, at: &Position) -> Result<()> {
         let is_rival = |other: &&Stack| other.seed_file != self.seed_file && other.target.is_same_stack(target);
         let Some(other) = self.stacks.iter().find(is_rival) else {

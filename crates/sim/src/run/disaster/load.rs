@@ -31,10 +31,17 @@ const CLIENTS: usize = 6;
 /// Clients work on this many of the newest keys, so that each key sees several changes.
 const RECENT_KEYS: usize = 10;
 
+/// The time limit of one `change_random_key`. A client that waited for every response would soon only wait for the
+/// failed Region.
+const CHANGE_LIMIT: Duration = Duration::from_millis(400);
+
+/// The time after which an abandoned request has taken effect, or never will. A node gives up on a write within 5 s.
+const ABANDONED_REQUEST_WAIT: Duration = Duration::from_secs(6);
+
 /// The shared state of the clients.
 pub(super) struct Load {
     seed: u64,
-    /// The current nodes of each Region.
+    /// The current nodes of each Region. The run shares this inventory, and removes the nodes that it destroys.
     inventory: Inventory,
     host: Rc<ClientHost>,
     /// The indexes of the Regions whose material will survive, so that their ciphertexts must still decrypt.
@@ -67,10 +74,12 @@ impl Load {
         self.durable.borrow_mut().extend(remaining);
     }
 
+    /// Makes each client stop after its current change.
     pub(super) fn stop(&self) {
         self.should_stop.set(true);
     }
 
+    /// Returns whether all clients have stopped, and none of their requests can still take effect.
     pub(super) fn has_stopped(&self) -> bool {
         self.has_stopped.get()
     }
@@ -102,9 +111,9 @@ impl Load {
             let mut api = self.new_client();
             let mut rng = SeededRng::new(self.seed, &format!("load {number}"));
             while !self.should_stop.get() {
-                // A client that waited for every response would soon only wait for the failed Region.
-                let time_limit = Duration::from_millis(400);
-                if tokio::time::timeout(time_limit, self.change_random_key(&mut api, &mut rng)).await.is_err() {
+                // Failed requests are expected during a disaster, so only a timeout needs handling.
+                if tokio::time::timeout(CHANGE_LIMIT, self.change_random_key(&mut api, &mut rng)).await.is_err() {
+                    // Drop the client together with its abandoned request.
                     api = self.new_client();
                 }
                 tokio::time::sleep(Duration::from_millis(rng.between(2, 30))).await;
@@ -112,8 +121,7 @@ impl Load {
         };
 
         join_all((0..CLIENTS).map(client)).await;
-        // Requests that were abandoned have taken effect by now, or never will.
-        tokio::time::sleep(Duration::from_secs(6)).await;
+        tokio::time::sleep(ABANDONED_REQUEST_WAIT).await;
         self.has_stopped.set(true);
     }
 
@@ -145,7 +153,8 @@ impl Load {
             self.ciphertexts.borrow_mut().insert((key.clone(), material), generated["CiphertextBlob"].clone());
         }
 
-        // Look up the key's primary Region, and send it a random change.
+        // Look up the key's primary Region, and send it a random change. The change need not be valid: `target` may
+        // be the primary's own Region, for example.
         let described = self.call(api, region, Operation::DescribeKey, json!({ "KeyId": key })).await?;
         let primary_name = described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"].as_str()?;
         let primary = cluster::region_index(primary_name)?;
@@ -171,7 +180,7 @@ impl Load {
                 let described = api
                     .call_node(node, Operation::DescribeKey.name(), &json!({ "KeyId": key }), ReadMode::Linearizable)
                     .await;
-                // A key need not have a member in every Region.
+                // A key need not exist in every Region. After any other outcome, the decryption must succeed.
                 if matches!(described, Outcome::Refused { error, .. } if error == "NotFoundException") {
                     continue;
                 }

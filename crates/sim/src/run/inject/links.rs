@@ -6,7 +6,8 @@
 //! `Link` of `node-1` with that scope becomes two `FaultedLink`s, to `node-2` and to `node-3`.
 //!
 //! A fault's *number* is its index in the run's list of faults. A *hold* delays a link's *segments*, the data of single
-//! writes, until the fault ends. `Origin::Random` marks a fault that was drawn from the seed.
+//! writes, until the fault ends. `Origin::Random` marks a fault that was drawn from the seed. A fault's *effect count*,
+//! which is unrelated to its `Effect`s, says how often it really acted.
 
 use keyrum_lab::scenario::effect::{Effect, Link, LinkChange};
 use keyrum_lab::scenario::{Direction, Origin};
@@ -29,7 +30,7 @@ impl Run {
             let near = cluster::location_of(&link.node).host();
             let fault = link_fault(link, origin);
             for far in self.hosts_in_scope(link) {
-                // A hold also catches the segments that are already in flight, which count as its effects.
+                // A hold also catches the segments that are already in flight, which add to its effect count.
                 if fault == LinkFault::Hold {
                     self.effect_counts.add(fault_number, self.network.tcp.in_flight(&near, &far));
                 }
@@ -48,6 +49,7 @@ impl Run {
         let is_affected = |other: NodeName| match scope {
             FaultScope::Nodes => other != *node,
             FaultScope::OtherRegions => other.region != node.region,
+            // A *party* is one node, or a whole Region if it names no node.
             FaultScope::These(parties) => {
                 parties.iter().any(|party| party.region == other.region && party.node.is_none_or(|id| id == other.id))
             }
@@ -60,7 +62,7 @@ impl Run {
             .filter(|other| is_affected(cluster::node_name(*other)))
             .map(NodeLocation::host);
 
-        // `link.client` counts from 1.
+        // `link.client` counts from 1, and `None` selects all clients.
         let is_selected = |index: &usize| link.client.is_none_or(|only| only == index + 1);
         let clients = (0..CLIENT_HOSTS).filter(|index| *scope == FaultScope::Clients && is_selected(index));
         nodes.chain(clients.map(client_host)).collect()

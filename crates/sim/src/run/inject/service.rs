@@ -51,8 +51,8 @@ impl Run {
             .sum()
     }
 
-    /// Returns the table of each Region, or no tables unless the scenario has faults of this kind. Every simulated
-    /// machine has the same list.
+    /// Returns the table of each Region. Every simulated machine has the same list. It is empty unless the scenario has
+    /// a fault whose kind belongs to `Component::Api`, as every kind with an `Effect::Service` must.
     fn service_faults(&self) -> &[Arc<Faults>] {
         &self.machines[0].cluster.service_faults
     }

@@ -24,6 +24,7 @@ struct Slowdown {
 impl Run {
     /// Begins a fault that adds `ms` to the operations of a node's disk.
     pub(super) fn slow_down_disk(&self, node: NodeLocation, fault_number: usize, ms: u64) {
+        // Ignore the returned count, because those operations were delayed before this fault began.
         self.set_disk_latency(node, ms, &self.other_slowdowns(node, fault_number));
     }
 
@@ -35,8 +36,8 @@ impl Run {
         self.set_disk_latency(node, remaining_ms, &others)
     }
 
-    /// Changes the latency. Returns the number of operations that the previous latency delayed, and credits that number
-    /// to each fault in `others`.
+    /// Changes the latency to `ms`, unless one of the `others` makes the disk hang. Returns the number of operations
+    /// that the previous latency delayed, and credits that number to each fault in `others`.
     fn set_disk_latency(&self, node: NodeLocation, ms: u64, others: &[Slowdown]) -> u64 {
         let latency = self.machine(node).disk_latency;
         let hang = others.iter().find(|other| other.latency_ms == SimulatedDiskLatency::HUNG_MS);

@@ -5,9 +5,9 @@
 //! policy seems to have been removed, and `--update-stacks` would delete it. `install` calls [`protect`], which rejects
 //! that update.
 //!
-//! The record shows this through a role's `Provenance`: its *parts*, such as `inline policy audit`, and its
-//! *companions*, the stacks that were loaded with it. An update removes none of its policies while a companion is
-//! absent.
+//! The *record* lists the resources that templates have created, each with its top-level stack, its `root`. It shows
+//! this case through a role's `Provenance`: its *parts*, such as `inline policy audit`, and its *companions*, the
+//! stacks that were loaded with it. An update removes none of its policies while a companion is absent.
 
 use keyrum_state::{StackResource, Stacks};
 
@@ -54,6 +54,7 @@ pub(super) fn protect(
         }
 
         // A role or user has lost both a companion and a policy, which may therefore have come from that companion.
+        // Tags do not count, because only the identity's own definition sets them.
         let before = Provenance::of(old);
         let now = Provenance::of(new);
         if update

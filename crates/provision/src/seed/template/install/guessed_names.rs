@@ -4,15 +4,17 @@
 //! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path.
 //! If that stack exists, the file *takes it over*. `install` calls [`check`] for each guess before it changes anything.
 //!
-//! The rule: a takeover causes a warning. It is rejected only if the stack's earlier file is recorded, and the contents
-//! show that the new file belongs to another service, which would then share a key.
+//! The rule: a takeover causes a warning. It is rejected if the stack is recorded with a file at another path, and the
+//! contents show that the new file belongs to another service, which would then share a key.
 //!
 //! Suppose that `builds/41/template.yaml` created the stack `template`, with the resource `Key` and `alias/orders`. A
 //! `builds/42/template.yaml` with the same alias takes over the key. A `billing/template.yaml` that has `Key` with
 //! `alias/billing` instead is rejected.
 //!
-//! A warning suffices because a takeover removes nothing. `--update-stacks` would, so it needs the stack's name from
-//! the user before it removes a resource.
+//! A warning suffices because a takeover removes nothing. With `--update-stacks` it could, so a takeover is then also
+//! rejected if it would remove a resource. The user must name the stack to allow that.
+//!
+//! A *leftover* is a resource that still exists, although an earlier edit removed it from its template.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,7 +85,7 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
             Some(shared) if shared.has_generated_name => {}
             // A name that both chose shows that they are the same service.
             Some(_) => return None,
-            // The earlier file itself no longer had a leftover.
+            // A leftover is no evidence, because the earlier file lacked it too.
             None if resource.is_leftover => {}
             None => only_earlier = only_earlier.or(Some(resource.arn.as_str())),
         }
@@ -94,7 +96,8 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
     Some(Mismatch { old: only_earlier?, new: &only_new.resource.arn })
 }
 
-/// Returns a resource that the earlier file had, and that an update from `stacks` would delete or disable.
+/// Returns a resource that the earlier file had, and that an update from `stacks` would delete or disable. A leftover
+/// does not count, because an update from the earlier file would remove it too.
 fn find_removed<'a>(earlier: &[&'a StackResource], stacks: &[&LoadedStack]) -> Option<&'a StackResource> {
     let resources = stacks.iter().flat_map(|stack| stack.resources.values());
     let kept = BTreeSet::from_iter(resources.map(|resource| CanonicalName::of_arn(&resource.arn)));
@@ -159,6 +162,7 @@ pub(super) fn check(
     let advice = format!("if it belongs to another service, use {}", flag(guess, "OTHER-NAME"));
     let same_stack = flag(guess, name);
 
+    // Only a file at another path is compared. `Same` means that the paths do not tell the two files apart.
     if matches!(guess.earlier_file, EarlierFile::Other(_))
         && shares_keys
         && let Some(Mismatch { old, new }) = find_mismatch(&earlier, &stacks)
@@ -175,8 +179,8 @@ pub(super) fn check(
         ));
     }
 
-    // In data of version 1.4, a file's aliases count as its stack's even if its keys are another stack's. The warning
-    // about the keys is then the one that applies.
+    // A stack can have `earlier` resources and yet get new keys: in data of Keyrum 1.4, a file's aliases count as its
+    // stack's even if its keys are another stack's. The warning about the new keys is then the one that applies.
     let takeover_warning = format!("keyrum: warning: {situation}, and {path} now takes over its keys; {advice}\n");
     Ok(Some(new_keys_warning.unwrap_or(takeover_warning)))
 }

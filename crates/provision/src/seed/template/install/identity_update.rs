@@ -47,13 +47,14 @@ impl ChangedIds {
     }
 }
 
-/// Returns a template's identity as it would be created now.
+/// Returns a template's identity as it would be created now. Its unique ID and creation date matter only if it is
+/// missing, because [`update`] keeps those of an existing identity.
 pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now: UnixMillis) -> Identity {
     let deletion_revision = state.deletion_revision(&identity.name());
     let mut identity = identity.clone();
 
     // *Bind* the trust policy: replace the ARN of each user or role that exists now by its unique ID. Any other ARN
-    // stays, such as that of a role which is created later.
+    // stays, such as that of a role which is created later. The other policies name no principals, and need no binding.
     if let Identity::Role(role) = &mut identity {
         role.trust = StoredPolicy::new(state.bind_policy(&ids.apply(role.trust.text())));
     }
@@ -173,6 +174,7 @@ fn update_policy(differences: &mut Differences, policy: &mut ManagedPolicy, want
     let version = &wanted.versions[&wanted.default_version];
     if policy.versions.get(&policy.default_version).is_none_or(|current| current.document != version.document) {
         differences.differs("policy document");
+        // `versions` is ordered by version number, and `last_version` is the highest number ever assigned.
         policy.last_version += 1;
         policy.default_version = policy.last_version;
         policy.versions.insert(policy.last_version, version.clone());

@@ -22,9 +22,10 @@ use super::provenance::PartKind;
 /// What a template says about a key or replica key.
 pub(super) struct WantedKey<'a> {
     pub(super) seed: &'a KeySeed,
+    /// The key policy. A seed has neither this nor the enabled state of its template.
     pub(super) policy: String,
     pub(super) is_enabled: bool,
-    /// The part names of the tags that a template has set, now or earlier. An update removes no other tags.
+    /// The tags that a template has set, now or earlier, named as in `tag team`. An update removes no other tags.
     pub(super) template_parts: &'a BTreeSet<String>,
 }
 
@@ -40,7 +41,7 @@ impl KeyUpdate {
     pub(super) fn of_key(state: &State, existing: &Key, wanted: WantedKey<'_>) -> Self {
         let key = existing.reference();
         let mut update = Self::default();
-        update.compare_state(state, existing, &wanted);
+        update.compare_key_state_and_rotation(state, existing, &wanted);
 
         let settings = wanted.seed.settings_in(state.region());
         if *existing.description != *settings.description {
@@ -80,8 +81,9 @@ impl KeyUpdate {
         }
     }
 
-    /// Compares the key state and the rotation, which can be changed only while the key is enabled.
-    fn compare_state(&mut self, state: &State, existing: &Key, wanted: &WantedKey<'_>) {
+    /// Compares the key state and the rotation, which can be changed only while the key is enabled. This must come
+    /// first, because a key that is pending deletion rejects changes such as a new description.
+    fn compare_key_state_and_rotation(&mut self, state: &State, existing: &Key, wanted: &WantedKey<'_>) {
         let key = existing.reference();
         // Cancel a scheduled deletion first.
         let is_pending_deletion =
@@ -91,7 +93,8 @@ impl KeyUpdate {
             self.push(command::CancelKeyDeletion { key });
         }
 
-        // A key without material can be neither enabled nor disabled.
+        // A key without material can be neither enabled nor disabled. The state alone does not show this, because such
+        // a key may be pending deletion.
         if existing.state == KeyState::PendingImport || existing.current_material().is_none() {
             return;
         }

@@ -17,7 +17,8 @@ use super::regions::{Existing, Regions};
 use crate::seed::template::catalog::Catalog;
 
 /// Adds each leftover in `stacks` to the notice. An `update` also removes it from `stacks`, and from the cluster
-/// unless there is a [`reason_to_keep`] it.
+/// unless there is a [`reason_to_keep`] it. A leftover stays in `stacks` if its stack is not loaded, or if the removal
+/// fails, so that a later update can try again.
 pub(super) async fn handle(
     regions: &Regions<'_>,
     catalog: &Catalog,
@@ -25,7 +26,7 @@ pub(super) async fn handle(
     notice: &mut Notice,
     update: bool,
 ) {
-    // Decide against the record as it is now, so that an alias still finds its key after the key's entry is removed.
+    // Decide from a copy of the record, so that an alias still finds its key after the key's entry is removed.
     let recorded = stacks.clone();
     let mut leftovers: Vec<_> = recorded
         .iter()
@@ -53,6 +54,7 @@ pub(super) async fn handle(
         // Without an update, or for a leftover that is kept, the cluster stays as it is and nothing can fail.
         let removal = if update && keep_reason.is_none() { remove(regions, existing).await } else { Ok(()) };
         match removal {
+            // A kept leftover is a change too, because an update takes it out of the record.
             Ok(()) => {
                 differences.changes.push(format!("it is no longer in the template; {effect}"));
                 if update {

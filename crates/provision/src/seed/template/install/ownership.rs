@@ -13,7 +13,8 @@
 //! loaded.
 //!
 //! Here, an *identity* is only a role, user or managed policy. A *seed* describes a key to create, with its aliases and
-//! replicas. The *catalog* lists the loaded stacks and their resources.
+//! replicas. The *catalog* lists the loaded stacks and their resources. A [`CanonicalName`] identifies a resource even
+//! if an identity's partition, path or case changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +85,8 @@ pub(super) fn identity_entry<'s>(entries: &'s Stacks, identity: &Identity) -> Op
 /// Returns the new record: the `wanted` entries, and the leftovers that still exist. An entry's provenance is the union
 /// of today's and that in the `earlier` record, so that an update can still remove a part that a template has dropped.
 ///
-/// `seeds` are the keys of all seed files, and `identities` are those of the templates.
+/// `wanted` comes from [`template_entries`], but with the ARNs that the resources have now, as in `earlier`. `seeds`
+/// are the keys of all seed files, and `identities` are those of the templates.
 pub(super) fn new_record(
     regions: &Regions<'_>,
     wanted: &Stacks,

@@ -74,7 +74,8 @@ impl<'a> Regions<'a> {
         &self.states[self.home.region()]
     }
 
-    /// Returns the resource with an ARN, if it exists. An identity counts only if a template has created it.
+    /// Returns the resource with an ARN, if it exists. An identity counts only if a template has created it, and
+    /// matches whatever the ARN's partition, path and case, which a [`CanonicalName`] omits.
     pub(super) fn find(&self, arn: &str) -> Option<Existing<'_>> {
         // `Arn` parses only the ARNs of keys and aliases.
         let Some(kms_arn) = Arn::parse(arn) else {

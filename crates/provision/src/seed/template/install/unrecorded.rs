@@ -74,7 +74,7 @@ fn undated_id(identity: &Identity) -> Option<&str> {
 impl Seeded {
     /// Reads the history until the Region's *feature level*, the version of its rules, begins to record stacks. Returns
     /// whether none of that history was missing.
-    async fn read(&mut self, node: &Service) -> Result<bool, String> {
+    async fn read_history(&mut self, node: &Service) -> Result<bool, String> {
         let mut from = 1;
         let mut is_complete = true;
         loop {
@@ -136,9 +136,12 @@ impl Seeded {
         self.creations.entry(arn).or_insert(creation);
     }
 
-    /// Adds the templates' resources to `found`, each with the stack of another one that has the same key or start.
-    /// `wanted` has the resources of today's templates.
-    fn assign(mut self, wanted: &Stacks, found: &mut Stacks) {
+    /// Adds the templates' resources to `found`, each with the root of a related resource, if one has a root. It
+    /// replaces their earlier entries.
+    ///
+    /// A root is known from `wanted`, the resources of today's templates, or from what `found` already holds: the
+    /// identities, and the resources of the Regions before this one.
+    fn add_with_roots(mut self, wanted: &Stacks, found: &mut Stacks) {
         // Forget the keys of other seed files, and their aliases.
         self.creations.retain(|_, creation| creation.key.is_none_or(|key| self.template_keys.contains(&key)));
 
@@ -148,7 +151,7 @@ impl Seeded {
         }));
 
         for (arn, creation) in &self.creations {
-            // A resource whose own stack is known keeps it.
+            // A resource with a key or a start is related to itself. Prefer that match, so that it keeps its own root.
             let related = || with_roots.iter().filter(|other| other.creation.is_related_to(creation));
             let source = related().find(|other| other.arn == arn).or_else(|| related().next());
             found.insert(StackResource {
@@ -174,7 +177,9 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
         if let Some(id) = undated_id(identity)
             && let Some(arn) = arn_if_from_template(identity, home.region().partition())
         {
-            let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(&id[.."AROA".len()], &arn) == id);
+            // Every ID starts with four letters for its kind, such as `AROA` for a role.
+            let kind_prefix = &id[.."AROA".len()];
+            let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(kind_prefix, &arn) == id);
             let root = stack.map(|stack| stack.root_stack.clone());
             found.insert(StackResource { arn, root, parts: parts_of(identity), ..StackResource::default() });
         }
@@ -184,14 +189,15 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
     let mut incomplete_regions = Vec::new();
     for (region, state) in &regions.states {
         let has_keys = state.total_keys() > 0;
+        // Even a Region without keys is read once anything is found, because its history may link the identities.
         if has_keys || !found.is_empty() {
             let mut seeded = Seeded::default();
             // A history that cannot be read counts as incomplete, and the part that was read is still used.
-            let is_complete = seeded.read(regions.nodes[region]).await.unwrap_or(false);
+            let is_complete = seeded.read_history(regions.nodes[region]).await.unwrap_or(false);
             if has_keys && !is_complete {
                 incomplete_regions.push(region.clone());
             }
-            seeded.assign(wanted, &mut found);
+            seeded.add_with_roots(wanted, &mut found);
         }
     }
     (found, incomplete_regions)
@@ -219,7 +225,7 @@ mod tests {
         let root = Some(("app".to_owned(), "us-east-1".parse().unwrap(), account));
         let current = StackResource { arn: "current".to_owned(), root, ..StackResource::default() };
         let mut found = Stacks::default();
-        seeded.assign(&vec![current].into(), &mut found);
+        seeded.add_with_roots(&vec![current].into(), &mut found);
 
         let found = Vec::from_iter(found.iter().map(|resource| (&*resource.arn, resource.root.is_some())));
         assert_eq!(found, [("current", true), ("other", false), ("removed", true)]);
