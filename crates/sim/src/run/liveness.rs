@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_lab::formatting::millis;
+use keyrum_lab::scenario::effect::Effect;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
 use keyrum_lab::state_checks::served::NodeProgress;
@@ -42,7 +43,10 @@ impl Run {
             // rate of a node's clock: a fast node may keep deposing its leader, and a slow one may purge its log late.
             let has_clock_rate_fault = statuses.keys().any(|node| self.has_clock_rate_fault(*node));
             let logs = if has_clock_rate_fault { BTreeMap::new() } else { self.log_statuses(&statuses) };
-            let must_serve = is_stable && !has_clock_rate_fault && !self.is_changing_membership(region);
+            let must_serve = is_stable
+                && !has_clock_rate_fault
+                && !self.is_changing_membership(region)
+                && !self.has_expired_certificates(region);
             let progress = if must_serve { self.progress_by_node(region, &statuses) } else { BTreeMap::new() };
 
             // Pass them to the checks, which the Region's monitor keeps between calls.
@@ -52,6 +56,15 @@ impl Run {
             self.check_health(region, &statuses)?;
         }
         Ok(())
+    }
+
+    /// Returns whether a Region's certificates have expired. Its nodes can then open no connection, which an election
+    /// needs.
+    fn has_expired_certificates(&self, region: usize) -> bool {
+        self.active_faults()
+            .filter(|(_, injected)| injected.region == region)
+            .flat_map(|(_, injected)| &injected.effects)
+            .any(|effect| matches!(effect, Effect::ExpireCertificates(_)))
     }
 
     /// Returns why the scenario's Regions cannot be expected to keep a leader, if they cannot.

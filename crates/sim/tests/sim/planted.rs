@@ -39,7 +39,7 @@ const EXPECTED_CHECKS: [(&str, &str); 24] = [
     ("silence-trusted", "ready"),
     ("folder-shared", "run"),
     ("old-messages-dropped", "channels"),
-    ("renewal-unseen", "healed"),
+    ("renewal-unseen", "served"),
     ("terms-compared", "no-self-stop"),
     ("reunion-only-resends", "families"),
     ("late-votes-dropped", "served"),
