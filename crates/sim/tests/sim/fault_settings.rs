@@ -9,7 +9,7 @@ use keyrum_sim::{SimOptions, record};
 /// The tables of the scenario, except its faults.
 const TABLES: &str = "
 topology = { regions = 2, nodes = 3 }
-workload = [{ kind = 'key-lifecycle', clients = 2, objects = 2 }, { kind = 'primary-moves', clients = 4, objects = 4 }]
+workload = [{ kind = 'key-lifecycle', clients = 2, objects = 2 }, { kind = 'primary-moves', clients = 9, objects = 9 }]
 ";
 
 /// When the first fault starts, how long each lasts, and the time from one start to the next.
