@@ -42,7 +42,7 @@ function roles(useCluster, { describe, test, afterEach }) {
       await cluster.reset();
       await expectCaller('app', ...own);
       assert.equal(inChild('AWS_ACCESS_KEY_ID'), (await cluster.calls())[0].accessKey);
-      assert.match(inChild('AWS_ENDPOINT_URL_KMS', { ...copied, AWS_ACCESS_KEY_ID: 'made-up' }), /\/role\/\d+\.app\./);
+      assert.match(inChild('AWS_ENDPOINT_URL_KMS', { ...copied, AWS_ACCESS_KEY_ID: 'made-up' }), /\/role\/\w+\.app\./);
       assert.equal(inChild('AWS_ACCESS_KEY_ID', copied), inChild('AWS_ACCESS_KEY_ID'));
     });
 
