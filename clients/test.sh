@@ -34,9 +34,10 @@ prepare() {
   (cd "$tools/$package" && "$@" >&2) && cp "$package/$names" "$made"
 }
 
+# Without PYTHONPATH, because pip would skip the packages that it finds there, and the environment would depend on it.
 install_python() {
   python3 -m venv --clear .venv &&
-    .venv/bin/pip install --quiet --disable-pip-version-check --editable '.[test]'
+    env -u PYTHONPATH .venv/bin/pip install --quiet --disable-pip-version-check --editable '.[test]'
 }
 
 # Ignores the last day's releases: the AWS SDK's packages appear one by one, so the newest may lack a dependency.
