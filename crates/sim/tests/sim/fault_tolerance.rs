@@ -260,7 +260,7 @@ fn extended_the_check_the_guards_and_the_handover_keep_their_promises() {
 
 /// Catches the rarer of those defects, with 500 seeds. `KEYRUM_LAB_FIRST_SEED` selects others.
 #[test]
-#[ignore = "500 runs: about 5 minutes of CPU time"]
+#[ignore = "500 runs: about 7 minutes of CPU time; `make test-long` runs them"]
 fn many_trials_keep_the_promises() {
     let first = std::env::var("KEYRUM_LAB_FIRST_SEED").map_or(1_000, |seed| seed.parse().unwrap());
     assert_promises_hold(first..first + 500);
