@@ -19,9 +19,9 @@
 //!
 //! Two things can be uncertain, and each carries a `Doubt` that says why:
 //!
-//! - Which requests exist. Uses are found by trying sample requests. If those may have missed some, one *stand-in* use,
-//!   marked by `Use::doubt`, represents all the untried ones.
-//! - Whether a survivor allows a use. The decision is then `Decision::Undecided`. Any use can be undecided. A stand-in
+//! - Which requests exist. Uses are found by trying sample requests. If those may have missed some, one *catch-all*
+//!   use, marked by `Use::doubt`, represents all the untried ones.
+//! - Whether a survivor allows a use. The decision is then `Decision::Undecided`. Any use can be undecided. A catch-all
 //!   is always either allowed or undecided, and never denied.
 
 use std::collections::BTreeSet;
@@ -78,7 +78,7 @@ struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     /// Returns whether the use represents untried requests, instead of being one request.
-    fn is_stand_in(&self) -> bool {
+    fn is_catch_all(&self) -> bool {
         self.usage.doubt.is_some()
     }
 
@@ -305,10 +305,10 @@ impl<'s> KeyCheck<'s> {
                 continue;
             }
 
-            // Report a stand-in only if nothing has been reported yet for this principal and class of operations.
-            // `Comparison::uses` lists a class's stand-ins last, so a real request takes precedence.
+            // Report a catch-all only if nothing has been reported yet for this principal and class of operations.
+            // `Comparison::uses` lists a class's catch-alls last, so a real request takes precedence.
             let is_first_of_class = reported_classes.insert((actor.id, attempt.usage.operations.first()));
-            if attempt.is_stand_in() && !is_first_of_class {
+            if attempt.is_catch_all() && !is_first_of_class {
                 continue;
             }
 
@@ -363,7 +363,7 @@ impl<'s> KeyCheck<'s> {
 
     /// Explains an attempt that is certain to fail. `best` is the survivor that fails the fewest attempts.
     ///
-    /// A stand-in is never denied, so it gets here only if it reaches no survivor, as when the key has no replica.
+    /// A catch-all is never denied, so it gets here only if it reaches no survivor, as when the key has no replica.
     fn explain_failure<'a>(&self, attempt: &Attempt<'a>, best: Option<&Survivor<'_>>) -> Explanation<'a> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
@@ -405,7 +405,7 @@ impl<'s> KeyCheck<'s> {
         Explanation { side, causes, failing_probe: Some(surviving_request) }
     }
 
-    /// Describes a failed attempt for its findings. A stand-in is not one request, so it has no example.
+    /// Describes a failed attempt for its findings. A catch-all is not one request, so it has no example.
     fn failure(&self, attempt: &Attempt<'_>, side: &Side<'_>, probe: Option<Probe>) -> Failure<'_> {
         let key = self.lost.key;
         let operations = attempt.usage.operations;
@@ -413,7 +413,7 @@ impl<'s> KeyCheck<'s> {
             key_arn: &self.lost.arn,
             principal: side.actor.label(key.account),
             operations,
-            example: probe.filter(|_| !attempt.is_stand_in()).map(|probe| Example {
+            example: probe.filter(|_| !attempt.is_catch_all()).map(|probe| Example {
                 principal: side.actor.name.clone(),
                 operation: operations.first().to_string(),
                 key_id: key.id.to_string(),
