@@ -6,7 +6,8 @@
 //!
 //! # When the nodes still take turns
 //!
-//! - The response could differ between nodes, as with `local` and `eventual` reads.
+//! - The response could differ between nodes, as with `local` and `eventual` reads. That includes a write in the
+//!   `eventual` mode, which the receiving node first checks against its own stale state.
 //! - A node of the Region has an injected fault, or a fault is about to be injected. A fault on one node thus meets
 //!   that node's share of the requests, whichever node leads.
 //! - The leader is not ready, a majority does not report it, or it has left a request waiting.
@@ -96,18 +97,16 @@ impl LeaderPreference {
     }
 }
 
-/// Returns whether any node would need the leader to serve a request. `default_mode` is the read mode that the proxy
-/// passes to the nodes, if it has one.
-pub(super) fn needs_leader(request: &ApiRequest<'_>, default_mode: Option<ReadMode>) -> bool {
-    if request.is_write() {
-        return true;
-    }
-    // STS and IAM take their mode from each node's own `reads` setting, which the proxy does not know.
-    if request.service != ApiService::Kms {
-        return false;
-    }
+/// Returns whether only the leader's state decides a request, whichever node receives it. `default_mode` is the read
+/// mode that the proxy passes to the nodes, if it has one.
+pub(super) fn is_decided_by_leader(request: &ApiRequest<'_>, default_mode: Option<ReadMode>) -> bool {
     let mode = request.http.parts.headers.get(CONSISTENCY_HEADER).map_or(default_mode, parse_read_mode);
-    matches!(mode, Some(ReadMode::Linearizable | ReadMode::Lease))
+    if request.is_write() {
+        return mode != Some(ReadMode::Eventual);
+    }
+
+    // STS and IAM take their mode from each node's own `reads` setting, which the proxy does not know.
+    request.service == ApiService::Kms && matches!(mode, Some(ReadMode::Linearizable | ReadMode::Lease))
 }
 
 /// The leader that one request tries first.
@@ -130,7 +129,7 @@ impl PreferredLeader<'_> {
     }
 
     /// Waits until a majority follows another leader, and this one is silent or has not learned of its successor. A
-    /// leader that has handed over in good order follows its successor, and finishes its requests.
+    /// leader that has handed over in good order follows its successor, and finishes its requests unless it is stopped.
     pub(super) async fn wait_until_deposed(&self) {
         self.wait_until_stalled().await;
         let mut was_left_behind = false;

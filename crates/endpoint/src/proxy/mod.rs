@@ -45,7 +45,7 @@ use crate::hooks::{HookResponse, Hooks};
 use crate::request_headers::{request_span, time_left};
 use crate::{console, health, unverified_caller};
 pub use leader::LeaderPreference;
-use leader::{PreferredLeader, needs_leader};
+use leader::{PreferredLeader, is_decided_by_leader};
 pub use node::{MutualTls, ProxyTarget};
 use node::{Node, OutgoingRequest};
 use retry::Attempts;
@@ -175,7 +175,7 @@ impl RemoteNodes {
     ) -> Option<PreferredLeader<'a>> {
         let has_choice = !self.single_node_routing && region.nodes.len() > 1;
         let preference = self.leader_preference.as_ref()?;
-        if has_choice && needs_leader(request, self.consistency) { preference.choose(region) } else { None }
+        if has_choice && is_decided_by_leader(request, self.consistency) { preference.choose(region) } else { None }
     }
 
     /// Returns the Region of a request, if the cluster has it. A malformed signature names none.

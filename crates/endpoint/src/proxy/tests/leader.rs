@@ -48,25 +48,24 @@ impl Fixture {
     }
 }
 
-/// Catches a request that needs the leader and goes to a follower, and a stale read that always meets the same node,
-/// whether the header or the default selects its mode.
+/// Catches a request that needs the leader and goes to a follower, and a read or write that always meets the same node's
+/// stale state, whether the header or the default selects its mode.
 #[tokio::test(start_paused = true)]
-async fn only_requests_that_need_the_leader_prefer_it() {
-    for (default, without_header) in [
-        (ReadMode::Linearizable, TO_LEADER),
-        (ReadMode::Lease, TO_LEADER),
-        (ReadMode::Local, IN_TURN),
-        (ReadMode::Eventual, IN_TURN),
-    ] {
+async fn only_requests_that_the_leader_decides_prefer_it() {
+    let modes = [
+        (ReadMode::Linearizable, "linearizable", TO_LEADER, TO_LEADER),
+        (ReadMode::Lease, "lease", TO_LEADER, TO_LEADER),
+        (ReadMode::Local, "local", IN_TURN, TO_LEADER),
+        (ReadMode::Eventual, "eventual", IN_TURN, IN_TURN),
+    ];
+    for (default, _, reads, writes) in modes {
         let (mut fixture, _) = preferring(|proxy| proxy.with_default_read_mode(default)).await;
-        assert_eq!(fixture.distribution("Encrypt", None).await, without_header, "{default:?}");
-        assert_eq!(fixture.distribution("CreateKey", None).await, TO_LEADER, "{default:?}");
+        assert_eq!(fixture.distribution("Encrypt", None).await, reads, "{default:?}");
+        assert_eq!(fixture.distribution("CreateKey", None).await, writes, "{default:?}");
 
-        for (mode, expected) in
-            [("linearizable", TO_LEADER), ("lease", TO_LEADER), ("local", IN_TURN), ("eventual", IN_TURN)]
-        {
-            assert_eq!(fixture.distribution("Encrypt", Some(mode)).await, expected, "{mode}, {default:?}");
-            assert_eq!(fixture.distribution("CreateKey", Some(mode)).await, TO_LEADER, "{mode}, {default:?}");
+        for (_, header, reads, writes) in modes {
+            assert_eq!(fixture.distribution("Encrypt", Some(header)).await, reads, "{header}, {default:?}");
+            assert_eq!(fixture.distribution("CreateKey", Some(header)).await, writes, "{header}, {default:?}");
         }
     }
 }
