@@ -39,7 +39,7 @@ jobs:
           apt-get update -q
           apt-get install -qy --no-install-recommends python3-pip python3-venv procps xz-utils \
             iproute2 nftables podman runc netavark iptables curl
-          rustup component add clippy rustfmt
+          rustup component add clippy rustfmt llvm-tools
           cargo install --locked cargo-nextest
           git config --global --add safe.directory "$PWD"
       - run: ${{ github.event_name == 'schedule' && 'make test-long' || '.ci/run' }}

@@ -29,7 +29,8 @@ jobs:
       - uses: actions/checkout@v4
       - name: Check that the tag matches the version
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: rustup update stable && rustup default stable
+      # Without llvm-tools, the build is not profile-guided.
+      - run: rustup update stable && rustup default stable && rustup component add llvm-tools
       - name: Install the keys that verify the images' Debian packages
         if: runner.os == 'Linux'
         run: sudo apt-get update -q && sudo apt-get install -qy debian-archive-keyring
