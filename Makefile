@@ -27,7 +27,8 @@ SCENARIO ?=
 
 .PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night pages reference browser tools
 .PHONY: long-lane-processes long-lane-packages long-lane-simulations
-.PHONY: long-parity long-faults long-procedures long-clients long-releases long-simulations long-packages
+.PHONY: long-parity long-faults long-first-starts long-full-disks long-procedures long-clients long-releases
+.PHONY: long-simulations long-packages
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: $(if $(KEYRUM),,tools)
@@ -59,7 +60,8 @@ test-long: tools
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
 
 long-lane-processes:
-	$(LANE) --keep-going long-parity long-faults long-procedures long-clients long-releases test-forward KEYRUM=$(TARGET)/debug/keyrum
+	$(LANE) --keep-going long-parity long-faults long-first-starts long-full-disks long-procedures long-clients \
+	  long-releases test-forward KEYRUM=$(TARGET)/debug/keyrum
 long-lane-packages:
 	nice -n 10 $(LANE) long-packages
 long-lane-simulations:
@@ -69,10 +71,16 @@ long-lane-simulations:
 long-parity:
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
 
+# Interrupts a first start at each of its file changes and syncs, and fills the disk at each sync of each command.
+long-first-starts:
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture power::first_start::
+long-full-disks:
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture power::full_disk::
+
 # Long fault injection, operator procedures, shuffled test controls, and every release's data 400 days later.
 long-faults:
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored \
-	  cluster:: power::nodes:: power::full_disk:: power::first_start:: regions:: lab::families:: drop_in::failover::
+	  cluster:: power::nodes:: regions:: lab::families:: drop_in::failover::
 long-procedures:
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 long-clients:
