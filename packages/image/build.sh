@@ -163,6 +163,8 @@ if [[ $variant == default ]]; then
   ln -sf /etc/ssl/certs/ca-certificates.crt "$root/usr/lib/ssl/cert.pem"
 else
   tags="\"keyrum:$version-slim\", \"keyrum:slim\""
+  # No program of this image loads glibc's vector math library, which has 1 MB.
+  rm -f "$libraries"/libmvec.so.*
 fi
 
 ln -s nc.openbsd "$root/usr/bin/nc"
