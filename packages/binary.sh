@@ -25,7 +25,8 @@ compile() {
   "${build[@]}" --locked --profile dist --package keyrum --bin keyrum \
     --config "build.rustflags=[$(printf '"%s",' -Cforce-unwind-tables=no "$@")]" -- $link_flag
   mkdir -p "${binary%/*}"
-  cp -f "$target/$triple/dist/keyrum" "$binary"
+  # Keep an identical copy, because a running search or benchmark starts its child processes from that file.
+  cmp -s "$target/$triple/dist/keyrum" "$binary" || cp -f "$target/$triple/dist/keyrum" "$binary"
 }
 
 # Sets `profdata` to an llvm-profdata that can read the profiles of this rustc, or explains that there is none.

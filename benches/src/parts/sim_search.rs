@@ -54,7 +54,11 @@ fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<(u64, 
         let check = verdict["findings"][0]["check"].as_str()?;
         Some((verdict["seed"].as_u64()?, check.to_owned()))
     });
-    Ok(find.ok_or_else(|| format!("the search from seed {first_seed} found no failure without {mechanism}"))?)
+    find.ok_or_else(|| {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last_line = stderr.lines().last().unwrap_or_default();
+        format!("the search without {mechanism} from seed {first_seed} ended before a failure: {last_line}").into()
+    })
 }
 
 /// Fails unless a seed passes with every mechanism on. Otherwise its failure says nothing about the missing one.
