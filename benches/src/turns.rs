@@ -77,8 +77,14 @@ impl Rates {
 
     /// Returns both rates as the result of a row, such as `7184/s; etcd 3.4.16: 5225/s`.
     pub(crate) fn describe(self, baseline_name: &str) -> String {
-        format!("{:.0}/s; {baseline_name}: {:.0}/s", self.ours, self.baseline)
+        format!("{}; {baseline_name}: {}", format_rate(self.ours), format_rate(self.baseline))
     }
+}
+
+/// Formats a rate with at least four digits, so that rounding does not make the ratio beside it look wrong.
+fn format_rate(rate: f64) -> String {
+    let decimals = [1000.0, 100.0, 10.0].into_iter().filter(|&limit| rate < limit).count();
+    format!("{rate:.decimals$}/s")
 }
 
 /// The accumulated measurements of one contestant's turns.
@@ -256,6 +262,12 @@ mod tests {
         let mut other = Series::new("other");
         (this.rates, other.rates) = (vec![150.0, 190.0, 100.0], vec![150.0, 200.0, 180.0]);
         let rates = this.rates_against(&other);
-        assert_eq!((rates.describe("other").as_str(), rates.ratio()), ("190/s; other: 200/s", 0.95));
+        assert_eq!((rates.describe("other").as_str(), rates.ratio()), ("190.0/s; other: 200.0/s", 0.95));
+    }
+
+    /// Catches a low rate that is rounded so far that the ratio is no longer the quotient of the printed rates.
+    #[test]
+    fn a_low_rate_keeps_four_digits() {
+        assert_eq!(Rates { ours: 6350.2, baseline: 22.504 }.describe("other"), "6350/s; other: 22.50/s");
     }
 }
