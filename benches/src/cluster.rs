@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -205,6 +206,23 @@ impl Cluster {
         pids.iter().for_each(|&pid| signal(pid, Signal::KILL));
         wait_for_exit(&pids).await
     }
+}
+
+/// Runs `keyrum endpoint` for the cluster that [`Cluster::up`] has started in `dir`, and waits until it serves a
+/// request. Returns its process and address.
+pub(crate) async fn start_standalone_endpoint(
+    settings: &RunSettings,
+    dir: &Path,
+) -> Result<(ChildGuard, String), Failure> {
+    let addr = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let mut command = settings.server_command(&settings.keyrum);
+    command.args(["endpoint", "--port", &addr.port().to_string()]);
+    command.arg("--config").arg(dir.join("topology.toml")).arg("--data").arg(dir.join("data"));
+    let process = ChildGuard::start(command.stdin(Stdio::null()).stdout(Stdio::null()))?;
+
+    let addr = addr.to_string();
+    time_to_first_success(&addr, &KmsRequest::new("ListKeys", "{}"), Instant::now()).await?;
+    Ok((process, addr))
 }
 
 /// Polls the nodes until one reports that it is the leader, and returns it. Unreachable nodes are skipped.

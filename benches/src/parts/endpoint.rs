@@ -1,4 +1,4 @@
-//! Part `endpoint`: the endpoint of `keyrum cluster up`, compared with a released version's and with HAProxy.
+//! Part `endpoint`: the endpoint of `keyrum cluster up`, compared with endpoints that spread requests and with HAProxy.
 //!
 //! **Question.** What does the endpoint gain by sending requests to the leader, where version 1.5.0 spreads them over
 //! the nodes? How does the proxy itself compare with HAProxy, if that sends every request to the leader too? Does a
@@ -11,6 +11,9 @@
 //!
 //! The released endpoint runs in front of its own nodes. Each comparison has its own turns, and that with the release
 //! comes first, because CreateKey slows down as keys accumulate and both clusters should hold equally many.
+//!
+//! The release also differs in its other code, and perhaps in its build profile. The measured binary's own
+//! `keyrum endpoint` spreads requests over the same nodes, so that comparison shows the gain of the routing alone.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,13 +21,13 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::client;
-use crate::cluster::{Cluster, THREE_NODES};
+use crate::cluster::{Cluster, THREE_NODES, start_standalone_endpoint};
 use crate::haproxy::{self, Haproxy};
 use crate::load::{CLIENTS, LoadClient};
 use crate::parts::encrypt::{self, remove_dir, report_share};
 use crate::parts::{create_key, failover};
 use crate::report::{Report, Row};
-use crate::turns::{self, MeasuredPids, Series, format_list, median, turn_order};
+use crate::turns::{self, MeasuredPids, Rates, Series, format_list, median, turn_order};
 use crate::{Failure, RunSettings, versions};
 
 /// The target, as a multiple of the released endpoint's rate.
@@ -57,12 +60,16 @@ impl Workload {
         }
     }
 
-    /// Returns the label of the comparison with the released endpoint.
-    fn released_label(self) -> String {
+    /// Returns the label of the comparison with another of Keyrum's endpoints.
+    fn label_against(self, other: &str) -> String {
         match self {
-            Self::Encrypt(mode) => format!("Endpoint vs. the release: Encrypt, {mode} reads"),
-            Self::CreateKey => "Endpoint vs. the release: CreateKey".to_owned(),
+            Self::Encrypt(mode) => format!("Endpoint vs. {other}: Encrypt, {mode} reads"),
+            Self::CreateKey => format!("Endpoint vs. {other}: CreateKey"),
         }
+    }
+
+    fn released_label(self) -> String {
+        self.label_against("the release")
     }
 }
 
@@ -83,6 +90,11 @@ impl Contestant {
 
     async fn endpoint_of(name: &'static str, cluster: &Cluster) -> Result<Self, Failure> {
         Self::new(name, &cluster.ready().endpoint, cluster.pid(), cluster).await
+    }
+
+    /// Returns the row of a comparison in which this contestant is the baseline.
+    fn row<'r>(&self, label: &'r str, rates: Rates) -> Row<'r> {
+        Row { label, setup: THREE_NODES, result: rates.describe(self.name), ratio: format!("{:.2}x", rates.ratio()) }
     }
 }
 
@@ -133,15 +145,25 @@ impl Throughput<'_> {
         for workload in Workload::ALL {
             let series = self.compare(workload, &baseline, report).await?;
             let rates = series[0].rates_against(&series[1]);
-            let row = Row {
-                label: &workload.released_label(),
-                setup: THREE_NODES,
-                result: rates.describe(baseline.name),
-                ratio: format!("{:.2}x", rates.ratio()),
-            };
-            report.headline(&row, format!(">= {RELEASED_TARGET}x the baseline"), rates.ratio() / RELEASED_TARGET);
+            report.headline(
+                &baseline.row(&workload.released_label(), rates),
+                format!(">= {RELEASED_TARGET}x the baseline"),
+                rates.ratio() / RELEASED_TARGET,
+            );
         }
         cluster.stop().await
+    }
+
+    /// Compares each workload with `keyrum endpoint` in front of the endpoint's own cluster, which runs in `dir`.
+    async fn against_spreading(&mut self, cluster: &Cluster, dir: &Path, report: &mut Report) -> Result<(), Failure> {
+        let (process, addr) = start_standalone_endpoint(self.settings, dir).await?;
+        let baseline = Contestant::new("`keyrum endpoint`", &addr, process.pid(), cluster).await?;
+        for workload in Workload::ALL {
+            let series = self.compare(workload, &baseline, report).await?;
+            let rates = series[0].rates_against(&series[1]);
+            report.row(&baseline.row(&workload.label_against("spreading"), rates));
+        }
+        process.stop().await
     }
 
     /// Compares each workload with HAProxy in front of the leader of the endpoint's own cluster.
@@ -182,6 +204,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         }
         None => Workload::ALL.iter().for_each(|workload| report.skipped(&workload.released_label(), NEEDS_RELEASED)),
     }
+    throughput.against_spreading(&cluster, &dir, report).await?;
     throughput.against_haproxy(&cluster, &dir, report).await?;
     cluster.stop().await?;
     remove_dir(&dir);
