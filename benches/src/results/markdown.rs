@@ -27,7 +27,7 @@ pub(super) fn page(results: &Results) -> String {
     let mut text = format!(
         "# Benchmark results\n\n`make bench` generates this page from [results.json](results.json), which also has \
          each turn's rate, latency percentiles\nand CPU time. [Benchmarks](README.md) explains how each row is \
-         measured. The targets are the project's own goals.\nA ratio of rates is the median of the turns' ratios.\n\n{}\n\
+         measured. The targets are the project's own goals.\nRates come from the turn with the median ratio.\n\n{}\n\
          ## Headline figures\n\n![Each headline figure relative to its target](results.svg)\n\n{}",
         provenance(results, &Part::ALL),
         headline_table(results),
@@ -91,8 +91,9 @@ fn provenance(results: &Results, requested: &[Part]) -> String {
         build.machine,
     );
     if keyrum.profile == "dist-pgo" {
-        text += "- **Profile-guided optimization:** Keyrum only. The bare server and the load generator have none, and the \
-                 other baselines are used as their packages ship them.\n";
+        text += "- **Profile-guided optimization:** The bare server and the load generator have none, and other \
+                 projects are used as their packages ship them. A released Keyrum has \
+                 [its own build](README.md#the-released-baseline).\n";
     }
     let mut baselines = BTreeSet::new();
     let mut runs = BTreeMap::<&Run, Vec<String>>::new();
