@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use keyrum_http_fixtures::authorization;
 use tokio::time::sleep;
 
 use super::*;
@@ -44,6 +45,11 @@ impl Fixture {
             }
             assert_eq!(self.client.send(request).await.status, 200);
         }
+        self.take_request_counts()
+    }
+
+    /// Returns how many requests each node got since the last call.
+    fn take_request_counts(&self) -> [u64; 3] {
         [0, 1, 2].map(|number| self.nodes[number].take_request_count())
     }
 }
@@ -67,6 +73,24 @@ async fn only_requests_that_the_leader_decides_prefer_it() {
             assert_eq!(fixture.distribution("Encrypt", Some(header)).await, reads, "{header}, {default:?}");
             assert_eq!(fixture.distribution("CreateKey", Some(header)).await, writes, "{header}, {default:?}");
         }
+    }
+}
+
+/// Catches an IAM write that goes to a follower, and an IAM or STS read that never meets a follower's own read mode.
+#[tokio::test(start_paused = true)]
+async fn iam_and_sts_prefer_the_leader_only_for_writes() {
+    let (mut fixture, _) = preferring(|proxy| proxy).await;
+    for (service, action, expected) in
+        [("iam", "CreateUser", TO_LEADER), ("iam", "ListUsers", IN_TURN), ("sts", "AssumeRole", IN_TURN)]
+    {
+        for _ in 0..3 {
+            let request = hyper::Request::post("http://kms.example/")
+                .header("content-type", "application/x-www-form-urlencoded")
+                .header("authorization", authorization("test/us-east-1", service))
+                .body(format!("Action={action}").into());
+            assert_eq!(fixture.client.send(request.unwrap()).await.status, 200);
+        }
+        assert_eq!(fixture.take_request_counts(), expected, "{action}");
     }
 }
 
