@@ -22,6 +22,7 @@ mod domain_key;
 mod entry;
 mod final_audit;
 mod final_checks;
+mod first_start;
 mod healing;
 mod health;
 mod inject;

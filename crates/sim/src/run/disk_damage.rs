@@ -5,7 +5,8 @@
 //! The node must then fail to start, or stop as soon as it detects the damage, with an error that names the damage. The
 //! simulator then replaces it, as an operator would. A node may also keep running if the damage is harmless, and its
 //! responses are checked as usual. For example, a node whose disk was wiped must exit with an error that contains
-//! `no data`. A new node is then added to its Region, and the damaged one is removed.
+//! `no data`. A new node is then added to its Region, and the damaged one is removed. `first_start.rs` handles a Region
+//! that is too new for that.
 //!
 //! To protect acknowledged writes, these faults affect one node of a Region at a time, and only Regions with at least
 //! three nodes. Disks are restored or wiped only if a scenario requires it, because that can lose data in combination
@@ -255,6 +256,11 @@ impl Run {
 
         // Replace each node that named its damage: add a new node, and then remove the damaged one.
         for location in to_replace {
+            if self.is_lone_founder(location) {
+                self.try_repeat_first_start(location);
+                continue;
+            }
+
             let Some(damage) = self.damaged_disks.get_mut(&location) else {
                 continue;
             };

@@ -81,6 +81,11 @@ impl RegionMonitor {
         }
     }
 
+    /// Returns whether any node has applied an entry of an elected leader. The bootstrap writes entry 0.
+    pub(crate) fn has_committed(&self) -> bool {
+        self.latest.as_ref().is_some_and(|(index, _)| *index > 0)
+    }
+
     /// Records a node's applied state. Returns whether it is newer than every state seen before.
     pub(crate) fn advance(&mut self, index: LogIndex, state: Arc<State>) -> bool {
         if self.latest.as_ref().is_some_and(|(latest_index, _)| index <= *latest_index) {

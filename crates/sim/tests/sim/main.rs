@@ -5,6 +5,7 @@ mod disasters;
 mod fault_settings;
 mod fault_tolerance;
 mod final_audit;
+mod first_start;
 mod generated;
 mod independent_checker;
 mod mechanisms;
