@@ -1,4 +1,4 @@
-//! Recovers a Region whose *founder*, the node that bootstraps it, lost its data during the Region's first start.
+//! Recovers a Region whose *founder*, the node that bootstraps it, exits on damaged files during the first start.
 //!
 //! Until the founder has replicated the first log entry, no other node knows the Region's members. The others can then
 //! neither elect a leader nor replace the founder. They have not committed anything either, so the operator discards
@@ -38,8 +38,12 @@ impl Run {
         self.trace.line("operator", format_args!("repeats the first start, because only {founder} knew the members"));
         self.damaged_disks.remove(&founder);
         self.machine(founder).may_bootstrap.set(true);
-        // The nodes form a new Raft group, whose votes start over.
+
+        // The nodes form a new Raft group. Its votes start over, and no earlier copy of a disk belongs to it.
         self.monitors[founder.region].ballots = BallotCheck::default();
+        for fault in self.injected.values_mut().filter(|fault| fault.region == founder.region) {
+            fault.disk_copy = None;
+        }
 
         for node in self.inventory.nodes_in(founder.region) {
             self.crash_disk_and_process(node, CrashMode::KeepAll);

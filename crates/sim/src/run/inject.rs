@@ -91,7 +91,7 @@ pub(crate) struct InjectedFault {
     /// If this fault replaces or delays API responses, the ID by which `api_faults` clears it.
     api_fault_id: Option<u64>,
     /// The copy that an `old-disk` fault restores.
-    disk_copy: Option<SimDisk>,
+    pub(super) disk_copy: Option<SimDisk>,
 }
 
 impl InjectedFault {
