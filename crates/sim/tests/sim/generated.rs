@@ -160,7 +160,7 @@ fn extended_a_few_generated_scenarios_do_not_fail() {
 
 /// Catches rare false failures, with 500 scenarios. `KEYRUM_LAB_SEEDS` selects other seeds, separated by spaces.
 #[test]
-#[ignore = "500 runs: about 15 minutes of CPU time"]
+#[ignore = "500 runs: about 25 minutes of CPU time"]
 fn many_generated_scenarios_do_not_fail() {
     match std::env::var("KEYRUM_LAB_SEEDS") {
         Ok(seeds) => drop(assert_none_fails(seeds.split_whitespace().map(|seed| seed.parse().unwrap()))),

@@ -54,7 +54,7 @@ fn extended_a_few_seeds_of_three_regions_pass() {
 
 /// Catches bugs within and between Regions that only a few seeds trigger.
 #[test]
-#[ignore = "100 simulated minutes of three Regions: about 5 minutes of CPU time"]
+#[ignore = "100 simulated minutes of three Regions: part of make test-long"]
 fn many_seeds_of_three_regions_pass() {
     let seeds = 1_000..1_100;
     let runs: Vec<_> = seeds.map(|seed| Run::new(seed, THREE_REGIONS, ONE_MINUTE)).collect();
@@ -78,7 +78,7 @@ fn extended_two_runs_of_three_regions_write_the_same_trace() {
 
 /// Catches rare nondeterminism, with ten seeds of the standard faults and ten seeds of all faults.
 #[test]
-#[ignore = "40 simulated minutes of three Regions: about 3 minutes of CPU time"]
+#[ignore = "40 simulated minutes of three Regions: part of make test-long"]
 fn many_seeds_write_the_same_trace() {
     for seed in 2_000..2_010 {
         assert_same_trace(Run::new(seed, THREE_REGIONS, ONE_MINUTE));

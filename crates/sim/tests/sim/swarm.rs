@@ -43,7 +43,7 @@ fn many_seeds_find_every_missing_mechanism() {
 
 /// Catches a search that has become too weak to find the bugs that once escaped the simulator.
 #[test]
-#[ignore = "a search for each bug: some minutes"]
+#[ignore = "a search of up to 500 seeds for each bug: part of make test-long"]
 fn many_seeds_find_the_bugs_of_real_processes() {
     for name in FOUND_ON_PROCESSES {
         search(name, |seed| Run { plant: Some(name.to_owned()), ..Run::swarm(seed) });
