@@ -235,25 +235,39 @@ async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) 
         return inner.read_index_as_leader().await;
     }
 
-    let peer = inner.directory.request_client(leader);
     let request = if use_lease { ReadRequest::LeaseIndex } else { ReadRequest::Index };
-    match peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await {
-        Ok(ReadResponse::Index(index)) => Some(index),
-        Ok(
-            ReadResponse::Unavailable
-            | ReadResponse::Follows(_)
-            | ReadResponse::VoteHold(_)
-            | ReadResponse::Quorum(_)
-            | ReadResponse::Probed(_),
-        ) => None,
-        Err(error) => {
-            tracing::debug!(%error, "cannot get a read index from the leader");
-            None
-        }
-    }
+    inner.request_read_index(leader, request, ROUND_TIMEOUT).await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "cannot get a read index from the leader");
+        None
+    })
 }
 
 impl Inner {
+    /// Requests a read index from another node. Returns `None` if that node has none, or if the index shows that it has
+    /// lost data.
+    pub(crate) async fn request_read_index(
+        &self,
+        leader: NodeId,
+        request: ReadRequest,
+        timeout: Duration,
+    ) -> Result<Option<LogIndex>, CallError> {
+        let applied = self.shared.last_applied();
+        let peer = self.directory.request_client(leader);
+        let ReadResponse::Index(index) = peer.call(RpcKind::ReadIndex, &request, timeout).await? else {
+            return Ok(None);
+        };
+
+        // A read index covers every entry that was applied before the request, unless the lab has switched that off.
+        if let Some(applied) = applied
+            && index < applied.index
+            && !self.world.switches().is_off(Mechanism::ReadIndex)
+        {
+            Box::pin(self.handle_reverted_read_index(leader, index, applied, timeout)).await;
+            return Ok(None);
+        }
+        Ok(Some(index))
+    }
+
     /// Returns a read index from this node's lease, or else from a round that concurrent reads share. Returns `None`
     /// if there is none in time.
     async fn read_index(self: &Arc<Self>, use_lease: bool, deadline: Instant) -> Option<LogIndex> {

@@ -35,6 +35,8 @@ struct VoteState {
     had_won: bool,
     is_saving: bool,
     paused_until: Option<Instant>,
+    /// A term in which this node stood for election according to a peer, but not according to its own disk.
+    lost_term: Option<u64>,
 }
 
 impl VoteTracker {
@@ -72,7 +74,7 @@ impl VoteTracker {
         {
             let mut state = lock(&self.0);
             assert!(new_vote >= state.vote, "the vote went back from {:?} to {new_vote:?}", state.vote);
-            *state = VoteState { vote: new_vote, had_won: false, is_saving: true, paused_until: None };
+            *state = VoteState { vote: new_vote, had_won: false, is_saving: true, paused_until: None, ..*state };
         }
 
         let started = Instant::now();
@@ -87,6 +89,26 @@ impl VoteTracker {
             state.paused_until = Some(Instant::now() + PAUSE_MAX.min(2 * started.elapsed()));
         }
         saved
+    }
+
+    /// Fails, and records the loss, if a peer's vote is for this node but later than this node's own. A candidate saves
+    /// its vote before it requests any other.
+    ///
+    /// A leader must not pass such a vote to openraft, which would resume that term without the term's entries.
+    pub(crate) fn check_not_lost(&self, me: NodeId, peer_vote: &Vote) -> Result<(), String> {
+        let LeaderId { term, node_id } = peer_vote.leader_id;
+        let mut state = lock(&self.0);
+        if node_id != me || Some((term, node_id)) <= state.vote {
+            return Ok(());
+        }
+
+        state.lost_term = Some(term);
+        Err(format!("this node has lost its vote of term {term}"))
+    }
+
+    /// Returns the term of a vote that [`Self::check_not_lost`] has found since the last call.
+    pub(crate) fn take_lost_term(&self) -> Option<u64> {
+        lock(&self.0).lost_term.take()
     }
 
     /// Fails while a new election would interrupt one that is waiting for disks.

@@ -44,6 +44,9 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
             return;
         }
 
+        // Only a leader learns of a lost vote, and its metrics change with every heartbeat.
+        inner.stop_if_vote_was_lost().await;
+
         let retry_at = compaction.step(&inner, latest_snapshot).await;
 
         // Wait for the next change, or until compaction needs another step.

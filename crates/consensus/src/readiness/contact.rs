@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use keyrum_peers::RpcKind;
 use keyrum_runtime::lock;
 use keyrum_types::{LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -141,10 +140,9 @@ async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
         return Err(format!("the node receives no heartbeats from its leader, node {leader}"));
     }
 
-    let peer = inner.directory.request_client(leader);
-    match peer.call(RpcKind::ReadIndex, &request, limit).await {
-        Ok(ReadResponse::Index(index)) => Ok(index),
-        Ok(_) => Err(format!("the Region's leader, node {leader}, has too few followers")),
+    match inner.request_read_index(leader, request, limit).await {
+        Ok(Some(index)) => Ok(index),
+        Ok(None) => Err(format!("the Region's leader, node {leader}, has too few followers or has lost data")),
         Err(_) => Err(format!("the Region's leader, node {leader}, does not respond to read index requests")),
     }
 }

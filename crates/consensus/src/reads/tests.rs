@@ -1,7 +1,7 @@
 //! Tests of the read index behind linearizable and lease reads, and of the *leadership check*, in which the leader
 //! queries the voters for whether they still follow it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -96,6 +96,31 @@ async fn a_node_follows_one_leader() {
     assert!(follows(term + 1, other_node).await);
     assert_eq!(inner.index_by_quorum_check().await, None);
     group.shutdown().await;
+}
+
+/// Catches a read that is served with the index of a leader that lacks entries which this node has applied. Two
+/// separate groups stand in for the diverged logs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_index_before_the_applied_entry_is_rejected() {
+    let start_alone = async |node| {
+        let group = start(node, &BTreeMap::from([(node, "127.0.0.1:0".to_owned())]), World::real()).await;
+        group.ready().await.unwrap();
+        group
+    };
+    let (behind, ahead) = (start_alone(1).await, start_alone(2).await);
+    while ahead.inner.shared.index() <= behind.inner.shared.index() + 5 {
+        ahead.inner.raft.change_membership(BTreeSet::from([2]), true).await.unwrap();
+    }
+
+    let request_index = async |from: &Group, leader: &Group| {
+        from.inner.directory.learn_addr(leader.node(), &leader.peer_addr().to_string());
+        from.inner.request_read_index(leader.node(), ReadRequest::Index, TIMEOUT).await.unwrap()
+    };
+    assert!(request_index(&behind, &ahead).await.is_some());
+    assert_eq!(request_index(&ahead, &behind).await, None);
+
+    // The index is no reason to stop, because its sender may merely have been deposed.
+    assert_eq!(ahead.inner.shutdown.stop_reason(), None);
 }
 
 /// Catches a linearizable read that waits until the followers have synced earlier entries.

@@ -1,13 +1,15 @@
 //! Detects a node that has lost data, because its disk was restored from a backup or dropped synced writes.
 //!
 //! Raft is safe only if nodes remember the votes and log entries that they acknowledged. A node that detects a loss
-//! therefore stops, and does not run again on that data. There are four checks:
+//! therefore stops, and does not run again on that data. There are five checks:
 //!
 //! - The leader remembers the last log index that each follower acknowledged, and notifies a follower that later lacks
 //!   an acknowledged entry.
 //! - A node stops if it has applied an entry that is missing from the current leader's log. That entry was committed,
 //!   so the other nodes must have lost data. The node keeps its data, because it may hold the only remaining copy.
-//!   Messages from a deposed leader do not trigger this check.
+//!   Messages from a deposed leader do not trigger this check. A leader that lost its vote can win the same term again
+//!   and reuse log IDs, so the node checks each read index as well as each append.
+//! - A leader stops if a peer has voted for it in a later term than it remembers.
 //! - A *newcomer*, a node without data, queries its peers before it participates in Raft. If it is already a voter, it
 //!   must have had data before. Otherwise it records that it is *admitted*, and so does a node that bootstraps its
 //!   group. An admitted node skips this check, because it may be restarted before it receives any entry. A node that
@@ -24,7 +26,9 @@
 //!
 //! Limit: a restore goes unnoticed if the node has not started between the backup and the restore, and the leader has
 //! also changed since the backup. The start number in the backup is then still current, and the new leader does not
-//! know which entries the node had acknowledged.
+//! know which entries the node had acknowledged. If the restored node repeats a term, a node with the lost entries
+//! passes these checks once the leader's log is as long as its own, or if it becomes the leader itself. It then serves
+//! reads until a comparison of state digests stops it, and that stop lasts only until its next start.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,7 +42,8 @@ use tokio::sync::watch;
 use crate::group::Inner;
 use crate::group::config::StartError;
 use crate::raft::format;
-use crate::raft::types::{LogId, Vote};
+use crate::raft::types::{LeaderId, LogId, Vote};
+use crate::reads::{ReadRequest, ReadResponse};
 use crate::recovery::quorum_loss::storage_error;
 
 /// The key of the marker that holds the reason why the node must not start on this store.
@@ -174,30 +179,73 @@ impl Inner {
             return Ok(());
         };
 
+        let evidence = format!("it has entry {} of term {}", conflicting.index, conflicting.leader_id.term);
+        self.stop_unless_deposed(vote.leader_id, applied, &evidence).await
+    }
+
+    /// Handles a read index that is before the entry `applied`. Stops this node permanently if `sender` has repeated the
+    /// term in which it wrote that entry.
+    pub(crate) async fn handle_reverted_read_index(
+        &self,
+        sender: NodeId,
+        index: LogIndex,
+        applied: LogId,
+        timeout: Duration,
+    ) {
+        // Any other leader is either deposed, or will send an append that shows the conflict.
+        let leader = applied.leader_id;
+        if sender != leader.node_id {
+            return;
+        }
+
+        // A leader that is back in an earlier term will stop or be deposed, and this node can then restore the entries.
+        let peer = self.directory.request_client(leader.node_id);
+        let request = ReadRequest::Follows(leader.term, leader.node_id);
+        if let Ok(ReadResponse::Follows(true)) = peer.call(RpcKind::ReadIndex, &request, timeout).await {
+            let evidence = format!("it is committed only through entry {index}");
+            let _ = self.stop_unless_deposed(leader, applied, &evidence).await;
+        }
+    }
+
+    /// Stops this node permanently and returns the reason, unless it knows of a successor to `leader`, whose log lacks
+    /// the entry `applied`.
+    async fn stop_unless_deposed(&self, leader: LeaderId, applied: LogId, evidence: &str) -> Result<(), String> {
         // Only a leader at least as recent as this node's vote must have every entry that this node applied. The vote
         // is read after the applied entry, and from openraft itself, because the stored vote can lag behind.
         let own_leader =
             self.raft.with_raft_state(|state| state.vote_ref().leader_id).await.map_err(|error| error.to_string())?;
-        let is_deposed = if planted::is(Bug::TermsCompared) {
-            vote.leader_id.term < own_leader.term
-        } else {
-            vote.leader_id < own_leader
-        };
+        let is_deposed =
+            if planted::is(Bug::TermsCompared) { leader.term < own_leader.term } else { leader < own_leader };
         if is_deposed {
             return Ok(());
         }
 
         let me = self.config.node;
-        let leader = vote.leader_id.node_id;
         let reason = format!(
-            "node {me} has applied the log through entry {} (term {}), but the log of the leader, node {leader}, has \
-             diverged: it has entry {} of term {}. Some node of the Region was started on older data, and \
-             acknowledged writes may exist only on node {me}: keep a copy of its directory. To continue without \
-             them, remove node {me} from its Region and add a node with another id",
-            applied.index, applied.leader_id.term, conflicting.index, conflicting.leader_id.term
+            "node {me} has applied the log through entry {} (term {}), but the log of the leader, node {}, has \
+             diverged: {evidence}. Some node of the Region was started on older data, and acknowledged writes may \
+             exist only on node {me}: keep a copy of its directory. To continue without them, remove node {me} from \
+             its Region and add a node with another id",
+            applied.index, applied.leader_id.term, leader.node_id
         );
         self.stop_permanently(reason.clone()).await;
         Err(reason)
+    }
+
+    /// Stops this node permanently if a peer has reported a vote for it that it does not remember requesting.
+    pub(crate) async fn stop_if_vote_was_lost(&self) {
+        let Some(term) = self.leadership.votes().take_lost_term() else {
+            return;
+        };
+
+        let me = self.config.node;
+        self.stop_permanently(format!(
+            "the data of node {me} is older than the node's last election: a peer voted for it in term {term}, which \
+             it does not remember. The data was restored from a backup, or the disk lost synced writes. The node has \
+             led its Region with this data, so keep a copy of every node's directory. Then remove node {me} from its \
+             Region and add a node with another id"
+        ))
+        .await;
     }
 
     /// Fails while this node is a newcomer, because it may be a voter that lost its data.

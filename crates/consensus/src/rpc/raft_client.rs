@@ -211,18 +211,21 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             call.await
         };
 
+        let me = rpc.vote.leader_id.node_id;
         let matched = match decode(response)? {
             AppendResponse::Success => rpc.entries.last().map(RaftEntry::log_id).or(prev),
             AppendResponse::PartialSuccess(last) => last,
             AppendResponse::Conflict => {
                 if let Some(lost) = acknowledged_prev {
-                    let me = rpc.vote.leader_id.node_id;
                     return Err(self.notify_log_loss(me, lost, timeout).await);
                 }
                 let log_id = prev.ok_or_else(|| unreachable_error("the node rejected the start of the log"))?;
                 return Ok(Err(AppendError::Conflict { log_id, hint: None }));
             }
-            AppendResponse::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
+            AppendResponse::HigherVote(vote) => {
+                self.vote_tracker.check_not_lost(me, &vote).map_err(unreachable_error)?;
+                return Ok(Err(AppendError::HigherVote(vote)));
+            }
         };
         acknowledged.record(self.target, term, matched);
         Ok(Ok(matched))
@@ -279,6 +282,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             sent = send => sent,
         };
         let response = sent.map_err(unreachable_error)?;
+        self.vote_tracker.check_not_lost(vote.leader_id.node_id, &response.vote).map_err(unreachable_error)?;
 
         // The follower accepted this leader, so it has the log through the snapshot's last entry.
         if response.vote == vote {

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 
+mod repeated_term;
+
 impl Cluster {
     fn data_dir(&self, node: NodeId) -> PathBuf {
         self.dir.path().join(format!("node-{node}"))
@@ -22,6 +24,21 @@ impl Cluster {
         std::fs::rename(copy, self.data_dir(node)).unwrap();
     }
 
+    /// Starts a quorum while all other nodes are stopped, and waits until it serves reads. Among nodes with equal logs,
+    /// the one with the lowest ID leads.
+    async fn start_together(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Group> {
+        let mut groups = Vec::new();
+        for node in nodes {
+            groups.push(self.start(node).await);
+        }
+
+        Group::elect_after_full_restart(&groups).await;
+        for group in &groups {
+            group.ready().await.unwrap();
+        }
+        groups
+    }
+
     /// Returns the error with which a node fails to start. Panics if the node starts.
     async fn start_error(&self, node: NodeId) -> String {
         let started = self.start_with_domain_key(self.config(node), DOMAIN_KEY).await;
@@ -30,6 +47,11 @@ impl Cluster {
             Err(error) => error.to_string(),
         }
     }
+}
+
+/// Stops the nodes without a leadership transfer, which would begin another term.
+async fn stop_together(groups: &[Group]) {
+    futures_util::future::join_all(groups.iter().map(Group::shutdown_without_handover)).await;
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -134,13 +156,19 @@ async fn a_node_with_entries_that_its_leader_lost_stops_and_keeps_them() {
     for number in 1..10 {
         create_key(&first, number).await.unwrap();
     }
+    groups[1].ready().await.unwrap();
     first.shutdown().await;
     groups[1].shutdown().await;
 
     // Restore node 1 to before those keys. It forms a quorum with node 3, and only node 2 has the keys.
     cluster.restore(1, &copy);
-    let others = [cluster.start(1).await, cluster.start(3).await];
-    others[0].ready().await.unwrap();
+    let mut others = cluster.start_together([1, 3]).await;
+    // This quorum may not know of node 2's last terms. The tests in `repeated_term` cover a leader of such a term.
+    while others[0].status().term <= groups[1].status().term {
+        stop_together(&others).await;
+        others = cluster.start_together([1, 3]).await;
+    }
+
     let second = cluster.start(2).await;
     let reason = wait_for_stop_reason(&second).await;
     for part in ["node 2 has applied", "keep a copy of its directory"] {
