@@ -80,7 +80,7 @@ long-full-disks:
 # Long fault injection, operator procedures, shuffled test controls, and every release's data 400 days later.
 long-faults:
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored \
-	  cluster:: power::nodes:: regions:: lab::families:: drop_in::failover::
+	  cluster:: power::nodes:: regions:: lab::families:: failover::
 long-procedures:
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 long-clients:

@@ -4,7 +4,7 @@
 #
 # With a number N, runs only the suites that combine all test controls, in the orders of seeds 1 to N.
 #
-# A package whose tools are absent is skipped and recorded, as tests/prerequisites does.
+# A package whose tools are absent is skipped and recorded, as tests/support/prerequisites does.
 set -euo pipefail
 cd "$(dirname "$0")"
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lists the skips recorded in a file (see tests/prerequisites), grouped by prerequisite.
+# Lists the skips recorded in a file (see tests/support/prerequisites), grouped by prerequisite.
 #
 # If KEYRUM_ALLOWED_SKIPS is set, exits with status 1 when a prerequisite is missing that the variable does not list.
 set -euo pipefail

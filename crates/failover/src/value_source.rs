@@ -42,7 +42,7 @@ pub(crate) enum ValueSource {
     ClientLocation,
 }
 
-/// Classifies a lowercase condition key. Source: `tests/authorization/keys.tsv`.
+/// Classifies a lowercase condition key. Source: `tests/e2e/authorization/keys.tsv`.
 pub(crate) fn value_source(key: &str) -> ValueSource {
     const AUTHORIZER_PREFIXES: [&str; 4] = ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"];
 

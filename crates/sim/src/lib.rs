@@ -10,7 +10,7 @@
 //! - TLS between nodes, because the seed cannot control its random numbers. TLS is enabled only in scenarios that make
 //!   certificates expire.
 //! - The file system. `SimDisk` replaces it.
-//! - Threads. `tests/cluster/soak.rs` looks for races between threads on real processes.
+//! - Threads. `tests/e2e/cluster/soak.rs` looks for races between threads on real processes.
 //! - A node that is paused while time passes.
 //!
 //! A run has these phases: the nodes start; clients send requests while faults are injected and cleared; all faults are

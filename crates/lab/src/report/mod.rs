@@ -12,7 +12,7 @@
 //! Text from an experiment is never interpreted as markup. In addition, the Content-Security-Policy allows only the
 //! report's own style and script, identified by hash, and no network requests.
 //!
-//! `tests/report` opens reports in Chromium through the DevTools protocol. It checks console errors, network requests,
+//! `tests/e2e/report` opens reports in Chromium through the DevTools protocol. It checks console errors, network requests,
 //! layout, rendered pixels, and keyboard and mouse input.
 
 pub mod comparison;

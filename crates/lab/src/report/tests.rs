@@ -1,4 +1,4 @@
-//! Tests of the HTML that a run's report contains. `tests/report` tests how a browser renders it.
+//! Tests of the HTML that a run's report contains. `tests/e2e/report` tests how a browser renders it.
 
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 //! For example, a simulation cannot inject `pause`, and a running cluster cannot inject `clock-off`. Each rejection
 //! names a mode that can.
 //!
-//! The reference's table of faults is generated from [`rows`], and `tests/lab/fault_table.rs` runs each of its cells.
+//! The reference's table of faults is generated from [`rows`], and `tests/e2e/lab/fault_table.rs` runs each of its cells.
 
 use keyrum_control::faults::grammar;
 

@@ -1,6 +1,6 @@
 //! Reads request bodies, within a size limit for each body and a memory budget that all large bodies share.
 //!
-//! By default, all bodies over 16 KiB share 64 MiB. `tests/api/protocol/slow_clients.rs` measures the server's memory
+//! By default, all bodies over 16 KiB share 64 MiB. `tests/e2e/api/protocol/slow_clients.rs` measures the server's memory
 //! limits.
 
 use http_body_util::BodyExt as _;

@@ -60,7 +60,7 @@ const TLS_HANDSHAKE: u8 = 22;
 const NODE_NAME_SUFFIX: &str = ".keyrum.internal";
 
 /// The HTTP/2 flow-control window of one request, in bytes. The windows are small to limit the memory of each
-/// connection, which `tests/api/protocol/slow_clients.rs` expects to be about 32 KiB.
+/// connection, which `tests/e2e/api/protocol/slow_clients.rs` expects to be about 32 KiB.
 const STREAM_WINDOW: u32 = 64 << 10;
 /// The HTTP/2 flow-control window of a whole connection, in bytes.
 const CONNECTION_WINDOW: u32 = 128 << 10;

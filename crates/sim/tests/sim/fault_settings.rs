@@ -1,6 +1,6 @@
 //! Injects every kind of fault that has settings, in a `[[fault]]` table with all of them.
 //!
-//! Real processes execute the same effects. `tests/lab/fault_table.rs` observes each effect on them.
+//! Real processes execute the same effects. `tests/e2e/lab/fault_table.rs` observes each effect on them.
 
 use keyrum_lab::experiment::Status;
 use keyrum_lab::scenario::{ExecutionMode, FaultKind, Setting};

@@ -83,7 +83,7 @@ const EXCEPTIONS: [(&str, ElementFilter); 10] = [
     ),
     (
         "grant tokens: AWS KMS ignores invalid tokens, and a grant that has propagated needs none; \
-         tests/authorization/delayed.rs covers them with delayed reads",
+         tests/e2e/authorization/delayed.rs covers them with delayed reads",
         |element| match element {
             ModelElement::Member(Direction::Request, _, name) => name == "GrantTokens",
             ModelElement::Error(operation, code) => code == "InvalidGrantTokenException" && operation != "RetireGrant",
@@ -144,7 +144,7 @@ fn is_error(element: &ModelElement, operations: &[&str], expected_code: &str) ->
     }
 }
 
-/// Returns whether an element occurs only with custom key stores, which `tests/api/key_stores` tests.
+/// Returns whether an element occurs only with custom key stores, which `tests/e2e/api/key_stores` tests.
 fn is_about_custom_key_stores(element: &ModelElement) -> bool {
     match element {
         ModelElement::Error(_, code) => {

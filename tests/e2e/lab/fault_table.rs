@@ -32,11 +32,11 @@ const OTHER_EFFECTS: [Example; 10] = [
 
 /// Returns the first section of `fault_probes.txt` whose heading has one of these names.
 fn section(names: &[&str]) -> String {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("lab/fault_probes.txt");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/lab/fault_probes.txt");
     let text = std::fs::read_to_string(file).unwrap();
     let mut sections = text.split("\n[").filter_map(|section| section.split_once("]\n"));
     let found = sections.find(|(heading, _)| heading.split(", ").any(|name| names.contains(&name)));
-    let anchor = json!(include_str!("../../crates/lab/src/workload/kinds/anchor.pem"));
+    let anchor = json!(include_str!("../../../crates/lab/src/workload/kinds/anchor.pem"));
     found.unwrap().1.replace("ANCHOR", &anchor.to_string())
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::roles::{call_as, create_key_for, send_signed, start_session};
 use super::{DEFAULT_REGION, small_cluster};
 
-pub(super) const TRUST: &str =
+pub(crate) const TRUST: &str =
     r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"000000000000"},"Action":"sts:AssumeRole"}}"#;
 const POLICY_ARN: &str = "PolicyArn=arn:aws:iam::000000000000:policy/use";
 
@@ -31,7 +31,7 @@ pub(super) async fn iam_as(dev: &Dev, caller: &Credentials, form: &str) -> RawRe
 }
 
 /// Sends an IAM request that must succeed, as the root user, and returns the response's XML.
-pub(super) async fn iam(dev: &Dev, form: &str) -> String {
+pub(crate) async fn iam(dev: &Dev, form: &str) -> String {
     let without_token = Credentials::new("test", "test", None, None, "tests");
     let response = iam_as(dev, &without_token, form).await;
     assert_eq!(response.status, 200, "{form}: {}", response.text());
@@ -44,20 +44,20 @@ pub(super) fn elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
     xml.split(&tag).skip(1).map(|rest| rest.split('<').next().unwrap()).collect()
 }
 
-pub(super) async fn create_user(dev: &Dev, name: &str) -> Credentials {
+pub(crate) async fn create_user(dev: &Dev, name: &str) -> Credentials {
     iam(dev, &format!("CreateUser&UserName={name}")).await;
     credentials_in(&iam(dev, &format!("CreateAccessKey&UserName={name}")).await)
 }
 
 /// Returns the credentials in a response of IAM or STS.
-pub(super) fn credentials_in(xml: &str) -> Credentials {
+pub(crate) fn credentials_in(xml: &str) -> Credentials {
     let first = |name| elements(xml, name).first().map(|text| (*text).to_owned());
     let (id, secret) = (first("AccessKeyId").unwrap(), first("SecretAccessKey").unwrap());
     Credentials::new(id, secret, first("SessionToken"), None, "tests")
 }
 
 /// Sends an STS request. `form` is the action, followed by the parameters.
-pub(super) async fn sts_as(dev: &Dev, caller: &Credentials, region: &str, form: &str) -> RawResponse {
+pub(crate) async fn sts_as(dev: &Dev, caller: &Credentials, region: &str, form: &str) -> RawResponse {
     send_signed(dev, caller, (region, "sts"), RawRequest::sts(format!("Action={form}"))).await
 }
 

@@ -1,28 +1,27 @@
 //! End-to-end tests of `keyrum dev` as a drop-in replacement for LocalStack and local-kms.
 
 mod enforcement;
-mod failover;
 mod fidelity;
 mod forward;
 mod groups;
-mod iam;
+pub(crate) mod iam;
 mod local_kms;
 mod localstack;
 mod permission_model;
 mod principals;
 mod regions;
-mod roles;
+pub(crate) mod roles;
 mod workloads;
 
 use keyrum_tests::Dev;
 use keyrum_tests::http::{RawRequest, RawResponse};
 use serde_json::Value;
 
-const ACCOUNT: &str = "000000000000";
+pub(crate) const ACCOUNT: &str = "000000000000";
 const DEFAULT_REGION: &str = "us-east-1";
 
 /// Starts an ephemeral cluster with one node in each Region.
-async fn small_cluster(args: &[&str]) -> Dev {
+pub(crate) async fn small_cluster(args: &[&str]) -> Dev {
     Dev::start(&[&["--ephemeral", "--nodes", "1"], args].concat()).await
 }
 
@@ -33,14 +32,14 @@ async fn call(dev: &Dev, region: &str, operation: &str, body: Value) -> RawRespo
 }
 
 /// Like [`call`], for a request that must succeed. Returns the response body.
-async fn call_ok(dev: &Dev, region: &str, operation: &str, body: Value) -> Value {
+pub(crate) async fn call_ok(dev: &Dev, region: &str, operation: &str, body: Value) -> Value {
     let response = call(dev, region, operation, body).await;
     assert_eq!(response.status, 200, "{operation}: {}", response.text());
     serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
 /// Sends a request to the control API, which must succeed. Returns the response body.
-async fn control(dev: &Dev, method: &'static str, route: &str, body: Value) -> Value {
+pub(crate) async fn control(dev: &Dev, method: &'static str, route: &str, body: Value) -> Value {
     let request = RawRequest { body: body.to_string().into(), ..RawRequest::keyrum_route(method, route) };
     let request = request.header("content-type", "application/json");
     let response = request.send(&dev.ready.endpoint).await.unwrap();
@@ -54,7 +53,7 @@ fn unsigned_request(method: &'static str, path: &str, body: &str) -> RawRequest 
 }
 
 /// Writes `text` to the file `name` in `dir`, and returns the file's path.
-fn write_file(dir: &tempfile::TempDir, name: &str, text: &str) -> String {
+pub(crate) fn write_file(dir: &tempfile::TempDir, name: &str, text: &str) -> String {
     let path = dir.path().join(name);
     std::fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()

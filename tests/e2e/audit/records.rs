@@ -88,7 +88,7 @@ const SERVICE_EVENTS: &[(&str, &str)] = &[
 ];
 
 /// The file with the expected records, in normalized form.
-const GOLDEN: &str = "audit/golden/records.jsonl";
+const GOLDEN: &str = "e2e/audit/golden/records.jsonl";
 
 /// The position of the version digit in a UUID.
 const UUID_VERSION: std::ops::Range<usize> = 14..15;
@@ -156,7 +156,7 @@ fn check_against_table(records: &[Value]) {
     let listed_operations: BTreeSet<_> = rows.keys().copied().collect();
     let uncovered: Vec<_> = listed_operations.difference(&covered).collect();
     assert!(uncovered.is_empty(), "no record of {uncovered:?}");
-    let model = include_str!("../../crates/server/model/kms-service-model.json");
+    let model = include_str!("../../../crates/server/model/kms-service-model.json");
     let model: Value = serde_json::from_str(model).expect("the model is JSON");
     let operations = model["operations"].as_object().expect("the model lists its operations");
     let known = |name: &String| listed_operations.contains(name.as_str());

@@ -33,7 +33,7 @@ async fn extended_the_explorer_passes_the_example() {
         let config = config.retry_config(RetryConfig::standard()).timeout_config(timeouts.build());
         return round_trip(&cluster, aws_sdk_kms::Client::from_conf(config.build())).await.unwrap();
     }
-    let (_, example) = include_str!("../../clients/rust/README.md").rsplit_once("```rust\n").unwrap();
+    let (_, example) = include_str!("../../../clients/rust/README.md").rsplit_once("```rust\n").unwrap();
     let (example, _) = example.split_once("\n```").unwrap();
     assert!(include_str!("readme.rs").contains(&example.replace('\n', "\n    ")), "the README's example has changed");
     let mut explorer = Command::new(keyrum_tests::keyrum());

@@ -17,9 +17,9 @@ use crate::conformance::prepared_keys::{
 
 /// The table from the AWS KMS documentation. Each cell holds the error that clients see, and the numbers of its
 /// footnotes, as in `Code[1|3]`. `ok` means that the operation succeeds, and a trailing `?` marks an unconfirmed cell.
-const TABLE: &str = include_str!("../../crates/state/tests/data/key-states.csv");
+const TABLE: &str = include_str!("../../../crates/state/tests/data/key-states.csv");
 
-/// Only keys in custom key stores can be in this state, and `tests/api/key_stores` tests them.
+/// Only keys in custom key stores can be in this state, and `tests/e2e/api/key_stores` tests them.
 const UNTESTED_STATE: &str = "Unavailable";
 
 /// Operations that may change a key's state or material, and that therefore run last.

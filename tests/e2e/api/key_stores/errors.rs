@@ -200,7 +200,7 @@ async fn every_key_store_error_is_returned() {
     assert_error(create, eleventh, "LimitExceeded").await;
 
     // Check that this test provoked every key store error that the API model lists.
-    let model = include_str!("../../../crates/server/model/kms-service-model.json");
+    let model = include_str!("../../../../crates/server/model/kms-service-model.json");
     let model: Value = serde_json::from_str(model).unwrap();
     let operations = model["operations"].as_object().unwrap().iter();
     let store_operations = operations.filter(|(name, _)| name.contains("CustomKeyStore") || *name == "CreateKey");

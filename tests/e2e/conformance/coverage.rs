@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::conformance::client::{ApiError, ApiResult, KmsClient};
 
 static MODEL: LazyLock<Value> = LazyLock::new(|| {
-    let text = include_bytes!("../../crates/server/model/kms-service-model.json");
+    let text = include_bytes!("../../../crates/server/model/kms-service-model.json");
     serde_json::from_slice(text).expect("the model is JSON")
 });
 

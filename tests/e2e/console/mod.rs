@@ -384,7 +384,7 @@ async fn a_button_kills_the_leader_under_load() {
     page.press("Heal all").await;
     page.expect_text(&format!("{old_leader} has restarted")).await;
     page.wait_until("all nodes", "!document.querySelector('[data-part=killed]')").await;
-    // Failed requests are ignored here. The tests in `tests/cluster` check that none fails.
+    // Failed requests are ignored here. The tests in `tests/e2e/cluster` check that none fails.
     load.stop().await;
     page.assert_no_errors();
 }

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value, json};
 
 static MODEL: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::from_slice(include_bytes!("../../../crates/server/model/kms-service-model.json")).unwrap()
+    serde_json::from_slice(include_bytes!("../../../../crates/server/model/kms-service-model.json")).unwrap()
 });
 
 /// Returns the names of all operations.

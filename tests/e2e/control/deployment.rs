@@ -19,7 +19,7 @@ struct Project(TempDir);
 impl Project {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("control/deployment");
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/control/deployment");
         symlink(APP, dir.path().join("app")).unwrap();
         symlink(fixtures, dir.path().join("fixtures")).unwrap();
         symlink(keyrum_tests::keyrum().canonicalize().unwrap(), dir.path().join("keyrum")).unwrap();

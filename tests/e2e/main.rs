@@ -9,6 +9,7 @@ mod conformance;
 mod console;
 mod control;
 mod drop_in;
+mod failover;
 mod fault;
 mod handle;
 mod hosts;

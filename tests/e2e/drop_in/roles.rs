@@ -58,7 +58,7 @@ pub(super) async fn send_signed(
 }
 
 /// Sends a KMS request that is signed with `credentials`.
-pub(super) async fn call_as(
+pub(crate) async fn call_as(
     dev: &Dev,
     credentials: &Credentials,
     region: &str,
