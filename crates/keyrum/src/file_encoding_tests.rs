@@ -6,7 +6,7 @@ use std::fs;
 use keyrum_node::topology::Topology;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_provision::first_use::FirstUsePolicy;
-use keyrum_provision::seed::{SeedDefaults, SeedFile};
+use keyrum_provision::{SeedDefaults, SeedFile};
 
 const TOPOLOGY: &str = "# caf\u{e9}\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
 const IDENTITIES: &str = "# caf\u{e9}\n[[account]]\nid = \"111122223333\"\n";

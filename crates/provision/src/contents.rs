@@ -19,7 +19,7 @@ use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::first_use::FirstUsePolicy;
-use crate::seed::{SeedDefaults, SeedFile, SeedFileError};
+use crate::{SeedDefaults, SeedFile, SeedFileError};
 
 /// The flags that decide how `keyrum dev` and `keyrum cluster up` treat their seed files.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]

@@ -10,7 +10,7 @@ use keyrum_control::controller::Controller;
 use keyrum_control::failover::{Place, Report, Request, Source, Status};
 use keyrum_control::signals::Signals;
 use keyrum_node::deployment::Deployment;
-use keyrum_provision::seed::{Position, SeedFile};
+use keyrum_provision::{Position, SeedFile};
 use keyrum_runtime::Tasks;
 use keyrum_terminal::output;
 use serde_json::json;

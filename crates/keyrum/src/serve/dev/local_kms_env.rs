@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use keyrum_endpoint::RequestScope;
-use keyrum_provision::seed;
+use keyrum_provision::is_local_kms;
 use keyrum_types::{AccountId, Region};
 
 // The defaults of local-kms.
@@ -88,9 +88,9 @@ impl Settings {
         // Without a port, the variables apply only together with a seed file in the format of local-kms.
         if !has_port && self.seed.is_none() {
             let path = seed_path_variable.as_ref().map(|(_, path)| PathBuf::from(path));
-            self.seed = path.filter(|path| seed::is_local_kms(path));
+            self.seed = path.filter(|path| is_local_kms(path));
         }
-        let has_local_kms_seed = self.seed.as_deref().is_some_and(seed::is_local_kms);
+        let has_local_kms_seed = self.seed.as_deref().is_some_and(is_local_kms);
         if !has_port && !has_local_kms_seed {
             return self;
         }

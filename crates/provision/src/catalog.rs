@@ -1,0 +1,177 @@
+//! Describes what the loaded *stacks* define, and where. A stack is a CloudFormation template, a Terraform state or plan,
+//! or a part of an account's export.
+//!
+//! A *logical ID* is a resource's name in its template, or its Terraform address. The readers fill in the [`Catalog`],
+//! and `install` compares the cluster with it. The ready file lists the catalog's stacks, and `keyrum failover` uses it
+//! to give the place of each finding.
+//!
+//! The *ready file* (`--ready-file`) describes a running cluster to the user's scripts. Keyrum *loads* the resources of
+//! KMS and IAM, and *skips* all others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use keyrum_control::failover::Note;
+use keyrum_types::{AccountId, Region};
+use serde_json::{Map, Value, json};
+
+use crate::position::Position;
+use crate::target::Target;
+
+// The resource types. Those of Terraform and of an export are translated to these.
+pub(crate) const KEY: &str = "AWS::KMS::Key";
+pub(crate) const REPLICA_KEY: &str = "AWS::KMS::ReplicaKey";
+pub(crate) const ROLE: &str = "AWS::IAM::Role";
+pub(crate) const USER: &str = "AWS::IAM::User";
+pub(crate) const GROUP: &str = "AWS::IAM::Group";
+pub(crate) const MANAGED_POLICY: &str = "AWS::IAM::ManagedPolicy";
+pub(crate) const ALIAS: &str = "AWS::KMS::Alias";
+
+/// The stacks of all files that were loaded together.
+#[derive(Debug, Clone, Default)]
+pub struct Catalog {
+    /// The stacks, each before its nested stacks.
+    pub stacks: Vec<LoadedStack>,
+    /// The policies of keys, roles and users, and the managed policies.
+    pub policies: Vec<PolicyLines>,
+    /// What the failover check must know about each top-level stack, such as the parts that were skipped.
+    pub(crate) notes: BTreeMap<RootStack, Vec<Note>>,
+    /// The ARNs of the resources that are described only in part. An update neither changes nor removes them.
+    pub(crate) undetermined: BTreeSet<String>,
+    /// The starts of the ARNs that an export could not list. An update removes no such resource.
+    pub(crate) unlisted: Vec<String>,
+    /// The forms that were accepted although they are irregular, and the reasons why a deployment would fail.
+    pub warnings: Vec<(Position, String)>,
+    /// The users and roles of the stacks' accounts that a policy names, but no template defines, by ARN.
+    pub unknown_principals: BTreeMap<String, Position>,
+}
+
+impl Catalog {
+    /// Adds the stacks of another reader.
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.stacks.append(&mut other.stacks);
+        self.policies.append(&mut other.policies);
+        self.notes.append(&mut other.notes);
+        self.undetermined.append(&mut other.undetermined);
+        self.unlisted.append(&mut other.unlisted);
+        self.warnings.append(&mut other.warnings);
+        self.unknown_principals.append(&mut other.unknown_principals);
+    }
+
+    pub(crate) fn add_note(&mut self, root_stack: &RootStack, note: Note) {
+        self.notes.entry(root_stack.clone()).or_default().push(note);
+    }
+
+    /// Returns every resource with its stack and its logical ID.
+    pub(crate) fn resources(&self) -> impl Iterator<Item = (&LoadedStack, &str, &LoadedResource)> {
+        self.stacks.iter().flat_map(|stack| stack.resources.iter().map(move |(id, resource)| (stack, &**id, resource)))
+    }
+
+    /// Returns whether the files leave open that the resource with an ARN exists, although they do not define it.
+    pub(crate) fn may_have(&self, arn: &str) -> bool {
+        self.undetermined.contains(arn) || self.unlisted.iter().any(|start| arn.starts_with(start))
+    }
+
+    /// Returns the word for the stacks' files in messages.
+    pub(crate) fn noun(&self) -> &'static str {
+        if self.stacks.iter().all(|stack| stack.format == StackFormat::Template) { "template" } else { "seed file" }
+    }
+
+    /// Returns whether a top-level stack is among the loaded ones.
+    pub(crate) fn has_root_stack(&self, root_stack: &RootStack) -> bool {
+        self.stacks.iter().any(|stack| stack.root_stack == *root_stack)
+    }
+}
+
+/// The name, Region and account of a *root stack*, which is CloudFormation's term for one that is not nested in
+/// another.
+pub(crate) type RootStack = (String, Region, AccountId);
+
+/// The kind of file that a stack comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StackFormat {
+    /// A CloudFormation template.
+    Template,
+    /// A state or plan of Terraform or OpenTofu.
+    Terraform,
+    /// An account's export.
+    Export,
+}
+
+/// A stack, with the resources that Keyrum loads.
+#[derive(Debug, Clone)]
+pub struct LoadedStack {
+    /// The stack's name. That of a nested stack is `PARENT-LOGICALID`.
+    pub name: String,
+    /// The top-level stack, which is this one unless it is nested.
+    pub root_stack: RootStack,
+    /// The account that owns the resources. For Terraform, whose resources can be anywhere, it is the default account.
+    pub account: AccountId,
+    /// The Region of the keys and aliases. For Terraform, it is the default Region.
+    pub region: Region,
+    /// The file.
+    pub file: PathBuf,
+    /// The kind of that file.
+    pub format: StackFormat,
+    /// The keys, replica keys, aliases, roles, users and managed policies, by logical ID. An export has no logical IDs,
+    /// so its resources are listed by ARN.
+    pub resources: BTreeMap<String, LoadedResource>,
+    /// The outputs whose values Keyrum knows.
+    pub outputs: BTreeMap<String, String>,
+}
+
+impl LoadedStack {
+    /// Returns the stack's name, account and Region, from which its generated IDs and names follow.
+    pub(crate) fn target(&self) -> Target {
+        Target { name: self.name.clone(), account: self.account, region: self.region.clone(), tags: BTreeMap::new() }
+    }
+
+    /// Returns the stack's entry in the ready file.
+    pub fn to_json(&self) -> Value {
+        let named = self.resources.iter().filter(|_| self.format != StackFormat::Export);
+        let resources = named.map(|(logical_id, LoadedResource { kind, arn, .. })| {
+            // The ID is the value of `Ref`: `alias/NAME`, a policy's ARN, or else the key ID or name.
+            let id = match kind.as_str() {
+                ALIAS => keyrum_types::resource_of(arn),
+                MANAGED_POLICY => Some(arn.as_str()),
+                _ => arn.rsplit('/').next(),
+            };
+            (logical_id.clone(), json!({ "type": kind, "id": id, "arn": arn }))
+        });
+
+        json!({
+            "name": self.name,
+            "region": self.region,
+            "account": self.account.to_string(),
+            "resources": Map::from_iter(resources),
+            "outputs": self.outputs,
+        })
+    }
+}
+
+/// A resource that has an ARN.
+#[derive(Debug, Clone)]
+pub struct LoadedResource {
+    /// The resource type, such as `AWS::KMS::Key`.
+    pub kind: String,
+    /// The ARN, which ends in the key ID or the name.
+    pub arn: String,
+    /// Whether its `DeletionPolicy` keeps the resource when it leaves the template.
+    pub is_retained: bool,
+    /// Whether this is a role that SAM generates for a Step Functions state machine. Keyrum 1.4 did not generate such
+    /// roles, so a cluster that it seeded lacks them.
+    pub is_state_machine_role: bool,
+    /// The line of the logical ID.
+    pub at: Position,
+}
+
+/// The lines of one policy's statements.
+#[derive(Debug, Clone)]
+pub struct PolicyLines {
+    /// The ARN of the key, role, user or managed policy.
+    pub owner: String,
+    /// The name of an inline policy, or `None` for a key policy, a trust policy or a managed policy.
+    pub name: Option<String>,
+    /// The first line of each statement, in the order of the stored document.
+    pub statements: Vec<Position>,
+}

@@ -1,0 +1,160 @@
+//! Defines an *instance*, which is one object of a Terraform resource, and the types of resource that Keyrum reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+
+use crate::deployed::inventory::HolderKind;
+
+/// What a resource is to Keyrum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Key {
+        is_replica: bool,
+        is_external: bool,
+    },
+    KeyPolicy,
+    Alias,
+    Grant,
+    Holder(HolderKind),
+    /// A role whose trust policy and permissions an AWS service defines.
+    ServiceLinkedRole,
+    ManagedPolicy,
+    InlinePolicy(HolderKind),
+    Attachment(HolderKind),
+    /// `aws_iam_policy_attachment`, which attaches one policy to many holders.
+    Attachments,
+    /// The complete list of a holder's inline policies.
+    ExclusiveInline(HolderKind),
+    /// The complete list of a holder's attached policies.
+    ExclusiveAttached(HolderKind),
+    GroupMembers,
+    UserGroups,
+    /// A data source, which describes something that the state does not own. Only its ARN is used.
+    Data,
+    OrganizationPolicy,
+    /// A CloudFormation stack or stack set.
+    Stack,
+    /// A resource of any CloudFormation type.
+    CloudControl,
+    /// The inline policy of a permission set, from which IAM Identity Center creates roles.
+    PermissionSetPolicy,
+    /// A resource whose `policy` narrows the sessions of a role.
+    SessionPolicy,
+    /// A VPC endpoint, or its policy.
+    Endpoint,
+    /// A resource that has keys or permissions, in a form that Keyrum does not read.
+    Unread {
+        has_keys: bool,
+    },
+}
+
+impl Kind {
+    /// Returns the kind of a resource type, or `None` if it cannot matter.
+    pub(super) fn of(name: &str, is_data: bool) -> Option<Self> {
+        if is_data {
+            return matches!(name, "aws_caller_identity" | "aws_iam_role" | "aws_iam_user" | "aws_kms_key")
+                .then_some(Self::Data);
+        }
+
+        Some(match name {
+            "aws_kms_key" => Self::Key { is_replica: false, is_external: false },
+            "aws_kms_external_key" => Self::Key { is_replica: false, is_external: true },
+            "aws_kms_replica_key" => Self::Key { is_replica: true, is_external: false },
+            "aws_kms_replica_external_key" => Self::Key { is_replica: true, is_external: true },
+            "aws_kms_key_policy" => Self::KeyPolicy,
+            "aws_kms_alias" => Self::Alias,
+            "aws_kms_grant" => Self::Grant,
+            "aws_iam_service_linked_role" => Self::ServiceLinkedRole,
+            "aws_iam_policy" => Self::ManagedPolicy,
+            "aws_iam_policy_attachment" => Self::Attachments,
+            "aws_iam_group_membership" => Self::GroupMembers,
+            "aws_iam_user_group_membership" => Self::UserGroups,
+            "aws_organizations_policy" | "awscc_organizations_policy" => Self::OrganizationPolicy,
+            "aws_cloudformation_stack"
+            | "aws_cloudformation_stack_set"
+            | "aws_serverlessapplicationrepository_cloudformation_stack"
+            | "aws_servicecatalog_provisioned_product"
+            | "awscc_cloudformation_stack"
+            | "awscc_cloudformation_stack_set" => Self::Stack,
+            "aws_eks_pod_identity_association" => Self::SessionPolicy,
+            "aws_cloudcontrolapi_resource" => Self::CloudControl,
+            "aws_ssoadmin_permission_set_inline_policy" => Self::PermissionSetPolicy,
+            "aws_vpc_endpoint" | "aws_vpc_endpoint_policy" => Self::Endpoint,
+            "awscc_kms_key" | "awscc_kms_replica_key" | "awscc_kms_alias" => Self::Unread { has_keys: true },
+            "awscc_iam_role"
+            | "awscc_iam_user"
+            | "awscc_iam_group"
+            | "awscc_iam_managed_policy"
+            | "awscc_iam_role_policy"
+            | "awscc_iam_user_policy"
+            | "awscc_iam_group_policy" => Self::Unread { has_keys: false },
+            _ => return Self::of_holder(name.strip_prefix("aws_iam_")?),
+        })
+    }
+
+    /// Returns the kind of a type such as `role` or `role_policy`.
+    fn of_holder(name: &str) -> Option<Self> {
+        let kinds = [HolderKind::Role, HolderKind::User, HolderKind::Group];
+        let (kind, rest) = kinds.into_iter().find_map(|kind| Some((kind, name.strip_prefix(kind.word())?)))?;
+        Some(match rest {
+            "" => Self::Holder(kind),
+            "_policy" => Self::InlinePolicy(kind),
+            "_policy_attachment" => Self::Attachment(kind),
+            "_policies_exclusive" => Self::ExclusiveInline(kind),
+            "_policy_attachments_exclusive" => Self::ExclusiveAttached(kind),
+            _ => return None,
+        })
+    }
+}
+
+/// One object of a resource, such as `aws_kms_alias.app["eu"]`.
+pub(super) struct Instance {
+    pub(super) address: String,
+    pub(super) kind: Kind,
+    /// The provider configuration, which has one account and a default Region. `show -json` of a state omits it.
+    pub(super) provider: Option<String>,
+    pub(super) attributes: Map<String, Value>,
+    /// The attributes that a plan does not know, wholly or in part.
+    pub(super) unknown: BTreeSet<String>,
+    /// Whether a plan creates the object.
+    pub(super) is_new: bool,
+}
+
+impl Instance {
+    pub(super) fn is_unknown(&self, name: &str) -> bool {
+        self.unknown.contains(name)
+    }
+
+    pub(super) fn get(&self, name: &str) -> &Value {
+        self.attributes.get(name).unwrap_or(&Value::Null)
+    }
+
+    /// Returns a text, unless it is absent, unknown or empty. The provider stores an unset text as empty.
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.get(name).as_str().filter(|text| !text.is_empty())
+    }
+
+    /// Returns the known items of a list.
+    pub(super) fn items(&self, name: &str) -> &[Value] {
+        self.get(name).as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the known items of a list of texts.
+    pub(super) fn texts(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.items(name).iter().filter_map(Value::as_str)
+    }
+
+    /// Returns the known tags, including the provider's default tags.
+    pub(super) fn tags(&self) -> BTreeMap<String, String> {
+        let mut tags = text_map(self.get("tags"));
+        tags.extend(text_map(self.get("tags_all")));
+        tags
+    }
+}
+
+/// Returns the members of an object that are texts.
+pub(super) fn text_map(value: &Value) -> BTreeMap<String, String> {
+    let members = value.as_object().into_iter().flatten();
+    members.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
+}

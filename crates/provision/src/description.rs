@@ -1,0 +1,229 @@
+//! Defines the [`Description`], into which every format of seed file is read, and which `install` puts into a cluster.
+//!
+//! A key appears in it twice. Its *seed* ([`KeySeed`]) has what the key is created with, including its replicas and
+//! aliases. A [`Member`] has what the key gets afterwards in one Region: its final policy, its state and its grants.
+//!
+//! The two steps exist because a key policy may name a role that does not exist yet, and because a disabled key cannot
+//! be replicated. In between, the key of a stack has [`LOCKED_POLICY`], so an interrupted start leaves it unusable.
+
+use std::collections::BTreeMap;
+
+use keyrum_control::failover::{Gap, GapKind, Note};
+use keyrum_service::{KeySeed, RegionalSettings};
+use keyrum_state::command::SeededGrant;
+use keyrum_state::{Identity, KeyRef};
+use keyrum_types::{KeySpec, KeyUsage, Origin, Region, key_arn};
+
+use crate::catalog::{Catalog, KEY, StackFormat};
+use crate::position::Position;
+
+/// The `Id` of [`LOCKED_POLICY`], by which an unfinished key is recognized.
+pub(crate) const LOCKED_POLICY_ID: &str = r#""Id":"keyrum-unfinished-key""#;
+
+/// The policy with which a stack's key is created.
+pub(crate) const LOCKED_POLICY: &str = r#"{"Version":"2012-10-17","Id":"keyrum-unfinished-key","Statement":[{"Effect":"Deny","Principal":"*","Action":"kms:*","Resource":"*"}]}"#;
+
+/// What one or more seed files want a cluster to have.
+#[derive(Default)]
+pub(crate) struct Description {
+    pub(crate) keys: Vec<DescribedKey>,
+    /// One entry for each key and each replica.
+    pub(crate) members: Vec<Member>,
+    /// The managed policies, users and roles, in this order, in which they can be created.
+    pub(crate) identities: Vec<(Position, Identity)>,
+    /// The stacks. A list of keys forms none.
+    pub(crate) catalog: Catalog,
+    /// The list of the stacks' loaded and skipped resources, for the user.
+    pub(crate) summary: String,
+}
+
+/// A key with its replicas, and the place that defines it.
+pub(crate) struct DescribedKey {
+    pub(crate) at: Position,
+    pub(crate) seed: KeySeed,
+}
+
+/// The settings that a key or replica gets once it exists. Its description, tags and aliases are those of its seed.
+pub(crate) struct Member {
+    pub(crate) at: Position,
+    pub(crate) region: Region,
+    pub(crate) key: KeyRef,
+    pub(crate) source: MemberSource,
+    /// The key policy, or `None` for the default one.
+    pub(crate) policy: Option<String>,
+    pub(crate) state: WantedState,
+    pub(crate) grants: Vec<SeededGrant>,
+}
+
+/// Where a member comes from, which decides what becomes of its differences.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MemberSource {
+    /// A file in Keyrum's or local-kms's format. The key is created with its policy, and a difference is only a warning.
+    KeyList,
+    Template,
+    /// A state, plan or export. The settings exist in AWS, so they load even if the API would reject them.
+    Deployed,
+    /// No file defines this primary key, so it has only aliases to compare.
+    Assumed,
+}
+
+/// The key state that a file describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WantedState {
+    Enabled,
+    Disabled,
+    PendingDeletion,
+    PendingImport,
+}
+
+/// Returns the seed of a symmetric encryption key, with the defaults of CreateKey.
+pub(crate) fn symmetric_seed(region: Region, key: KeyRef) -> KeySeed {
+    KeySeed {
+        region,
+        key,
+        spec: KeySpec::SymmetricDefault,
+        usage: KeyUsage::EncryptDecrypt,
+        origin: Origin::AwsKms,
+        materials: Vec::new(),
+        is_imported: false,
+        rotation: None,
+        settings: RegionalSettings::default(),
+        replicas: BTreeMap::new(),
+        is_assumed: false,
+    }
+}
+
+impl DescribedKey {
+    /// Returns the member in one Region of a key that is created with its final settings.
+    fn plain_member(&self, region: &Region, source: MemberSource) -> Member {
+        Member {
+            at: self.at.clone(),
+            region: region.clone(),
+            key: self.seed.key,
+            source,
+            policy: self.seed.settings_in(region).policy.clone(),
+            state: WantedState::Enabled,
+            grants: Vec::new(),
+        }
+    }
+}
+
+impl Description {
+    /// Adds the keys of a file in Keyrum's or local-kms's format.
+    pub(crate) fn add_key_list(&mut self, keys: Vec<DescribedKey>) {
+        for key in keys {
+            self.members.extend(key.seed.regions().map(|region| key.plain_member(region, MemberSource::KeyList)));
+            self.keys.push(key);
+        }
+    }
+
+    /// Adds the description of other files.
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.keys.append(&mut other.keys);
+        self.members.append(&mut other.members);
+        self.catalog.append(other.catalog);
+        self.summary += &other.summary;
+
+        self.identities.append(&mut other.identities);
+        self.identities.sort_by_key(|(_, identity)| match identity {
+            Identity::Policy(_) => 0,
+            Identity::User(_) => 1,
+            _ => 2,
+        });
+    }
+
+    /// Settles the *assumed* keys, once all files have been added. A reader assumes a primary key for a replica whose
+    /// primary is in none of its own files. If a file of another format defines that key, it gets the replicas.
+    pub(crate) fn settle_assumed_keys(&mut self) {
+        let (assumed, defined) = std::mem::take(&mut self.keys).into_iter().partition(|key| key.seed.is_assumed);
+        let assumed: Vec<DescribedKey> = assumed;
+        self.keys = defined;
+        if assumed.is_empty() {
+            return;
+        }
+
+        let place = |key: &DescribedKey| (key.seed.region.clone(), key.seed.key);
+        let mut indexes = BTreeMap::from_iter(self.keys.iter().enumerate().map(|(index, key)| (place(key), index)));
+        for mut key in assumed {
+            let index = *indexes.entry(place(&key)).or_insert(self.keys.len());
+            match self.keys.get_mut(index).map(|primary| &mut primary.seed) {
+                Some(primary) if !key.seed.replicas.keys().any(|region| primary.replicas.contains_key(region)) => {
+                    primary.replicas.append(&mut key.seed.replicas);
+                    primary.settings.aliases.append(&mut key.seed.settings.aliases);
+                }
+                _ => self.keys.push(key),
+            }
+        }
+
+        let assumed = self.keys.iter().filter(|key| key.seed.is_assumed);
+        self.members.extend(assumed.map(|key| key.plain_member(&key.seed.region, MemberSource::Assumed)));
+        self.note_assumed_keys();
+    }
+
+    /// Tells the failover check about each assumed key. If a template's key could be the one that is meant, also tells
+    /// the user how to pair the two.
+    fn note_assumed_keys(&mut self) {
+        let resources = BTreeMap::from_iter(self.catalog.resources().map(|found| (found.2.arn.as_str(), found)));
+        let resource_of = |seed: &KeySeed, region: &Region| {
+            resources.get(key_arn(region, seed.key.account, seed.key.id).as_str()).copied()
+        };
+
+        // An export's gap about a key that it could not read is named by the key's ARN.
+        let unread = BTreeMap::from_iter(self.catalog.notes.values().flatten().filter_map(|note| match note {
+            Note::Gap(gap) if gap.kind == GapKind::Key => Some((gap.name.as_str(), gap)),
+            _ => None,
+        }));
+
+        let mut notes = Vec::new();
+        let mut warnings = Vec::new();
+        for DescribedKey { at, seed } in self.keys.iter().filter(|key| key.seed.is_assumed) {
+            let Some((stack, name, _)) = seed.replicas.keys().find_map(|region| resource_of(seed, region)) else {
+                continue;
+            };
+            let mut note = |gap: Gap, key: KeyRef, region: Option<&Region>| {
+                let keys = vec![key.id.to_string()];
+                let gap = Gap { keys, region: region.cloned(), source: Some(at.to_source()), ..gap };
+                notes.push((stack.root_stack.clone(), Note::Gap(gap)));
+            };
+
+            if let Some(gap) = unread.get(key_arn(&seed.region, seed.key.account, seed.key.id).as_str()) {
+                note(Gap::new(&gap.name, GapKind::KeySettings, &gap.reason), seed.key, Some(&seed.region));
+                continue;
+            }
+
+            // A template that names its primary by a literal ARN never matches the ID that Keyrum generates.
+            let mut remedy = "Load the file that defines it".to_owned();
+            for candidate in self.keys.iter().map(|key| &key.seed).filter(|other| could_be_primary(other, seed)) {
+                let found = resource_of(candidate, &candidate.region);
+                let Some((primary_stack, id, _)) =
+                    found.filter(|(stack, _, resource)| stack.format == StackFormat::Template && resource.kind == KEY)
+                else {
+                    continue;
+                };
+                let primary = format!("{}.{id}", primary_stack.name);
+                let flag = format!("--seed-parameter {}:{id}.KeyId={}", primary_stack.name, seed.key.id);
+                remedy = format!("If it is {primary}, pair the two with {flag}");
+
+                let reason = format!("{name} names its primary key by an ARN that no loaded key has. {remedy}");
+                warnings.push((at.clone(), reason.clone()));
+                note(Gap::new(name, GapKind::Key, reason), candidate.key, None);
+            }
+
+            let reason = format!("No file defines the primary key of {name} in {}. {remedy}", seed.region);
+            note(Gap::new(name, GapKind::KeySettings, reason), seed.key, Some(&seed.region));
+        }
+
+        for (root_stack, note) in notes {
+            self.catalog.add_note(&root_stack, note);
+        }
+        self.catalog.warnings.append(&mut warnings);
+    }
+}
+
+/// Returns whether `candidate` is a multi-Region key that could take the place of the `assumed` one.
+fn could_be_primary(candidate: &KeySeed, assumed: &KeySeed) -> bool {
+    !candidate.is_assumed
+        && candidate.key.id.is_multi_region()
+        && (candidate.key.account, &candidate.region) == (assumed.key.account, &assumed.region)
+        && !assumed.replicas.keys().any(|region| candidate.replicas.contains_key(region))
+}

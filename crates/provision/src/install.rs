@@ -1,0 +1,154 @@
+//! Installs a [`Description`] in a running cluster: creates what is missing, and reports or resolves the differences
+//! between the seed files and what already exists. Every format of seed file goes through here.
+//!
+//! A *stack* is one loaded template, state or export. Unlike in the glossary, an *identity* is only a role, user or
+//! managed policy. At every *start* (launch of Keyrum) and every reset of the cluster, [`run`] takes these steps:
+//!
+//! 1. `record` stores in every Region which resources belong to which stack. From that, a later start can tell what was
+//!    removed from the files.
+//! 2. `creation` creates the missing keys and replicas. Those of a stack are locked, and count as *unfinished*.
+//! 3. `plan` compares everything with the description, and `execution` applies the resulting changes. An unfinished key
+//!    gets its settings there, so the next start completes it if this one is interrupted.
+//! 4. If that has updated anything, steps 2 and 3 run once more. A key that is enabled again may lack replicas, and a
+//!    policy may name a role that was created again after it.
+//!
+//! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
+//! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
+//! difference and the change that resolves it, so the notice and the update cannot disagree. A list of keys forms no
+//! stack, so no update applies to it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use self::creation::Creation;
+pub(crate) use self::creation::group_by_region;
+use self::difference::Notice;
+use self::identity_update::ChangedIds;
+use self::plan::Plan;
+use self::record::Record;
+pub(crate) use self::regions::RegionServices;
+use self::regions::Regions;
+use crate::catalog::LoadedStack;
+use crate::description::Description;
+use crate::error::SeedFileError;
+use crate::position::Position;
+use crate::stack_names::StackFiles;
+
+mod absent_stacks;
+mod canonical_name;
+mod creation;
+mod difference;
+mod execution;
+mod guessed_names;
+mod identity_update;
+mod key_update;
+mod leftovers;
+mod ownership;
+mod plan;
+mod policy_arns;
+mod provenance;
+mod record;
+mod regions;
+mod stored_notes;
+mod unrecorded;
+
+/// How to install.
+#[derive(Clone, Copy)]
+pub(crate) struct Options {
+    /// Whether to wait even for the replicas that need no further settings.
+    pub(crate) wait: bool,
+    /// Whether to change and remove the existing resources of stacks.
+    pub(crate) update: bool,
+}
+
+/// The result of an installation.
+pub(crate) struct Outcome {
+    /// The text for the user.
+    pub(crate) summary: String,
+    /// The catalog's stacks, with the ARNs and IDs that the resources really have.
+    pub(crate) stacks: Vec<LoadedStack>,
+}
+
+/// Installs a description through one node of each Region. `names` stands for all files in messages.
+pub(crate) async fn run(
+    description: &Description,
+    files: &StackFiles,
+    names: &Path,
+    nodes: &RegionServices<'_>,
+    options: Options,
+) -> Result<Outcome, SeedFileError> {
+    let all_files = Position::of_file(names);
+    let failed = |cause: String| SeedFileError::failed(&all_files, cause);
+    let has_stacks = !description.catalog.stacks.is_empty();
+    let update = options.update && has_stacks;
+    let mut notice = Notice::default();
+
+    let mut regions = Regions::read(nodes).await.map_err(failed)?;
+    let mut record = Record::default();
+    if has_stacks {
+        record = Record::begin(description, files, &regions, update, &mut notice)
+            .await
+            .map_err(|problem| SeedFileError::Stacks { problem })?;
+    }
+
+    // A stack's replica gets its policy only once it exists.
+    let creation = Creation { keys: &description.keys, all_files: &all_files, nodes, wait: options.wait || has_stacks };
+    let mut keys_created = 0;
+    let mut identities_created = 0;
+    for is_first_pass in [true, false] {
+        // A conflict creates nothing, and a plan changes nothing, so neither leaves the files partly loaded.
+        let created = creation.run().await;
+        if is_first_pass && matches!(created, Err(SeedFileError::Conflict { .. })) {
+            record.withdraw(&regions).await;
+        }
+        keys_created += created?;
+        regions.refresh().await.map_err(failed)?;
+
+        let plan = Plan::new(description, &regions, &mut record.entries, update, &mut notice);
+        if is_first_pass && plan.is_err() && !record.adds_keys {
+            record.withdraw(&regions).await;
+        }
+        let plan = plan?;
+        identities_created += plan.identities_created;
+        execution::execute(plan, &regions, &all_files).await?;
+
+        regions.refresh().await.map_err(failed)?;
+        record.follow_new_arns(&regions);
+        if !update || notice.changes.is_empty() {
+            break;
+        }
+    }
+
+    let mut summary = creation.summary(&regions.states, keys_created);
+    if has_stacks {
+        let name_warnings = record.finish(description, files, &regions, update, &mut notice).await.map_err(failed)?;
+        let existing = description.identities.len().saturating_sub(identities_created);
+        summary += &format!(
+            "keyrum: roles, users and managed policies: {identities_created} created, {existing} already existed\n{}{name_warnings}",
+            description.summary
+        );
+    }
+    summary += &notice.render(update, description.catalog.noun());
+    Ok(Outcome { summary, stacks: installed_stacks(description, &regions) })
+}
+
+/// Returns the catalog's stacks, with the ARNs and unique IDs that the files assume replaced by the real ones.
+fn installed_stacks(description: &Description, regions: &Regions<'_>) -> Vec<LoadedStack> {
+    let mut stacks = description.catalog.stacks.clone();
+    let ids = ChangedIds::find(regions.home_state(), &description.identities);
+
+    // Correct the resources. An existing identity may have another path, and so another ARN, than its file says.
+    let mut actual_arns = BTreeMap::new();
+    for resource in stacks.iter_mut().flat_map(|stack| stack.resources.values_mut()) {
+        let actual = regions.actual_arn(&resource.arn);
+        let in_file = std::mem::replace(&mut resource.arn, actual.clone());
+        actual_arns.insert(in_file, actual);
+    }
+
+    // Correct the outputs. One output may be a comma-separated list of ARNs.
+    for output in stacks.iter_mut().flat_map(|stack| stack.outputs.values_mut()) {
+        let items = output.split(',').map(|item| actual_arns.get(item).map_or(item, String::as_str));
+        *output = ids.apply(&Vec::from_iter(items).join(","));
+    }
+    stacks
+}

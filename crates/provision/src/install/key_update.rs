@@ -1,0 +1,202 @@
+//! Compares a stored key and its aliases with their description, and returns the settings that make them match.
+//!
+//! For example, if a template adds the tag `team` to a key, the [`KeyUpdate`] has the difference "the tag team is only
+//! in the template", and settings with that tag. `plan` reports the differences, and applies the settings to a new key
+//! or with `--update-stacks`. They take effect in one log entry, and never delete a key or its material.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_authz::{default_policy, normalize_policy};
+use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed};
+use keyrum_state::command::{SeedKeySettings, SeededGrant};
+use keyrum_state::{Key, KeyRef, State};
+use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, hex};
+
+use super::difference::Differences;
+use super::identity_update::ChangedIds;
+use super::provenance::PartKind;
+use crate::description::{LOCKED_POLICY_ID, Member, MemberSource, WantedState};
+
+/// A key or replica key, with what its file says about it.
+pub(super) struct Comparison<'a> {
+    pub(super) existing: &'a Key,
+    pub(super) member: &'a Member,
+    pub(super) seed: &'a KeySeed,
+    /// The state of the key's Region.
+    pub(super) state: &'a State,
+    /// The identities as they will be when the settings are applied, seen from the key's Region.
+    pub(super) identities: &'a State,
+    pub(super) ids: &'a ChangedIds,
+}
+
+/// The differences of a key, and the changes that resolve them.
+pub(super) struct KeyUpdate {
+    pub(super) differences: Differences,
+    /// Whether CancelKeyDeletion must precede the settings.
+    pub(super) cancels_deletion: bool,
+    /// The settings that differ, without the aliases.
+    pub(super) settings: SeedKeySettings,
+}
+
+impl Comparison<'_> {
+    /// Returns whether the key has been created, but has not received its settings yet. Version 1.5 left such a key of
+    /// a template without a policy.
+    pub(super) fn is_unfinished(&self) -> bool {
+        match (self.member.source, &self.existing.policy) {
+            (MemberSource::KeyList | MemberSource::Assumed, _) => false,
+            (source, None) => source == MemberSource::Template,
+            (_, Some(policy)) => policy.text().contains(LOCKED_POLICY_ID),
+        }
+    }
+
+    /// Returns an update that changes nothing.
+    pub(super) fn unchanged(&self, noun: &'static str) -> KeyUpdate {
+        let settings = SeedKeySettings::unchanged(self.member.key, self.member.source == MemberSource::Deployed);
+        KeyUpdate { differences: Differences::new(noun), cancels_deletion: false, settings }
+    }
+
+    /// Compares everything but the aliases. `stack_parts` names the tags and grants that a stack has set, now or
+    /// earlier, as in `tag team`. An update removes no others.
+    pub(super) fn update(&self, stack_parts: &BTreeSet<String>, noun: &'static str) -> KeyUpdate {
+        let mut update = self.unchanged(noun);
+        let wanted = self.seed.settings_in(&self.member.region);
+
+        if *self.existing.description != *wanted.description {
+            update.differences.differs("description");
+            update.settings.description = Some(wanted.description.clone());
+        }
+
+        let current = &self.existing.tags;
+        let tags =
+            update.differences.merge(PartKind::Tag, current, &wanted.tags.iter().cloned().collect(), stack_parts);
+        update.settings.tags = Some(tags).filter(|tags| tags != current);
+
+        self.compare_policy(&mut update);
+        self.compare_rotation(&mut update);
+        // A list of keys can express neither a state nor grants.
+        if self.member.source != MemberSource::KeyList {
+            self.compare_state(&mut update);
+            self.compare_grants(&mut update, stack_parts);
+        }
+        update
+    }
+
+    fn compare_policy(&self, update: &mut KeyUpdate) {
+        let Member { region, key, policy, .. } = self.member;
+        let stored = self.existing.policy.as_ref().map(|stored| stored.text());
+        if !self.is_unfinished() && stored == policy.as_deref() {
+            return;
+        }
+
+        // Compare both policies as PutKeyPolicy would store them: normalized, and with unique IDs in place of the ARNs
+        // of users and roles.
+        let default = default_policy(region, key.account);
+        let wanted = self.ids.apply(policy.as_deref().unwrap_or(&default));
+        let normalize = |text: &str| normalize_policy(&self.identities.bind_policy(text), region.partition());
+        if self.is_unfinished() || normalize(stored.unwrap_or(&default)) != normalize(&wanted) {
+            update.differences.differs("key policy");
+            update.settings.policy = Some(wanted);
+        }
+    }
+
+    /// Compares the rotation period, except on a replica, which follows its primary key.
+    fn compare_rotation(&self, update: &mut KeyUpdate) {
+        let current = self.state.rotation(self.member.key).and_then(|rotation| rotation.automatic);
+        let period = self.seed.rotation.map(|rotation| rotation.period);
+        let is_replica = self.existing.multi_region == Some(MultiRegionRole::Replica);
+        if !is_replica && !self.seed.is_assumed && current.map(|rotation| rotation.period) != period {
+            update.differences.differs("automatic rotation");
+            update.settings.rotation = Some(period);
+        }
+    }
+
+    fn compare_state(&self, update: &mut KeyUpdate) {
+        let noun = update.differences.noun;
+        let wanted = self.member.state;
+        // An update deletes nothing, so it only disables a key that AWS is about to delete, or that has lost its material.
+        let should_be_enabled = wanted == WantedState::Enabled;
+
+        match self.existing.state {
+            KeyState::PendingDeletion | KeyState::PendingReplicaDeletion if wanted == WantedState::PendingDeletion => {}
+            KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {
+                update.differences.changes.push(format!("the key is pending deletion, although the {noun} has it"));
+                update.cancels_deletion = true;
+                update.settings.is_enabled = Some(should_be_enabled);
+            }
+            // An unfinished replica is about to get its material.
+            KeyState::PendingImport if self.is_unfinished() => update.settings.is_enabled = Some(should_be_enabled),
+            KeyState::PendingImport if self.member.source == MemberSource::Deployed && should_be_enabled => {
+                update
+                    .differences
+                    .remarks
+                    .push("the key lacks the material that it has in AWS; import some".to_owned());
+            }
+            KeyState::PendingImport => {}
+            state if (state != KeyState::Disabled) != should_be_enabled => {
+                update.differences.differs(&format!("key state ({state})"));
+                update.settings.is_enabled = Some(should_be_enabled);
+            }
+            _ => {}
+        }
+    }
+
+    /// Compares the grants that a stack has set. Applications create others all the time, so those are no difference.
+    fn compare_grants(&self, update: &mut KeyUpdate, stack_parts: &BTreeSet<String>) {
+        if self.member.source != MemberSource::Deployed {
+            return;
+        }
+
+        let bound = |grant: &SeededGrant| {
+            (hex(&grant.id.0), SeededGrant { terms: self.identities.bind_grant(&grant.terms), ..grant.clone() })
+        };
+        let wanted = BTreeMap::from_iter(self.member.grants.iter().map(bound));
+        let stored = self.state.grants_on(self.member.key, None);
+        let current = BTreeMap::from_iter(
+            stored
+                .map(|grant| bound(&SeededGrant { id: grant.id, issuer: grant.issuer, terms: grant.terms.clone() }))
+                .filter(|(id, _)| wanted.contains_key(id) || stack_parts.contains(&PartKind::Grant.part(id))),
+        );
+
+        let merged = update.differences.merge(PartKind::Grant, &current, &wanted, stack_parts);
+        let revoked = current.iter().filter(|(id, grant)| merged.get(*id) != Some(*grant));
+        update.settings.revoked_grants = revoked.map(|(_, grant)| grant.id).collect();
+        let created = merged.iter().filter(|(id, grant)| current.get(*id) != Some(*grant));
+        update.settings.grants = created.map(|(_, grant)| grant.clone()).collect();
+    }
+
+    /// Returns each of the file's aliases that does not point to the key, with the key that it points to instead.
+    pub(super) fn differing_aliases(&self) -> impl Iterator<Item = (&AliasName, Option<KeyRef>)> {
+        let key = self.member.key;
+        let aliases = self.seed.aliases_in(&self.member.region).iter();
+        aliases
+            .map(move |alias| (alias, self.state.alias(key.account, alias).map(|existing| existing.target)))
+            .filter(move |(_, target)| *target != Some(key))
+    }
+
+    /// Returns the aliases that point to the key, although its file does not have them.
+    pub(super) fn other_aliases(&self) -> impl Iterator<Item = &AliasName> {
+        let wanted = self.seed.aliases_in(&self.member.region);
+        let existing = self.state.aliases_of(self.member.key, None).map(|(alias, _)| alias);
+        existing.filter(move |alias| !wanted.contains(alias))
+    }
+
+    /// Returns whether callers have disabled the key or scheduled its deletion. A start adds nothing to such a key.
+    pub(super) fn is_out_of_use(&self) -> bool {
+        matches!(self.existing.state, KeyState::Disabled | KeyState::PendingDeletion | KeyState::PendingReplicaDeletion)
+    }
+
+    /// Returns why the key lacks the material that its file gives it, if it does.
+    pub(super) fn material_remark(&self) -> Option<String> {
+        if self.member.region != self.seed.region || self.seed.materials.is_empty() {
+            return None;
+        }
+        if self.existing.tags.contains_key(CUSTOM_MATERIAL_TAG) {
+            return Some(format!(
+                "it keeps its own material, because an earlier version stored {CUSTOM_MATERIAL_TAG} as a readable tag"
+            ));
+        }
+        let is_deleted = self.existing.origin == Origin::External && self.existing.state == KeyState::PendingImport;
+        is_deleted
+            .then(|| "its imported material was deleted or has expired; import it again to use the key".to_owned())
+    }
+}

@@ -1,0 +1,184 @@
+//! Works out which resources belong to which *stack*, that is, to which loaded template, state or export.
+//!
+//! The inputs are today's templates and the *record* that an earlier launch stored in every Region. The result is the
+//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy. An entry
+//! includes the resource's [`Provenance`], such as its *parts*: the tags and policies that a template has set.
+//!
+//! Suppose that an edit removes a key's tag `team`, and a role. [`wanted_entries`] then has neither. [`new_record`]
+//! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update*
+//! (`--update-stacks`) removes both.
+//!
+//! An identity's provenance also has its *companions*: the stacks of its account that were loaded with it. Any of them
+//! may have given it a policy, so `absent_stacks` rejects an update that would remove a policy while a companion is not
+//! loaded.
+//!
+//! Here, an *identity* is only a role, user or managed policy. A *seed* describes a key to create, with its aliases and
+//! replicas. The *catalog* lists the loaded stacks and their resources. A [`CanonicalName`] identifies a resource even
+//! if an identity's partition, path or case changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_state::{Identity, StackResource, Stacks};
+use keyrum_types::{AccountId, alias_arn, hex, key_arn};
+
+use super::canonical_name::{CanonicalName, has_generated_id, id_of};
+use super::provenance::{PartKind, Provenance, companion, parts_of};
+use super::regions::{Existing, Regions};
+use crate::catalog::{Catalog, StackFormat};
+use crate::description::Description;
+
+/// Returns an entry for each resource that the stacks define, with the provenance that they give it today.
+pub(super) fn wanted_entries(description: &Description) -> Stacks {
+    let catalog = &description.catalog;
+    let mut provenances = wanted_provenances(description);
+    let mut entries = Stacks::default();
+    for (stack, logical_id, resource) in catalog.resources() {
+        let mut provenance = provenances.remove(&CanonicalName::of_arn(&resource.arn)).unwrap_or_default();
+        // An export has all of an identity's policies, so no other stack can have given it one.
+        let is_export = stack.format == StackFormat::Export;
+        if resource.arn.contains(":iam:") && !is_export {
+            provenance.companions = companions_in(catalog, stack.account);
+        }
+
+        entries.insert(provenance.added_to(StackResource {
+            arn: resource.arn.clone(),
+            stack: stack.name.clone(),
+            logical_id: if is_export { String::new() } else { logical_id.to_owned() },
+            root: Some(stack.root_stack.clone()),
+            is_retained: resource.is_retained,
+            ..StackResource::default()
+        }));
+    }
+    entries
+}
+
+/// Returns the parts that the files set on each key and identity, and the unique IDs that come from AWS.
+fn wanted_provenances(description: &Description) -> BTreeMap<CanonicalName, Provenance> {
+    let mut provenances: BTreeMap<_, Provenance> = BTreeMap::new();
+    for seed in description.keys.iter().map(|key| &key.seed) {
+        for region in seed.regions() {
+            let name = CanonicalName::of_arn(&key_arn(region, seed.key.account, seed.key.id));
+            let tags = seed.settings_in(region).tags.iter().map(|(name, _)| PartKind::Tag.part(name));
+            provenances.entry(name).or_default().parts.extend(tags);
+        }
+    }
+    for member in &description.members {
+        let name = CanonicalName::of_arn(&key_arn(&member.region, member.key.account, member.key.id));
+        let grants = member.grants.iter().map(|grant| PartKind::Grant.part(&hex(&grant.id.0)));
+        provenances.entry(name).or_default().parts.extend(grants);
+    }
+
+    for (_, identity) in &description.identities {
+        let unique_ids =
+            id_of(identity).filter(|_| !has_generated_id(identity)).map(str::to_owned).into_iter().collect();
+        let provenance = Provenance { parts: parts_of(identity), unique_ids, ..Provenance::default() };
+        provenances.insert(CanonicalName::of_identity(identity), provenance);
+    }
+    provenances
+}
+
+/// Returns the companions of an account's identities. A nested stack is loaded only with its top-level *root stack*, so
+/// the root stands for it.
+fn companions_in(catalog: &Catalog, account: AccountId) -> BTreeSet<String> {
+    let stacks = catalog.stacks.iter().filter(|stack| stack.account == account && stack.format != StackFormat::Export);
+    stacks.map(|stack| companion(&stack.root_stack)).collect()
+}
+
+/// The entries of a record's identities, by name.
+pub(super) struct IdentityEntries<'s>(BTreeMap<CanonicalName, &'s StackResource>);
+
+impl<'s> IdentityEntries<'s> {
+    pub(super) fn of(entries: &'s Stacks) -> Self {
+        let identities = entries.iter().filter(|entry| entry.arn.contains(":iam:"));
+        Self(identities.map(|entry| (CanonicalName::of_arn(&entry.arn), entry)).collect())
+    }
+
+    /// Returns the entry with an identity's name. A managed policy from `--seed-parameter` has none.
+    pub(super) fn get(&self, identity: &Identity) -> Option<&'s StackResource> {
+        self.0.get(&CanonicalName::of_identity(identity)).copied()
+    }
+}
+
+/// Returns the new record: the `wanted` entries, and the leftovers that still exist. An entry's provenance is the union
+/// of today's and that in the `earlier` record, so that an update can still remove a part that a template has dropped.
+///
+/// `wanted` comes from [`wanted_entries`], but with the ARNs that the resources have now, as in `earlier`.
+pub(super) fn new_record(
+    regions: &Regions<'_>,
+    wanted: &Stacks,
+    earlier: &Stacks,
+    description: &Description,
+) -> Stacks {
+    // Start with today's provenance. Below, `added_to` returns a wanted entry with the union of its own provenance and
+    // another, and `insert` replaces the record's entry for that ARN with the result.
+    let mut record = wanted.clone();
+
+    // A resource can exist without being in the earlier record, such as a replica that was created through the API
+    // before a template defined it. The origin of its tags and policies is unknown, so count all as a template's. An
+    // update then removes those that today's template lacks, even if they were set through the API.
+    for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
+        let parts = match regions.find(&new.arn) {
+            Some(Existing::Key(_, key)) => key.tags.keys().map(|name| PartKind::Tag.part(name)).collect(),
+            Some(Existing::Identity(identity)) => parts_of(identity),
+            Some(Existing::Alias(..)) | None => continue,
+        };
+        record.insert(Provenance { parts, ..Provenance::default() }.added_to(new.clone()));
+    }
+
+    // Carry over what still matters from the earlier record. An identity that has moved to another partition has a new
+    // ARN, so the loop above took it for unrecorded. Its recorded provenance replaces that guess here.
+    let defined = defined_names(description);
+    let wanted_identities = IdentityEntries::of(wanted);
+    for old in earlier.iter() {
+        let fate = match (wanted.get(&old.arn), regions.find(&old.arn)) {
+            (Some(same), _) => Fate::Continues(same),
+            (None, None) => Fate::Forgotten,
+            // A stack of another partition defines it now, so only its ARN has changed.
+            (None, Some(Existing::Identity(identity))) if let Some(entry) = wanted_identities.get(identity) => {
+                Fate::Continues(entry)
+            }
+            // A list of keys or `--seed-parameter` defines it now, so it belongs to no stack.
+            (None, Some(_)) if defined.contains(&CanonicalName::of_arn(&old.arn)) => Fate::Forgotten,
+            (None, Some(_)) if description.catalog.may_have(&old.arn) => Fate::Continues(old),
+            (None, Some(_)) => Fate::Leftover,
+        };
+
+        match fate {
+            Fate::Continues(new) => {
+                record.insert(Provenance::of(old).added_to(new.clone()));
+            }
+            Fate::Leftover => {
+                record.insert(StackResource { is_leftover: true, ..old.clone() });
+            }
+            Fate::Forgotten => {}
+        }
+    }
+    record
+}
+
+/// What becomes of a resource of the earlier record.
+enum Fate<'s> {
+    /// A stack still defines it, as this resource, or leaves open whether it does.
+    Continues(&'s StackResource),
+    /// It exists, but nothing defines it.
+    Leftover,
+    /// It leaves the record, because it no longer exists, or because something other than a stack defines it now.
+    Forgotten,
+}
+
+/// Returns the names of all keys, aliases and identities that the files define, whether or not in a stack.
+fn defined_names(description: &Description) -> BTreeSet<CanonicalName> {
+    let mut names = BTreeSet::from_iter(description.identities.iter().map(|(_, it)| CanonicalName::of_identity(it)));
+    for seed in description.keys.iter().map(|key| &key.seed) {
+        let account = seed.key.account;
+        for region in seed.regions() {
+            // An assumed key only stands in for the primary key of a replica.
+            if !seed.is_assumed {
+                names.insert(CanonicalName::of_arn(&key_arn(region, account, seed.key.id)));
+            }
+            let aliases = seed.aliases_in(region).iter();
+            names.extend(aliases.map(|alias| CanonicalName::of_arn(&alias_arn(region, account, alias))));
+        }
+    }
+    names
+}

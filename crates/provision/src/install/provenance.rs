@@ -1,0 +1,107 @@
+//! Remembers what stacks have set on a resource, so that `--update-stacks` removes nothing else.
+//!
+//! A resource's *parts* are its tags, policies and grants, with names such as `tag team` and `inline policy audit`. If a
+//! template once set the tag `team` and no longer does, an update removes it. A tag that was added through the API
+//! stays.
+//!
+//! Any stack of an account can give a policy to one of its roles or users. Their *companions* are therefore recorded
+//! too: the stacks that were loaded with them. `absent_stacks` lets no update remove a policy while a companion is
+//! absent.
+
+use std::collections::BTreeSet;
+
+use keyrum_state::{Identity, Role, StackResource, User};
+
+use crate::catalog::RootStack;
+
+/// The start of a companion's name, which no part's name has.
+const COMPANION_PREFIX: &str = "stack ";
+
+/// The start of a stored unique ID, which no part's name has either.
+const UNIQUE_ID_PREFIX: &str = "unique ID ";
+
+/// What a part is.
+#[derive(Clone, Copy)]
+pub(super) enum PartKind {
+    Tag,
+    InlinePolicy,
+    AttachedPolicy,
+    Grant,
+}
+
+impl PartKind {
+    /// Returns the start of the name of each part of this kind. These texts are stored, and shown to the user.
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Tag => "tag ",
+            Self::InlinePolicy => "inline policy ",
+            Self::AttachedPolicy => "attached policy ",
+            Self::Grant => "grant ",
+        }
+    }
+
+    /// Returns the name of a part, such as `tag team` for the tag `team`.
+    pub(super) fn part(self, name: &str) -> String {
+        format!("{}{name}", self.prefix())
+    }
+
+    /// Returns whether a part is of this kind.
+    pub(super) fn is_kind_of(self, part: &str) -> bool {
+        part.starts_with(self.prefix())
+    }
+}
+
+/// Returns the names of a role's or user's tags and policies.
+pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
+    let (Identity::Role(Role { tags, policies, iam, .. }) | Identity::User(User { tags, policies, iam, .. })) =
+        identity
+    else {
+        return BTreeSet::new();
+    };
+
+    let tags = tags.keys().map(|name| PartKind::Tag.part(name));
+    let inline = policies.keys().map(|name| PartKind::InlinePolicy.part(name));
+    let attached = iam.attached.iter().map(|arn| PartKind::AttachedPolicy.part(arn));
+    tags.chain(inline).chain(attached).collect()
+}
+
+/// Returns the name of a stack as a companion, such as `stack extras@us-east-1`. It is stored, and shown to the user.
+pub(super) fn companion((name, region, _): &RootStack) -> String {
+    format!("{COMPANION_PREFIX}{name}@{region}")
+}
+
+/// What the record knows about the origin of one resource's contents.
+///
+/// The stored format has one set for all fields, [`StackResource::parts`].
+#[derive(Default)]
+pub(super) struct Provenance {
+    /// The parts that a template has set, now or earlier.
+    pub(super) parts: BTreeSet<String>,
+    /// The companions of a role, user or managed policy. A key or an alias has none.
+    pub(super) companions: BTreeSet<String>,
+    /// The unique IDs that an identity has had in AWS. They tell it from one of the same name that the API has created.
+    pub(super) unique_ids: BTreeSet<String>,
+}
+
+impl Provenance {
+    /// Reads the provenance in an entry of the record.
+    pub(super) fn of(entry: &StackResource) -> Self {
+        let mut provenance = Self::default();
+        for name in &entry.parts {
+            match name.strip_prefix(UNIQUE_ID_PREFIX) {
+                Some(id) => provenance.unique_ids.insert(id.to_owned()),
+                None if name.starts_with(COMPANION_PREFIX) => provenance.companions.insert(name.clone()),
+                None => provenance.parts.insert(name.clone()),
+            };
+        }
+        provenance
+    }
+
+    /// Returns `entry` with this provenance in addition to its own.
+    pub(super) fn added_to(self, mut entry: StackResource) -> StackResource {
+        entry.parts.extend(self.parts);
+        entry.parts.extend(self.companions);
+        entry.parts.extend(self.unique_ids.iter().map(|id| format!("{UNIQUE_ID_PREFIX}{id}")));
+        entry
+    }
+}

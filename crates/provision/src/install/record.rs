@@ -1,0 +1,191 @@
+//! Keeps the *record*: the list in every Region with one *entry* for each resource that belongs to a stack.
+//!
+//! [`Record::begin`] stores it before the first change, so that a later start knows everything that an interrupted one
+//! may have created. [`Record::finish`] stores it again without what an update has removed. [`Record::withdraw`]
+//! puts the old one back if the files are rejected before any change. The record also holds the loaders' *notes* for the
+//! failover check.
+
+use std::collections::BTreeSet;
+
+use keyrum_control::failover::Note;
+use keyrum_state::{StackResource, Stacks};
+
+use super::difference::{Notice, label};
+use super::provenance::Provenance;
+use super::regions::Regions;
+use super::stored_notes::StoredNotes;
+use super::{absent_stacks, guessed_names, ownership, policy_arns, unrecorded};
+use crate::catalog::Catalog;
+use crate::description::Description;
+use crate::stack_names::StackFiles;
+
+/// The record during one installation.
+#[derive(Default)]
+pub(super) struct Record {
+    /// The entries of `wanted`, plus the leftovers, tags and policies that remain from the old record.
+    pub(super) entries: Stacks,
+    /// The resources of today's files.
+    wanted: Stacks,
+    notes: StoredNotes,
+    /// The record as `begin` found it, or `None` if nothing has replaced it.
+    replaced: Option<Stacks>,
+    /// Whether a key or replica of `wanted` did not exist at `begin`.
+    pub(super) adds_keys: bool,
+    /// The ARNs in `wanted` that did not exist at `begin`. Empty if the cluster had no stacks, or if this start completes
+    /// an interrupted one, because they need not be reported then.
+    absent_at_begin: BTreeSet<String>,
+    /// The warnings about guessed stack names, such as that a file gets the existing stack of another file.
+    name_warnings: Vec<String>,
+}
+
+impl Record {
+    /// Checks the files against the stacks of earlier starts, and stores the record.
+    pub(super) async fn begin(
+        description: &Description,
+        files: &StackFiles,
+        regions: &Regions<'_>,
+        update: bool,
+        notice: &mut Notice,
+    ) -> Result<Self, String> {
+        // Find the resources that the files want, and the old record (`earlier`).
+        let catalog = &description.catalog;
+        let wanted = regions.with_actual_arns(&ownership::wanted_entries(description));
+        let recorded = regions.recorded();
+        let (notes, resources): (Vec<_>, Vec<_>) = recorded.iter().cloned().partition(Note::is_entry);
+        let notes = StoredNotes::new(notes, catalog);
+        let earlier = complete(resources.into(), regions, catalog, &wanted, notice).await;
+
+        // The three checks below precede the first change, so that a start which they reject changes nothing.
+        //
+        // First, a stack name that was guessed from a file's path must not give that file the wrong keys.
+        let mut name_warnings = Vec::new();
+        for guess in files.guesses() {
+            name_warnings.extend(guessed_names::check(guess, regions, catalog, &earlier, update)?);
+        }
+
+        // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
+        let mut entries = ownership::new_record(regions, &wanted, &earlier, description);
+        absent_stacks::protect(regions, catalog, &earlier, &wanted, &mut entries, update)?;
+
+        // Third, an update must not change a managed policy's ARN while a role or user still needs the old one.
+        if update {
+            policy_arns::check(regions, &description.identities, &entries)?;
+        }
+
+        // Store which file each stack came from now, so that a new stack keeps its file even if this start fails. A
+        // stored guess is never checked again, so after a warning leave this to `finish`, which returns the warning.
+        // Otherwise, a start that fails in between would lose the warning for good.
+        if name_warnings.is_empty() {
+            files.write()?;
+        }
+
+        let absent = Vec::from_iter(wanted.iter().filter(|resource| regions.find(&resource.arn).is_none()));
+        let adds_keys = absent.iter().any(|resource| resource.key_id().is_some());
+        let mut absent_at_begin = BTreeSet::from_iter(absent.into_iter().map(|resource| resource.arn.clone()));
+        let note_entries = notes.at_begin(catalog, update || !absent_at_begin.is_empty());
+        if earlier.is_empty() || notes.was_interrupted() {
+            absent_at_begin.clear();
+        }
+
+        let record =
+            Self { entries, wanted, notes, replaced: Some(recorded), adds_keys, absent_at_begin, name_warnings };
+        record.store(regions, note_entries).await?;
+        Ok(record)
+    }
+
+    /// Stores the old record again, with its notes, because the files were rejected and nothing else has changed.
+    pub(super) async fn withdraw(&self, regions: &Regions<'_>) {
+        if let Some(replaced) = &self.replaced {
+            // If this fails, the start counts as interrupted, which only makes the failover check more cautious.
+            let _ = regions.record(replaced).await;
+        }
+    }
+
+    /// Moves the entry of each identity whose path, and so whose ARN, an update has changed.
+    pub(super) fn follow_new_arns(&mut self, regions: &Regions<'_>) {
+        for stacks in [&mut self.wanted, &mut self.entries] {
+            *stacks = regions.with_actual_arns(stacks);
+        }
+    }
+
+    /// Adds to the notice what this start has created, stores the final record, and returns the warnings about names.
+    pub(super) async fn finish(
+        mut self,
+        description: &Description,
+        files: &StackFiles,
+        regions: &Regions<'_>,
+        update: bool,
+        notice: &mut Notice,
+    ) -> Result<String, String> {
+        let catalog = &description.catalog;
+        let mut missing_replicas = Vec::new();
+        for resource in self.wanted.iter() {
+            let exists = regions.find(&resource.arn).is_some();
+            let label = label(resource);
+            // An identity that an update has created again is already listed, with its deletion as a change.
+            if exists && self.absent_at_begin.contains(&resource.arn) && !notice.changes.contains_key(&label) {
+                notice.created.push(label);
+            } else if !exists && resource.key_id().is_some() {
+                let remark = "it was not created, because only an enabled primary key with material can be replicated; \
+                              start again once the primary key is enabled";
+                notice.remarks.insert(label, [remark.to_owned()].into());
+                missing_replicas.push(resource);
+            }
+        }
+
+        // The entries from `begin` also list the tags and policies of earlier files. An update has removed those.
+        for resource in self.wanted.iter().filter(|it| update && !catalog.undetermined.contains(&it.arn)) {
+            let unique_ids = self.entries.get(&resource.arn).map(Provenance::of).unwrap_or_default().unique_ids;
+            self.entries.insert(Provenance { unique_ids, ..Provenance::default() }.added_to(resource.clone()));
+        }
+
+        let leaves_differences = !update && !notice.changes.is_empty();
+        self.store(regions, self.notes.at_finish(catalog, leaves_differences, &missing_replicas)).await?;
+        files.write()?;
+        Ok(self.name_warnings.concat())
+    }
+
+    /// Stores the entries, and those of the notes, in every Region.
+    async fn store(&self, regions: &Regions<'_>, note_entries: Vec<StackResource>) -> Result<(), String> {
+        let mut stacks = self.entries.clone();
+        for entry in note_entries {
+            stacks.insert(entry);
+        }
+        regions.record(&stacks).await
+    }
+}
+
+/// Returns the old record, completed with the resources that Keyrum 1.4 created, which stored no record.
+async fn complete(
+    mut earlier: Stacks,
+    regions: &Regions<'_>,
+    catalog: &Catalog,
+    wanted: &Stacks,
+    notice: &mut Notice,
+) -> Stacks {
+    // The old record suffices if it exists and each entry has a `root`, which names the resource's top-level stack.
+    let has_no_record = earlier.is_empty();
+    if !has_no_record && earlier.iter().all(|resource| resource.root.is_some()) {
+        return earlier;
+    }
+
+    // Search the cluster for the templates' resources. Use them in place of a missing record, or of an entry without a
+    // `root`.
+    let (in_cluster, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
+    for resource in in_cluster.iter() {
+        let is_needed = match earlier.get(&resource.arn) {
+            // Today's templates may reveal a stack that an earlier start could not determine.
+            Some(entry) => entry.root.is_none(),
+            None => has_no_record,
+        };
+        if is_needed {
+            earlier.insert(resource.clone());
+        }
+    }
+
+    for region in incomplete_regions {
+        let remark = "its history is incomplete, so keys and aliases that were removed from a template before version 1.5 cannot be found";
+        notice.remarks.insert(region.to_string(), [remark.to_owned()].into());
+    }
+    earlier
+}

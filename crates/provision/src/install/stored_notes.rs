@@ -1,0 +1,150 @@
+//! Decides which of the loaders' *notes* for the failover check the record holds.
+//!
+//! The check examines the cluster, but the notes come from the files. Whenever the two can differ, a *gap* keeps the check
+//! from passing what it has not seen:
+//!
+//! - While a start is under way, new keys are locked, and changing ones may be disabled. They would count as not in use.
+//!   The gap [`UNFINISHED`] is therefore stored first, and stays if the start is interrupted.
+//! - A start without an update changes nothing that exists. A key whose policy an earlier file lacked thus keeps its
+//!   substitute, even if today's file has the policy. The earlier gaps stay for as long as any difference does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_control::failover::{Gap, GapKind, Note};
+use keyrum_state::StackResource;
+use keyrum_types::Arn;
+
+use crate::catalog::{Catalog, RootStack};
+
+/// The name of the gap of a start that has not finished.
+const UNFINISHED: &str = "unfinished-load";
+
+/// The notes during one installation, apart from those of today's files.
+#[derive(Default)]
+pub(super) struct StoredNotes {
+    /// The entries of the stacks that are not loaded this time.
+    of_other_stacks: Vec<StackResource>,
+    /// The gaps that earlier starts have stored for today's stacks.
+    earlier_gaps: Vec<(RootStack, Gap)>,
+}
+
+impl StoredNotes {
+    /// Sorts the entries of the old record that hold notes.
+    pub(super) fn new(entries: Vec<StackResource>, catalog: &Catalog) -> Self {
+        let mut notes = Self::default();
+        for entry in entries {
+            let Some(root) = entry.root.clone() else {
+                continue;
+            };
+            match Note::of_entry(&entry) {
+                // It describes nothing that the cluster has, so only today's files can renew it.
+                Note::EmptyFile(_) => {}
+                _ if !catalog.has_root_stack(&root) => notes.of_other_stacks.push(entry),
+                Note::Gap(gap) => notes.earlier_gaps.push((root, gap)),
+                _ => {}
+            }
+        }
+        notes
+    }
+
+    /// Returns whether an earlier start with one of today's stacks did not finish.
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.earlier_gaps.iter().any(|(_, gap)| gap.name == UNFINISHED)
+    }
+
+    /// Returns the entries to store before the first change. `may_change` is false if the start will change nothing.
+    pub(super) fn at_begin(&self, catalog: &Catalog, may_change: bool) -> Vec<StackResource> {
+        let reason = "The seed files are only partly loaded. If their loading was interrupted, start again with them \
+                      and with --update-stacks";
+        let mut gaps = self.earlier_gaps.clone();
+        if may_change {
+            let gap = Gap::new(UNFINISHED, GapKind::KeySettings, reason);
+            gaps.extend(catalog.stacks.iter().map(|stack| (stack.root_stack.clone(), gap.clone())));
+        }
+        self.entries(catalog, gaps)
+    }
+
+    /// Returns the entries to store after the last change. `missing_replicas` could not be created.
+    pub(super) fn at_finish(
+        &self,
+        catalog: &Catalog,
+        leaves_differences: bool,
+        missing_replicas: &[&StackResource],
+    ) -> Vec<StackResource> {
+        let mut gaps = if leaves_differences { self.earlier_gaps.clone() } else { Vec::new() };
+        for replica in missing_replicas {
+            gaps.extend(replica.root.clone().map(|root| (root, missing_replica_gap(replica))));
+        }
+        self.entries(catalog, gaps)
+    }
+
+    /// Returns the entries of the catalog's notes, of those `gaps` that it lacks, and of the other stacks.
+    fn entries(&self, catalog: &Catalog, gaps: Vec<(RootStack, Gap)>) -> Vec<StackResource> {
+        let text = |gap: &Gap| format!("{} {:?} {}", gap.name, gap.kind, gap.reason);
+        let mut known = BTreeSet::new();
+        for (root, notes) in &catalog.notes {
+            for note in notes {
+                if let Note::Gap(gap) = note {
+                    known.insert((root.clone(), text(gap)));
+                }
+            }
+        }
+
+        let mut notes: BTreeMap<RootStack, Vec<Note>> = catalog.notes.clone();
+        for (root, gap) in gaps {
+            if known.insert((root.clone(), text(&gap))) {
+                notes.entry(root).or_default().push(Note::Gap(gap));
+            }
+        }
+
+        let own = notes.iter().flat_map(|(root, notes)| Note::entries(root, notes));
+        own.chain(self.of_other_stacks.iter().cloned()).collect()
+    }
+}
+
+/// Returns the gap of a replica that a file defines, but that could not be created.
+fn missing_replica_gap(replica: &StackResource) -> Gap {
+    let name = if replica.logical_id.is_empty() { &replica.arn } else { &replica.logical_id };
+    let reason = format!("The replica {name} is not loaded, because its primary key is disabled or has no material");
+    Gap {
+        keys: replica.key_id().iter().map(ToString::to_string).collect(),
+        region: Arn::parse(&replica.arn).and_then(|arn| arn.region.parse().ok()),
+        ..Gap::new(name, GapKind::Key, reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{LoadedStack, StackFormat};
+
+    /// Catches an interrupted start that leaves no gap, so that its locked keys pass as not in use, and a gap that outlasts
+    /// the start which completes it.
+    #[test]
+    fn an_interrupted_start_is_a_gap_until_one_finishes() {
+        let root: RootStack = ("app".to_owned(), "us-east-1".parse().unwrap(), "111122223333".parse().unwrap());
+        let stack = LoadedStack {
+            name: root.0.clone(),
+            region: root.1.clone(),
+            account: root.2,
+            root_stack: root,
+            file: "app.tfstate".into(),
+            format: StackFormat::Terraform,
+            resources: BTreeMap::new(),
+            outputs: BTreeMap::new(),
+        };
+        let catalog = Catalog { stacks: vec![stack], ..Catalog::default() };
+        assert!(StoredNotes::default().at_begin(&catalog, false).is_empty());
+
+        let interrupted = StoredNotes::default().at_begin(&catalog, true);
+        let next = StoredNotes::new(interrupted.clone(), &catalog);
+        assert!(next.was_interrupted());
+        assert_eq!(next.at_begin(&catalog, true), interrupted);
+        assert_eq!(next.at_finish(&catalog, true, &[]), interrupted);
+        assert!(next.at_finish(&catalog, false, &[]).is_empty());
+
+        let of_other_files = Catalog::default();
+        let unrelated = StoredNotes::new(interrupted.clone(), &of_other_files);
+        assert_eq!(unrelated.at_finish(&of_other_files, false, &[]), interrupted);
+    }
+}

@@ -1,0 +1,233 @@
+//! Reads the files of `--seed-file`, in any mix of formats, and checks them together.
+//!
+//! A *source* is one value of the flag: a path, with an optional stack name and Region, as in
+//! `orders@eu-west-1=template.yaml`. A list of keys is parsed on its own. All templates are translated together, and so
+//! are all states, plans and exports, because they refer to each other.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use keyrum_node::deployment::SeedSource;
+use keyrum_service::check_seeds;
+use keyrum_types::text;
+
+use crate::defaults::SeedDefaults;
+use crate::deployed::{self, Document};
+use crate::description::{DescribedKey, Description};
+use crate::error::SeedFileError;
+use crate::install::group_by_region;
+use crate::key_list;
+use crate::position::Position;
+use crate::stack_names::StackFiles;
+use crate::template::{self, Problem, TemplateSource};
+use crate::yaml::{LineError, misread_line};
+
+/// The largest seed file. Templates have a lower limit of their own.
+const FILE_BYTES_MAX: u64 = 512 << 20;
+
+/// The largest file that is searched for the cause of an error.
+const REREAD_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns the error for a problem in a file's text, which also names a line that may be the real cause.
+fn invalid_text(at: &Position, mut problem: String) -> SeedFileError {
+    // A pipe cannot be read again, and an oversized nested template must not be.
+    if at.file.metadata().is_ok_and(|file| file.is_file() && file.len() <= REREAD_BYTES_MAX)
+        && let Ok(text) = read_text(&at.file)
+        && let Some((line, cause)) = misread_line(&text)
+        && !problem.contains(cause)
+    {
+        problem += &format!(" (see line {line}: {cause})");
+    }
+    SeedFileError::invalid(at, problem)
+}
+
+/// Returns the text of a file, which may be a pipe.
+fn read_text(path: &Path) -> Result<String, SeedFileError> {
+    let unreadable = |cause| SeedFileError::Unreadable { file: path.to_owned(), cause };
+    let invalid = |problem: &str| SeedFileError::invalid(&Position::of_file(path), problem);
+    let too_large =
+        || invalid("the file is larger than 512 MiB, so remove the resources other than those of KMS and IAM");
+
+    let file = File::open(path).map_err(unreadable)?;
+    let size = file.metadata().map_err(unreadable)?.len();
+    if size > FILE_BYTES_MAX {
+        return Err(too_large());
+    }
+    let mut bytes = Vec::with_capacity(size as usize);
+    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 > FILE_BYTES_MAX {
+        return Err(too_large());
+    }
+
+    if bytes.starts_with(b"PK\x03\x04") {
+        return Err(invalid(
+            "the file is a ZIP archive; if it is a saved plan, load the output of `terraform show -json PLAN`",
+        ));
+    }
+
+    // A large state is plain UTF-8, and is not copied.
+    let bytes = match String::from_utf8(bytes) {
+        Ok(text) if !(text.contains('\r') || text.contains('\0') || text.contains(text::BYTE_ORDER_MARK)) => {
+            return Ok(text);
+        }
+        Ok(text) => text.into_bytes(),
+        Err(error) => error.into_bytes(),
+    };
+    text::decode(&bytes).map_err(|error| SeedFileError::invalid(&Position::new(path, error.line as u64), error.problem))
+}
+
+/// Returns whether a file is a seed file in the format of local-kms.
+pub fn is_local_kms(file: &Path) -> bool {
+    // Only regular files are inspected, because a pipe can be read only once.
+    file.is_file()
+        && read_text(file).is_ok_and(|text| deployed::recognize(&text).is_none() && key_list::is_local_kms(&text))
+}
+
+/// Reads all sources into one description. Also returns the names of their stacks, for the data directory.
+pub(crate) fn read(
+    sources: &[SeedSource],
+    defaults: &SeedDefaults<'_>,
+) -> Result<(Description, StackFiles), SeedFileError> {
+    let mut description = Description::default();
+    let mut templates = Vec::new();
+    let mut documents = Vec::new();
+    for source in sources {
+        if let Some(region) = &source.region {
+            let at = Position::new(&source.path, 1);
+            let rejected = |reason| SeedFileError::invalid(&at, format!("--seed-file names {region}, which {reason}"));
+            defaults.admit(region.as_str()).map_err(rejected)?;
+        }
+        if source.path.join("manifest.json").exists() {
+            templates.push(TemplateSource { source, text: None });
+            continue;
+        }
+
+        let text = read_text(&source.path)?;
+        if let Some(format) = deployed::recognize(&text) {
+            documents.push(Document::parse(source, &text, format)?);
+        } else if source.path.extension().is_some_and(|extension| extension == "tf") {
+            let problem =
+                "the file is Terraform's source code, so load its state, or the output of `terraform show -json`";
+            return Err(SeedFileError::invalid(&Position::of_file(&source.path), problem));
+        } else if template::is_template(&text) {
+            templates.push(TemplateSource { source, text: Some(text) });
+        } else {
+            add_key_list(&mut description, source, &text, defaults)?;
+        }
+    }
+
+    let has_stacks = !templates.is_empty() || !documents.is_empty();
+    let mut stack_files = StackFiles::read(defaults.policy.data.as_deref().filter(|_| has_stacks))?;
+    if !templates.is_empty() {
+        let home = (defaults.account, defaults.region);
+        let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files);
+        description.append(translated.map_err(|Problem { at, text, .. }| invalid_text(&at, text))?);
+    } else if !defaults.parameters.is_empty()
+        && let Some(first) = sources.first()
+    {
+        let problem = "--seed-parameter has no effect, because the file is not a CloudFormation template";
+        description.catalog.warnings.push((Position::new(&first.path, 1), problem.to_owned()));
+    }
+
+    if !documents.is_empty() {
+        let translated = deployed::translate(documents, &description, defaults, &mut stack_files)?;
+        description.append(translated);
+    }
+
+    description.settle_assumed_keys();
+    check(&description, defaults)?;
+    Ok((description, stack_files))
+}
+
+/// Adds the keys of a file in the format of Keyrum or local-kms.
+fn add_key_list(
+    description: &mut Description,
+    source: &SeedSource,
+    text: &str,
+    defaults: &SeedDefaults<'_>,
+) -> Result<(), SeedFileError> {
+    let file = source.path.as_path();
+    if let Some(stack) = &source.stack {
+        let problem = if text.trim().is_empty() {
+            format!("the file is empty, but must have the template of the stack {stack}")
+        } else {
+            format!("the file is not a CloudFormation template; remove the stack name {stack} from --seed-file")
+        };
+        return Err(SeedFileError::invalid(&Position::new(file, 1), problem));
+    }
+
+    let region = source.region.as_ref().unwrap_or(defaults.region);
+    let mut skipped = Vec::new();
+    let keys = key_list::parse(file, text, &SeedDefaults { region, ..*defaults }, &mut skipped)
+        .map_err(|LineError(line, problem)| invalid_text(&Position::new(file, line), problem))?;
+    description.add_key_list(keys);
+
+    let locate = |LineError(line, problem)| (Position::new(file, line), problem);
+    description.catalog.warnings.extend(skipped.into_iter().map(locate));
+    Ok(())
+}
+
+/// Checks that an empty cluster could have everything that the files describe.
+fn check(description: &Description, defaults: &SeedDefaults<'_>) -> Result<(), SeedFileError> {
+    let mut admitted = BTreeSet::new();
+    for DescribedKey { at, seed } in &description.keys {
+        for region in seed.regions().filter(|region| admitted.insert(*region)) {
+            let rejected = |reason| SeedFileError::invalid(at, format!("the key needs {region}, which {reason}"));
+            defaults.admit(region.as_str()).map_err(rejected)?;
+        }
+    }
+
+    let mut names = BTreeSet::new();
+    for (at, identity) in &description.identities {
+        if !names.insert(identity.name().lowercased()) {
+            return Err(SeedFileError::invalid(at, format!("the {} is defined twice", identity.name())));
+        }
+    }
+
+    match first_rejected(&description.keys) {
+        Some((key, problem)) => Err(SeedFileError::invalid(&key.at, problem)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first key whose ID or alias an earlier key has in the same Region, with the problem.
+fn first_repeated(keys: &[DescribedKey]) -> Option<(&DescribedKey, String)> {
+    let mut ids = BTreeSet::new();
+    let mut aliases = BTreeSet::new();
+    for key in keys {
+        let key_ref = key.seed.key;
+        for region in key.seed.regions() {
+            if !ids.insert((region.clone(), key_ref)) {
+                let mut problem = format!("key {} is defined twice for {region}", key_ref.id);
+                if key_ref.id.is_multi_region() {
+                    problem += &format!(
+                        " (describe a replica in its primary key, as in `replicas: [{{region: {region}, aliases: [alias/app]}}]`)"
+                    );
+                }
+                return Some((key, problem));
+            }
+
+            for alias in key.seed.aliases_in(region) {
+                if !aliases.insert((region.clone(), key_ref.account, alias.clone())) {
+                    let problem = format!("{alias} is assigned to two keys in {region}");
+                    return Some((key, problem));
+                }
+            }
+        }
+    }
+    None
+}
+
+/// As a dry run, creates each Region's keys in an empty state. Returns the error with the lowest line number.
+pub(crate) fn first_rejected(keys: &[DescribedKey]) -> Option<(&DescribedKey, String)> {
+    if let Some(repeated) = first_repeated(keys) {
+        return Some(repeated);
+    }
+
+    let all = keys.iter().flat_map(|key| key.seed.regions().map(move |region| (region, key)));
+    group_by_region(all)
+        .into_iter()
+        .filter_map(|group| check_seeds(group.region, &group.seeds).err().map(|error| group.rejected(error)))
+        .min_by_key(|(key, _)| key.at.line)
+}

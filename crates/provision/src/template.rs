@@ -1,0 +1,373 @@
+//! Translates a CloudFormation or SAM template, or a `cdk.out` directory, into key seeds and identities.
+//!
+//! `sources` calls [`translate`] before any node starts. A *stack* is one template with a name, an account and a
+//! Region. A *key seed* describes a key to create, with its aliases and replicas. An *identity* is a role, a user or a
+//! managed policy. Keyrum *loads* the resources of KMS and IAM, and *skips* all others. SAM, the Serverless
+//! Application Model, generates a role for each function or Step Functions *state machine* that names none.
+//!
+//! A template passes through the modules in this order:
+//!
+//! | Step | Modules | Result |
+//! |---|---|---|
+//! | Name | `stack_names` | A stack name for each template file |
+//! | Parse | `document`, `repairs` | A tree of values with their lines, which `node` defines |
+//! | Collect | `stacks` | The stacks, including nested ones, each with its resources |
+//! | Evaluate | `resource`, `sam` | The properties of each loaded resource, without intrinsic functions |
+//! | Translate | `keys`, `identities`, `policy` | The key seeds and identities, with their policies as JSON |
+//! | Check | `policy_checks`, `dependencies`, `custom_resources` | Warnings about templates that would not deploy, and notes for the failover check |
+//!
+//! Evaluation relies on `functions` and `interpolation` for intrinsic functions, and on `references`, `parameters` and
+//! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values
+//! of `--seed-parameter`. `missing` lists the values that stay unknown. `report` collects a summary for the user, and
+//! the `catalog`, which describes the loaded stacks to other code.
+//!
+//! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
+//! the resources of the first.
+
+use keyrum_control::failover::{Gap, GapKind};
+use keyrum_node::deployment::SeedSource;
+use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Identity, State, apply_command, command};
+use keyrum_types::{AccountId, Region, UnixMillis};
+
+pub(crate) use self::document::is_template;
+use self::document::position;
+use self::functions::{Evaluator, Scope};
+pub(crate) use self::node::Problem;
+use self::node::{Result, is_listed};
+use self::overrides::Overrides;
+use self::report::Report;
+use self::resource::Evaluated;
+use self::stacks::{Loader, Resource, SamOwner, Stack};
+use crate::catalog::{LoadedStack, StackFormat};
+use crate::description::Description;
+use crate::position::Position;
+use crate::stack_names::{Claim, StackFiles, default_name};
+use crate::target::Target;
+
+mod custom_resources;
+mod cycles;
+mod dependencies;
+mod derived;
+mod document;
+mod functions;
+mod identities;
+mod imports;
+mod interpolation;
+mod keys;
+mod missing;
+mod node;
+mod overrides;
+mod parameters;
+mod policy;
+mod policy_checks;
+mod references;
+mod repairs;
+mod report;
+mod resource;
+mod sam;
+mod stacks;
+
+/// The resource types that Keyrum loads, each with all of its properties, which are separated by spaces.
+const TYPES: [(&str, &str); 12] = [
+    (
+        "AWS::KMS::Key",
+        "BypassPolicyLockoutSafetyCheck Description Enabled EnableKeyRotation KeyPolicy KeySpec KeyUsage MultiRegion Origin PendingWindowInDays RotationPeriodInDays Tags",
+    ),
+    ("AWS::KMS::ReplicaKey", "Description Enabled KeyPolicy PendingWindowInDays PrimaryKeyArn Tags"),
+    ("AWS::KMS::Alias", "AliasName TargetKeyId"),
+    (
+        "AWS::IAM::Role",
+        "AssumeRolePolicyDocument Description ManagedPolicyArns MaxSessionDuration Path PermissionsBoundary Policies RoleName Tags",
+    ),
+    ("AWS::IAM::User", "Groups LoginProfile ManagedPolicyArns Path PermissionsBoundary Policies Tags UserName"),
+    ("AWS::IAM::Group", "GroupName ManagedPolicyArns Path Policies"),
+    ("AWS::IAM::UserToGroupAddition", "GroupName Users"),
+    ("AWS::IAM::ManagedPolicy", "Description Groups ManagedPolicyName Path PolicyDocument Roles Users"),
+    ("AWS::IAM::Policy", "Groups PolicyDocument PolicyName Roles Users"),
+    ("AWS::IAM::RolePolicy", "PolicyDocument PolicyName RoleName"),
+    ("AWS::IAM::UserPolicy", "PolicyDocument PolicyName UserName"),
+    ("AWS::IAM::GroupPolicy", "GroupName PolicyDocument PolicyName"),
+];
+
+/// Returns the properties of a resource type, if Keyrum loads it.
+fn properties_of(kind: &str) -> Option<&'static str> {
+    TYPES.iter().find(|(loaded_kind, _)| *loaded_kind == kind).map(|(_, properties)| *properties)
+}
+
+/// A seed file that is a template or a `cdk.out` directory.
+pub(crate) struct TemplateSource<'a> {
+    pub(crate) source: &'a SeedSource,
+    /// The template, or `None` for a directory.
+    pub(crate) text: Option<String>,
+}
+
+/// Removes the roles that SAM generates for state machines, and returns whether the stacks had any.
+fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> bool {
+    // `count` drives the iterator to its end, which removes every role. `any` would stop after the first.
+    let is_role = |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
+    stacks.flat_map(|stack| stack.resources.extract_if(.., is_role)).count() > 0
+}
+
+/// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
+/// the names and values of `--seed-parameter`. `files` remembers across starts which file each stack came from.
+pub(crate) fn translate(
+    sources: &[TemplateSource<'_>],
+    (default_account, default_region): (AccountId, &Region),
+    parameters: &[(String, String)],
+    files: &mut StackFiles,
+) -> Result<Description> {
+    let overrides = Overrides::new(parameters);
+    let mut report = Report::default();
+    let mut stacks = load_stacks(sources, default_account, default_region, &overrides, files, &mut report)?;
+
+    // Translate, in several attempts if necessary. Each gets a copy of the report, so a failed one leaves no trace.
+    // An attempt stops at its first missing value, and `list_all` extends that error to all of them.
+    let mut first_problem = None;
+    let translation = loop {
+        let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
+            Ok(translation) => break translation,
+            Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
+        };
+
+        // Try again without the roles of state machines: first those of the problem's file, then all. Keyrum 1.4
+        // generated no such roles, and the templates that it loaded must still load. Each retry removes a role, so the
+        // loop ends.
+        let in_file = stacks.iter_mut().filter(|stack| stack.template.at.file == problem.at.file);
+        let whose = if remove_state_machine_roles(in_file) {
+            "this file's"
+        } else if remove_state_machine_roles(stacks.iter_mut()) {
+            "all"
+        } else {
+            // The roles were not the cause. Report the problem of the templates as the user wrote them.
+            return Err(first_problem.unwrap_or(problem));
+        };
+
+        let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
+        report.warn(&problem.at, warning.clone());
+        let stack = stacks.iter().position(|stack| stack.template.at.file == problem.at.file).unwrap_or(0);
+        let gap = Gap::new(&stacks[stack].target.name, GapKind::Permissions, warning.replacen("the", "The", 1));
+        report.add_gap(stack, &problem.at, gap);
+        first_problem.get_or_insert(problem);
+    };
+
+    // Reject a `--seed-parameter` that nothing uses. `overrides` has marked each one that was looked up, by any
+    // evaluator. The error needs a position, so it gets line 1 of the first file.
+    match missing::unused_override(&Evaluator::new(&stacks, &overrides)) {
+        Some(name) => Err(position(&sources[0].source.path, 1).problem(format!(
+            "--seed-parameter {name} is not a parameter, nor another value that a template refers to"
+        ))),
+        None => Ok(translation),
+    }
+}
+
+/// Names and reads the stacks of all sources.
+fn load_stacks(
+    sources: &[TemplateSource<'_>],
+    default_account: AccountId,
+    default_region: &Region,
+    overrides: &Overrides<'_>,
+    files: &mut StackFiles,
+    report: &mut Report,
+) -> Result<Vec<Stack>> {
+    let mut loader = Loader::new(overrides);
+
+    // Read each `cdk.out` directory at once, because it names its own stacks. A template file's stack name depends on
+    // the other files, so only note a *claim* to a name.
+    let mut claims = Vec::new();
+    let mut texts = Vec::new();
+    for TemplateSource { source, text } in sources {
+        let file = &source.path;
+        let start = position(file, 1);
+        // The `target` is the stack's name and where it is deployed.
+        let mut target = Target {
+            name: source.stack.clone().unwrap_or_else(|| default_name(file)),
+            account: default_account,
+            region: source.region.as_ref().unwrap_or(default_region).clone(),
+            tags: [].into(),
+        };
+
+        if let Some(text) = text {
+            // `--seed-parameter` can set the pseudo parameters `AWS::StackName`, `AWS::Region` and `AWS::AccountId`.
+            // `is_named` says whether the user chose the name, in that way or with `--seed-file`.
+            let is_named = target.apply_pseudo_parameters(overrides, &start)? || source.stack.is_some();
+            // Restore a name or Region given with `--seed-file`, which is more specific than a pseudo parameter.
+            target.name = source.stack.clone().unwrap_or(target.name);
+            target.region = source.region.clone().unwrap_or(target.region);
+            claims.push(Claim { file, target, is_named });
+            texts.push(text);
+        } else if let Some(stack) = &source.stack {
+            return Err(start.problem(format!(
+                "the directory's manifest names its stacks; remove the stack name {stack} from --seed-file"
+            )));
+        } else {
+            loader.add_assembly(file, &target, &start)?;
+            // The stacks that follow belong to another `--seed-file`.
+            loader.seed_file += 1;
+        }
+    }
+
+    // Settle the names of the template files, and then read each as a stack without a parent.
+    files.assign(&mut claims);
+    for (claim, text) in claims.into_iter().zip(texts) {
+        let template = loader.reader.parse(claim.file, text)?;
+        loader.add_stack(template, claim.target, None)?;
+        loader.seed_file += 1;
+    }
+
+    report.catalog.warnings.append(&mut loader.reader.warnings);
+    Ok(loader.stacks)
+}
+
+/// Evaluates, translates and checks the stacks' resources. `report` has the warnings so far.
+fn translate_stacks(
+    stacks: &[Stack],
+    overrides: &Overrides<'_>,
+    default_region: &Region,
+    mut report: Report,
+) -> Result<Description> {
+    let evaluator = Evaluator::new(stacks, overrides);
+    let resources = evaluate_resources(&evaluator, &mut report)?;
+    let keys = keys::translate(&resources, &mut report)?;
+    let identities = identities::translate(&resources, &mut report)?;
+
+    // Check the policies, against a scratch state that has only these identities.
+    let state = state_with_identities(default_region, &identities)?;
+    policy_checks::check(&resources, &state, &mut report);
+
+    // An evaluator fails once its results exceed a total size. These steps ignore values that cannot be evaluated, and
+    // would not report that failure, so each gets a new evaluator.
+    dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
+    custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
+    list_stacks(&Evaluator::new(stacks, overrides), &mut report);
+
+    let summary = report.render(stacks);
+    Ok(Description { keys: keys.seeds, members: keys.members, identities, catalog: report.catalog, summary })
+}
+
+/// Adds the stacks to the catalog, with their outputs. Moves each stack's loaded resources there from
+/// `report.resources`, so the keys and identities must have been translated.
+fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
+    for (index, scope) in evaluator.scopes().enumerate() {
+        let Stack { target, template, .. } = scope.stack;
+        // Leave out any output that cannot be evaluated to text.
+        let outputs = template.entries_of("Outputs").into_iter().flatten().filter_map(|(name, output)| {
+            let value = scope.output(name, &output.at).ok()?;
+            Some((name.clone(), value.text().ok()?.to_owned()))
+        });
+        // A parent precedes its nested stacks, so it is already in the catalog.
+        let root_stack = match &scope.stack.parent {
+            Some((parent, _)) => report.catalog.stacks[*parent].root_stack.clone(),
+            None => (target.name.clone(), target.region.clone(), target.account),
+        };
+
+        report.catalog.stacks.push(LoadedStack {
+            root_stack,
+            name: target.name.clone(),
+            account: target.account,
+            region: target.region.clone(),
+            file: template.at.file.to_path_buf(),
+            format: StackFormat::Template,
+            resources: report.resources.remove(&index).unwrap_or_default(),
+            outputs: outputs.collect(),
+        });
+    }
+
+    for (stack, note) in std::mem::take(&mut report.notes) {
+        let root_stack = report.catalog.stacks[stack].root_stack.clone();
+        report.catalog.add_note(&root_stack, note);
+    }
+}
+
+/// The IAM resource types that neither allow nor deny anything in a test.
+const SKIPPED_IAM_TYPES: &str =
+    "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
+
+/// The skipped types that may hold policies: service control policies, and nested stacks that are not local files.
+const UNCHECKED_TYPES: &str =
+    "AWS::Organizations::Policy AWS::CloudFormation::Stack AWS::CloudFormation::StackSet AWS::Serverless::Application";
+
+/// Returns whether a type that Keyrum does not load belongs to KMS or IAM, and might therefore change a decision.
+/// The prefix is compared in any case, so that a misspelled `AWS::Kms::Key` is rejected rather than skipped.
+fn is_unknown_kms_or_iam_type(kind: &str) -> bool {
+    let is_skipped = kind.strip_prefix("AWS::IAM::").is_some_and(|name| is_listed(SKIPPED_IAM_TYPES, name));
+    let kind = kind.to_ascii_uppercase();
+    !is_skipped && (kind.starts_with("AWS::KMS::") || kind.starts_with("AWS::IAM::"))
+}
+
+/// Evaluates the resources that Keyrum loads, and reports the others. A `scope` is the evaluator within one stack.
+fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<Vec<Evaluated<'a>>> {
+    let mut evaluated = Vec::new();
+    for scope in evaluator.scopes() {
+        // Looking up a `--seed-parameter` marks it as used. The user may set any declared parameter, even if only
+        // skipped resources refer to it.
+        for (name, _) in scope.stack.template.entries_of("Parameters")? {
+            scope.supplied(name);
+        }
+
+        // A resource with a `child` is a nested stack that was read, and has a scope of its own.
+        for resource in scope.stack.resources.values().filter(|resource| resource.child.is_none()) {
+            let kind = &resource.kind;
+            match properties_of(kind) {
+                None if is_unknown_kms_or_iam_type(kind) => {
+                    return Err(resource.node.at.problem(format!("{kind} is not a resource type that Keyrum knows")));
+                }
+                None if is_listed(UNCHECKED_TYPES, kind) => {
+                    report.note_skipped(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
+                    // Assume that the resource is deployed if its `Condition` cannot be evaluated.
+                    if scope.is_deployed(&resource.node).unwrap_or(true) {
+                        let reason = format!("{} ({kind}) is not loaded", resource.id);
+                        let at = &resource.node.at;
+                        report.add_gap(resource.stack, at, Gap::new(&resource.id, GapKind::Permissions, &reason));
+                        // A stack set is the usual way to create a replica in another Region.
+                        if kind == "AWS::CloudFormation::StackSet" {
+                            let reason = format!("{reason}, and may create replicas");
+                            report.add_gap(resource.stack, at, Gap::new(&resource.id, GapKind::Key, reason));
+                        }
+                    }
+                }
+                None => report.note_skipped(resource, kind),
+                Some(_) if !scope.is_deployed(&resource.node)? => {
+                    report.note_skipped(resource, "the condition is false")
+                }
+                Some(_) => evaluated.extend(evaluate_resource(scope, resource, report)?),
+            }
+        }
+    }
+    Ok(evaluated)
+}
+
+/// Evaluates a resource of a type that Keyrum loads. Returns `None` for the role of a SAM function or state machine
+/// that turns out to name its own `Role`.
+fn evaluate_resource<'a>(
+    scope: Scope<'a>,
+    resource: &'a Resource,
+    report: &mut Report,
+) -> Result<Option<Evaluated<'a>>> {
+    if let Some(owner) = resource.sam_owner {
+        return sam::role(scope, resource, owner, report);
+    }
+    resource::check_attributes(resource, report)?;
+    properties_of(&resource.kind).map(|property_names| Evaluated::new(scope, resource, property_names)).transpose()
+}
+
+/// As a dry run, creates the identities in an empty state, and returns that state. Fails if one is rejected.
+fn state_with_identities(region: &Region, identities: &[(Position, Identity)]) -> Result<State> {
+    let mut state = State::new(region.clone());
+    // These commands have no caller to authorize, and their time does not matter.
+    let mut apply = |command| apply_command(&mut state, None, UnixMillis(0), &command);
+
+    // The feature level is the version of the state machine's rules. Use the latest, as the installation does.
+    let level = FEATURE_LEVEL_SUPPORTED;
+    apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }))
+        .expect("a new Region accepts the latest feature level");
+
+    for (at, identity) in identities {
+        // `based_on` is empty, because no concurrent change can conflict with this one.
+        let change = command::ChangeIdentities { based_on: Vec::new(), delete: None, put: Some(identity.clone()) };
+        apply(Command::ChangeIdentities(change)).map_err(|refusal| at.problem(refusal.to_string()))?;
+    }
+    Ok(state)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+//! Finds the *custom resources* of CloudFormation templates that may change keys or permissions, for the failover check.
+//!
+//! A custom resource runs code during a deployment, and Keyrum does not run it. A stack has one Region, so this is a
+//! common way to call ReplicateKey. The check must then report the key as unchecked, and not as lacking a replica.
+//!
+//! What the code does is judged from the texts of the resource and of its function: the calls that they name, and the
+//! keys that they refer to. A resource with neither, such as CDK's log retention, leaves no gap.
+
+use std::collections::BTreeSet;
+
+use keyrum_control::failover::{Gap, GapKind};
+
+use super::functions::{Evaluator, Scope};
+use super::node::{Node, Value, is_listed};
+use super::report::Report;
+use super::stacks::Resource;
+use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
+
+/// The custom resources that only pass values between stacks, which Keyrum does in their place.
+const EMULATED: &str = "Custom::CrossRegionExportWriter Custom::CrossRegionExportReader Custom::AWSCDKCfnJson";
+
+/// The calls that can change a verdict, in lowercase, by what they leave unknown.
+const CALLS: [(GapKind, &str, &str); 3] = [
+    (GapKind::Key, "create keys or replicas", "replicatekey createkey"),
+    (
+        GapKind::KeySettings,
+        "change a key's policy, grants, aliases or state",
+        "putkeypolicy creategrant revokegrant createalias updatealias enablekey disablekey importkeymaterial",
+    ),
+    (
+        GapKind::Permissions,
+        "change permissions",
+        "putrolepolicy putuserpolicy putgrouppolicy attachrolepolicy attachuserpolicy attachgrouppolicy \
+         createpolicyversion permissionsboundary",
+    ),
+];
+
+/// Adds a gap to the report for each custom resource that could matter. The keys must have been translated.
+pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
+    let loaded = report.resources.values().flat_map(|resources| resources.values());
+    let keys = loaded.filter(|resource| [KEY, REPLICA_KEY].contains(&resource.kind.as_str()));
+    let key_ids = BTreeSet::from_iter(keys.filter_map(|key| Some(key.arn.rsplit_once('/')?.1.to_owned())));
+
+    for (scope, resource) in evaluator.resources() {
+        let Resource { id, kind, node, .. } = resource;
+        let is_custom = kind.starts_with("Custom::") || kind == "AWS::CloudFormation::CustomResource";
+        if !is_custom || is_listed(EMULATED, kind) || !scope.is_deployed(node).unwrap_or(true) {
+            continue;
+        }
+
+        let text = text_of(scope, resource);
+        let keys = Vec::from_iter(key_ids.iter().filter(|id| text.contains(*id)).cloned());
+        // Calls are spelled `ReplicateKey`, `replicate_key` or `replicate-key`.
+        let words = text.to_ascii_lowercase().replace(['_', '-'], "");
+        let named = CALLS.iter().filter(|(.., calls)| calls.split_whitespace().any(|call| words.contains(call)));
+        let mut effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
+
+        // CDK's `Custom::AWS` makes only the calls that it names. Other code can do anything with a key that it gets.
+        if effects.is_empty() && !keys.is_empty() && kind != "Custom::AWS" {
+            effects.push((GapKind::Key, "replicate the key that it refers to"));
+            effects.push((GapKind::KeySettings, "change the key that it refers to"));
+        }
+
+        for (kind, effect) in effects {
+            let reason = format!("The custom resource {id} may {effect}, and Keyrum does not run it");
+            let keys = if kind == GapKind::Permissions { Vec::new() } else { keys.clone() };
+            report.add_gap(resource.stack, &node.at, Gap { keys, ..Gap::new(id, kind, reason) });
+        }
+    }
+}
+
+/// Returns all texts in a custom resource's properties, and in the code and variables of its function.
+fn text_of(scope: Scope<'_>, resource: &Resource) -> String {
+    let properties = resource.node.find(&["Properties"]);
+    let token = resource.node.find(&["Properties", "ServiceToken", "Fn::GetAtt"]);
+    let function = token.and_then(|name| {
+        let id = name.one_or_many().first()?.text().ok()?.split('.').next()?;
+        scope.stack.resources.get(id)
+    });
+    let of_function = ["Code", "InlineCode", "Environment"].map(|name| function?.node.find(&["Properties", name]));
+
+    let mut text = String::new();
+    for node in of_function.into_iter().chain([properties]).flatten() {
+        collect(scope, node, &mut text);
+    }
+    text
+}
+
+/// Appends a value's texts, and the results of its functions as far as they are known.
+fn collect(scope: Scope<'_>, node: &Node, text: &mut String) {
+    let is_function =
+        node.map().is_ok_and(|fields| fields.keys().any(|name| name == "Ref" || name.starts_with("Fn::")));
+    let result = is_function.then(|| scope.evaluate(node).ok()).flatten();
+    for value in result.as_ref().unwrap_or(node).one_or_many() {
+        match &value.value {
+            Value::Text(part) => text.push_str(part),
+            Value::Unknown(problem) => text.extend(problem.missing.iter().map(|missing| missing.pattern.as_str())),
+            _ => {}
+        }
+        text.push(' ');
+    }
+
+    // An alias stands for its key.
+    let referred = node.find(&["Ref"]).and_then(|name| scope.stack.resources.get(name.text().ok()?));
+    if let Some(alias) = referred.filter(|resource| resource.kind == ALIAS)
+        && let Ok(Some(target)) = scope.text_property(alias, "TargetKeyId")
+    {
+        text.push_str(&target);
+    }
+    node.children().for_each(|child| collect(scope, child, text));
+}
