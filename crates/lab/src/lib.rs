@@ -16,6 +16,7 @@ pub mod mechanisms;
 pub mod names;
 mod node_choice;
 pub mod outputs;
+pub mod reference_model;
 pub mod report;
 pub mod scenario;
 pub mod script;

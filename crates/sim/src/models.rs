@@ -7,8 +7,8 @@
 mod rpc;
 mod store;
 
+use keyrum_lab::reference_model::CHECK;
 use keyrum_lab::state_checks::Finding;
-use keyrum_lab::workload::conformance::CHECK;
 
 /// Runs both comparisons, and returns the first finding.
 pub(crate) fn compare_components(seed: u64) -> Result<(), Finding> {

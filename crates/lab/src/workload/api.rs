@@ -61,7 +61,7 @@ pub struct Request<'r> {
 
 /// A service that speaks AWS's query protocol.
 #[derive(Clone, Copy)]
-pub(super) enum QueryService {
+pub(crate) enum QueryService {
     Iam,
     Sts,
 }
@@ -179,7 +179,7 @@ impl RecordingClient {
     }
 
     /// Like [`Self::call_iam`], for either service and with any credentials.
-    pub(super) async fn call_query(
+    pub(crate) async fn call_query(
         &mut self,
         service: QueryService,
         credentials: Option<&Session>,

@@ -6,13 +6,12 @@
 //!
 //! A client that verified its own responses would be a second checker, which no other workload or application could
 //! use. The exceptions are `key-stores`, which needs the state of the mock stores, and `identities`, whose IAM calls are
-//! not in the history. The clients of `audit` and `conformance` are no workloads, but checks.
+//! not in the history. The clients of `audit` are no workloads, but checks.
 
 pub mod api;
 pub mod audit;
 mod client;
 pub mod cluster_map;
-pub mod conformance;
 mod kinds;
 pub mod recorder;
 pub mod session;

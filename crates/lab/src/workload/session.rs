@@ -18,7 +18,7 @@ pub struct Session {
 
 /// A deliberate mistake in a signed request, for which a node must reject it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(crate) enum Flaw {
     /// The signature was made with another secret.
     OtherSecret,
     /// The signature is that of another body.
@@ -37,12 +37,12 @@ pub(super) enum Flaw {
 const FLAWED_DATE_SECONDS: u64 = 16 * 60;
 
 impl Session {
-    pub(super) fn new(access_key: String, secret: String, token: Option<String>) -> Self {
+    pub(crate) fn new(access_key: String, secret: String, token: Option<String>) -> Self {
         Self { access_key, secret, token, flaw: None }
     }
 
     /// Returns the same credentials, which make a mistake in every request.
-    pub(super) fn with_flaw(&self, flaw: Flaw) -> Self {
+    pub(crate) fn with_flaw(&self, flaw: Flaw) -> Self {
         let mut flawed = Self { flaw: Some(flaw), ..self.clone() };
         match (flaw, &mut flawed.token) {
             (Flaw::OtherSecret, _) => flawed.secret.push('x'),

@@ -1,8 +1,8 @@
-//! Runs the client of `keyrum_lab::workload::conformance`, which compares the API with a reference model, and does
+//! Runs the client of `keyrum_lab::reference_model`, which compares the API with a reference model, and does
 //! between its rounds what no client can.
 
+use keyrum_lab::reference_model::{Interlude, Model};
 use keyrum_lab::state_checks::Finding;
-use keyrum_lab::workload::conformance::{Interlude, Model};
 use keyrum_state::State;
 
 use super::Run;

@@ -36,12 +36,12 @@ use std::time::Duration;
 use keyrum_runtime::World;
 use keyrum_types::{Clock, Entropy, UnixMillis};
 
-use super::ClientHost;
-use super::api::RecordingClient;
-use super::cluster_map::ClusterMap;
-use super::recorder::Recorder;
 use crate::seeded_rng::SeededRng;
 use crate::state_checks::Finding;
+use crate::workload::ClientHost;
+use crate::workload::api::RecordingClient;
+use crate::workload::cluster_map::ClusterMap;
+use crate::workload::recorder::Recorder;
 
 /// The name of the check in findings.
 pub const CHECK: &str = "conformance";
