@@ -8,7 +8,7 @@
 //! fail before the second entry. The next leader finishes such a change.
 
 pub(crate) mod connectivity;
-pub(crate) mod member;
+pub(crate) mod probed_node;
 pub(crate) mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};

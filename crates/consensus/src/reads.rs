@@ -49,7 +49,7 @@ use tokio::time::Instant;
 use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
-use crate::membership::member::Member;
+use crate::membership::probed_node::ProbedNode;
 use crate::membership::voters::Voters;
 use rounds::ReadRounds;
 
@@ -135,7 +135,7 @@ pub(crate) enum ReadResponse {
     Follows(bool),
     VoteHold(Duration),
     Quorum(Option<BTreeSet<NodeId>>),
-    Probed(Member),
+    Probed(ProbedNode),
 }
 
 impl Group {

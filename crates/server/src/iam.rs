@@ -30,7 +30,7 @@ use keyrum_types::{AccountId, Region};
 
 use crate::http::RequestUid;
 use crate::protocol::error::ApiError;
-use crate::protocol::query::{self, Form, Format, Member, Members};
+use crate::protocol::query::{self, Form, Format, MemberValue, Members};
 use crate::sigv4::SignatureClaim;
 use call::Call;
 pub use operations::Operation;
@@ -210,7 +210,7 @@ pub fn http_response(name: &str, output: Output, id: RequestUid) -> Response<Ful
     let (response, result) = (format!("{name}Response"), format!("{name}Result"));
     // Clients require the result element of an operation that has an output structure, even an empty one.
     let has_result = !output.0.is_empty() || name == "UpdateRole";
-    let mut members = Vec::from_iter(has_result.then_some((&*result, Member::Group(output.0))));
+    let mut members = Vec::from_iter(has_result.then_some((&*result, MemberValue::Group(output.0))));
     members.push(("ResponseMetadata", query::request_id(id)));
     query::xml_response(200, NAMESPACE, &response, &members)
 }

@@ -20,7 +20,7 @@ mod web_identity;
 use crate::http::RequestUid;
 use crate::protocol::error::ApiError;
 use crate::protocol::json::ObjectWriter;
-use crate::protocol::query::{self, Form, Member, form, formatted_response, parse_list, parse_tags, request_id};
+use crate::protocol::query::{self, Form, MemberValue, form, formatted_response, parse_list, parse_tags, request_id};
 use crate::service_call;
 use crate::sigv4::{AcceptedCredentials, iso_date};
 
@@ -284,7 +284,7 @@ fn parse_number(form: &Form, name: &str) -> Result<Option<i64>, ApiError> {
 
 /// Returns the HTTP response for an action's result. XML and JSON have the same members under the same names.
 pub fn http_response(output: &StsResponse, id: RequestUid, format: Format) -> Response<Full<Bytes>> {
-    let text = |text| Member::Text(Cow::Borrowed(text));
+    let text = |text| MemberValue::Text(Cow::Borrowed(text));
     let (names, members) = match output {
         StsResponse::Identity(identity) => (
             ["GetCallerIdentityResponse", "GetCallerIdentityResult"],
@@ -307,36 +307,36 @@ pub fn http_response(output: &StsResponse, id: RequestUid, format: Format) -> Re
     };
 
     let [response, result] = names;
-    let members = vec![(result, Member::Group(members)), ("ResponseMetadata", request_id(id))];
+    let members = vec![(result, MemberValue::Group(members)), ("ResponseMetadata", request_id(id))];
     formatted_response(200, format, NAMESPACE, response, &members)
 }
 
-fn assumed_role_members(role: &AssumeRoleOutput) -> Vec<(&'static str, Member<'_>)> {
-    let text = |text| Member::Text(Cow::Borrowed(text));
+fn assumed_role_members(role: &AssumeRoleOutput) -> Vec<(&'static str, MemberValue<'_>)> {
+    let text = |text| MemberValue::Text(Cow::Borrowed(text));
     let user = vec![("AssumedRoleId", text(&role.assumed_role_id)), ("Arn", text(&role.arn))];
-    let mut members = vec![("AssumedRoleUser", Member::Group(user))];
+    let mut members = vec![("AssumedRoleUser", MemberValue::Group(user))];
     members.extend(credentials_members(&role.credentials));
     if let Some(percent) = role.packed_policy_percent {
-        members.push(("PackedPolicySize", Member::Number(percent.into())));
+        members.push(("PackedPolicySize", MemberValue::Number(percent.into())));
     }
-    members.extend((role.source_identity.as_deref()).map(|name| ("SourceIdentity", Member::Text(name.into()))));
+    members.extend((role.source_identity.as_deref()).map(|name| ("SourceIdentity", MemberValue::Text(name.into()))));
     members
 }
 
 /// Returns the response members for temporary credentials, and for the size of their token.
-fn credentials_members(credentials: &TemporaryCredentials) -> [(&'static str, Member<'_>); 3] {
-    let text = |text| Member::Text(Cow::Borrowed(text));
+fn credentials_members(credentials: &TemporaryCredentials) -> [(&'static str, MemberValue<'_>); 3] {
+    let text = |text| MemberValue::Text(Cow::Borrowed(text));
     let size = credentials.token.len() as u64;
     let members = vec![
         ("AccessKeyId", text(&credentials.access_key)),
         ("SecretAccessKey", text(&credentials.secret)),
         ("SessionToken", text(&credentials.token)),
-        ("Expiration", Member::Date(credentials.expires)),
+        ("Expiration", MemberValue::Date(credentials.expires)),
     ];
     [
-        ("Credentials", Member::Group(members)),
-        ("SessionTokenSize", Member::Number(size)),
-        ("SessionTokenUtilization", Member::Number(credentials.token_percent() as u64)),
+        ("Credentials", MemberValue::Group(members)),
+        ("SessionTokenSize", MemberValue::Number(size)),
+        ("SessionTokenUtilization", MemberValue::Number(credentials.token_percent() as u64)),
     ]
 }
 

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::group::Inner;
 use crate::membership::connectivity::Connectivity;
-use crate::membership::member::Member;
+use crate::membership::probed_node::ProbedNode;
 use crate::readiness::PROBE_TIMEOUT;
 use crate::reads::{ReadRequest, ReadResponse};
 
@@ -96,7 +96,7 @@ async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<Nod
     }
 
     // An older version cannot probe, so the links between such followers have to be assumed.
-    let unprobed = older_followers.into_iter().map(|node| (node, Member::UNPROBED));
+    let unprobed = older_followers.into_iter().map(|node| (node, ProbedNode::UNPROBED));
     Connectivity::from_iter(unprobed).quorum_without(&inner.voter_sets(), None).unwrap_or_default()
 }
 
@@ -124,21 +124,22 @@ impl Inner {
             let peer = self.directory.request_client(node);
             match peer.call(RpcKind::ReadIndex, &ReadRequest::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
                 Ok(ReadResponse::Probed(member)) => Some((node, member)),
-                Err(CallError::Failed { .. }) => Some((node, Member::UNPROBED)),
+                Err(CallError::Failed { .. }) => Some((node, ProbedNode::UNPROBED)),
                 Ok(_) | Err(_) => None,
             }
         };
         let (own, peers) = tokio::join!(self.probe_without(leader), join_all(peers.map(probe_peer)));
 
         // A node that has stopped itself rejects the request as an older version does, but is not reached.
-        let is_reached = |(node, _): &(NodeId, Member)| own.reaches.as_ref().is_some_and(|nodes| nodes.contains(node));
+        let is_reached =
+            |(node, _): &(NodeId, ProbedNode)| own.reaches.as_ref().is_some_and(|nodes| nodes.contains(node));
         let mut members = Vec::from_iter(peers.into_iter().flatten().filter(is_reached));
         members.push((self.config.node, own));
         Connectivity::from_iter(members).quorum_without(&voters, Some(leader))
     }
 
     /// Probes this node's disk, and its links to every voter except `leader`.
-    pub(crate) async fn probe_without(&self, leader: NodeId) -> Member {
+    pub(crate) async fn probe_without(&self, leader: NodeId) -> ProbedNode {
         let mut peers = self.voters();
         peers.remove(&leader);
         self.probe(peers).await.into()

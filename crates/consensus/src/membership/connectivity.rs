@@ -14,16 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::NodeId;
 
-use super::member::Member;
+use super::probed_node::ProbedNode;
 use super::voters::Voters;
 use crate::group::status::NodeStatus;
 
 /// The running nodes of a Region, and the links between them. A node that is not listed counts as down.
 #[derive(Debug, Clone, Default)]
-pub struct Connectivity(BTreeMap<NodeId, Member>);
+pub struct Connectivity(BTreeMap<NodeId, ProbedNode>);
 
-impl FromIterator<(NodeId, Member)> for Connectivity {
-    fn from_iter<I: IntoIterator<Item = (NodeId, Member)>>(members: I) -> Self {
+impl FromIterator<(NodeId, ProbedNode)> for Connectivity {
+    fn from_iter<I: IntoIterator<Item = (NodeId, ProbedNode)>>(members: I) -> Self {
         Self(members.into_iter().collect())
     }
 }
@@ -32,7 +32,7 @@ impl Connectivity {
     /// Returns the connectivity that these nodes report.
     pub fn of<'s>(statuses: impl IntoIterator<Item = &'s NodeStatus>) -> Self {
         let member = |status: &NodeStatus| {
-            (status.node, Member { can_acknowledge: status.can_acknowledge(), reaches: status.reaches.clone() })
+            (status.node, ProbedNode { can_acknowledge: status.can_acknowledge(), reaches: status.reaches.clone() })
         };
         statuses.into_iter().filter(|status| status.stopped.is_none()).map(member).collect()
     }
@@ -41,7 +41,7 @@ impl Connectivity {
     /// is no quorum.
     pub fn assuming_links<'s>(statuses: impl IntoIterator<Item = &'s NodeStatus>) -> Self {
         let Self(members) = Self::of(statuses);
-        members.into_iter().map(|(node, member)| (node, Member { reaches: None, ..member })).collect()
+        members.into_iter().map(|(node, member)| (node, ProbedNode { reaches: None, ..member })).collect()
     }
 
     /// Returns this connectivity without the acknowledgments of these nodes. Their links stay.
@@ -116,7 +116,7 @@ mod tests {
     fn region(size: NodeId, blocked: &[(NodeId, NodeId)]) -> (Voters, Connectivity) {
         let member = |from| {
             let reaches = (1..=size).filter(|to| !blocked.contains(&(from, *to))).collect();
-            (from, Member { can_acknowledge: true, reaches: Some(reaches) })
+            (from, ProbedNode { can_acknowledge: true, reaches: Some(reaches) })
         };
         ((1..=size).collect(), (1..=size).map(member).collect())
     }

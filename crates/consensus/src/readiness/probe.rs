@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
 use crate::group::status::NodeStatus;
 use crate::group::{Group, Inner};
-use crate::membership::member::Member;
+use crate::membership::probed_node::ProbedNode;
 
 /// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
 pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));
@@ -33,7 +33,7 @@ pub struct Probe {
     failure: Option<NotReady>,
 }
 
-impl From<Probe> for Member {
+impl From<Probe> for ProbedNode {
     fn from(probe: Probe) -> Self {
         Self { can_acknowledge: probe.failure.is_none(), reaches: Some(probe.reaches) }
     }

@@ -6,7 +6,7 @@ use keyrum_state::{ACCESS_KEYS_MAX, AccessKey, Account, Identity, User};
 use super::call::{Call, Outcome};
 use super::{invalid_input, no_such_entity};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::{Member, Members};
+use crate::protocol::query::{MemberValue, Members};
 
 fn keys_of(owner: &mut Identity) -> &mut Vec<AccessKey> {
     match owner {
@@ -26,10 +26,10 @@ fn find(call: &Call<'_, '_>) -> Result<(Identity, usize), ApiError> {
 
 fn describe(call: &Call<'_, '_>, key: &AccessKey) -> Members {
     vec![
-        ("UserName", Member::text(&call.name)),
-        ("AccessKeyId", Member::text(&key.id)),
-        ("Status", Member::text(if key.active { "Active" } else { "Inactive" })),
-        ("CreateDate", Member::Date(key.created)),
+        ("UserName", MemberValue::text(&call.name)),
+        ("AccessKeyId", MemberValue::text(&key.id)),
+        ("Status", MemberValue::text(if key.active { "Active" } else { "Inactive" })),
+        ("CreateDate", MemberValue::Date(key.created)),
     ]
 }
 
@@ -50,16 +50,16 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
     };
     let key = call.transaction.seal_access_key(&new);
     let mut members = describe(call, &key);
-    members.push(("SecretAccessKey", Member::text(&*new.secret)));
+    members.push(("SecretAccessKey", MemberValue::text(&*new.secret)));
     keys_of(&mut owner).push(key);
     call.put(owner)?;
-    Ok(vec![("AccessKey", Member::Group(members))])
+    Ok(vec![("AccessKey", MemberValue::Group(members))])
 }
 
 pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
     let owner = call.target()?;
     let items = owner.access_keys().iter().map(|key| (format!("{:020}{}", key.created.0, key.id), key));
-    call.page("AccessKeyMetadata", items, |key| Member::Group(describe(call, key)))
+    call.page("AccessKeyMetadata", items, |key| MemberValue::Group(describe(call, key)))
 }
 
 pub(super) fn update(call: &mut Call<'_, '_>) -> Outcome {
@@ -84,6 +84,6 @@ pub(super) fn last_used(call: &mut Call<'_, '_>) -> Outcome {
         );
         ApiError::client("AccessDenied", message)
     })?;
-    let last_used = vec![("ServiceName", Member::text("N/A")), ("Region", Member::text("N/A"))];
-    Ok(vec![("UserName", Member::text(&call.name)), ("AccessKeyLastUsed", Member::Group(last_used))])
+    let last_used = vec![("ServiceName", MemberValue::text("N/A")), ("Region", MemberValue::text("N/A"))];
+    Ok(vec![("UserName", MemberValue::text(&call.name)), ("AccessKeyLastUsed", MemberValue::Group(last_used))])
 }

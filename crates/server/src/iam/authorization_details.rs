@@ -10,7 +10,7 @@ use keyrum_state::{Group, Identity, PolicyArn, Role, User};
 use super::call::{Call, Outcome, encoded_document, tags_member};
 use super::entity::Entity;
 use super::{Kind, instance_profiles, parameters, policies, principals};
-use crate::protocol::query::{Member, Members};
+use crate::protocol::query::{MemberValue, Members};
 
 /// The name in the ARN that stands for a permissions boundary from an identity file.
 const FILE_BOUNDARY_NAME: &str = "BoundaryFromIdentityFile";
@@ -66,8 +66,8 @@ fn is_evaluated_aws_policy(call: &Call<'_, '_>, arn: &str) -> bool {
     PolicyArn::parse(arn).is_some_and(|parsed| parsed.account.is_none()) && !call.state.is_unevaluated_policy(arn)
 }
 
-fn list_of(structures: impl IntoIterator<Item = Members>) -> Member<'static> {
-    Member::List(structures.into_iter().map(Member::Group).collect())
+fn list_of(structures: impl IntoIterator<Item = Members>) -> MemberValue<'static> {
+    MemberValue::List(structures.into_iter().map(MemberValue::Group).collect())
 }
 
 /// Returns a user, group or role, with its policies, tags and memberships.
@@ -85,19 +85,22 @@ fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
     members.extend(tags_member(Entity::of(identity).tags));
 
     let inline = inline.iter().map(|(name, policy)| {
-        vec![("PolicyName", Member::text(name)), ("PolicyDocument", encoded_document(policy.text()))]
+        vec![("PolicyName", MemberValue::text(name)), ("PolicyDocument", encoded_document(policy.text()))]
     });
     members.push((inline_list, list_of(inline)));
     let attached = iam.attached.iter().filter_map(|arn| {
-        Some(vec![("PolicyName", Member::text(PolicyArn::parse(arn)?.name)), ("PolicyArn", Member::text(arn))])
+        Some(vec![
+            ("PolicyName", MemberValue::text(PolicyArn::parse(arn)?.name)),
+            ("PolicyArn", MemberValue::text(arn)),
+        ])
     });
     members.push(("AttachedManagedPolicies", list_of(attached)));
     let file_boundary = has_file_boundary.then(|| call.arn_of_kind(Kind::Policy, "/keyrum/", FILE_BOUNDARY_NAME));
     members.extend(iam.boundary_arn.as_deref().or(file_boundary.as_deref()).map(principals::boundary_member));
 
     if let Identity::User(_) = identity {
-        let names = call.state.groups_of(iam).map(|group| Member::text(&group.name));
-        members.push(("GroupList", Member::List(names.collect())));
+        let names = call.state.groups_of(iam).map(|group| MemberValue::text(&group.name));
+        members.push(("GroupList", MemberValue::List(names.collect())));
     }
     if let Identity::Role(_) = identity {
         let profiles = instance_profiles::profiles_of(call, identity);

@@ -14,7 +14,7 @@ use super::entity::Entity;
 use super::{Kind, Request, conflict, invalid_input, no_such_entity, parameters, service_linked};
 use crate::operations::errors::not_authorized;
 use crate::protocol::error::ApiError;
-use crate::protocol::query::{self, Member, Members};
+use crate::protocol::query::{self, MemberValue, Members};
 
 /// The number of items in a page, unless the request has `MaxItems`.
 const PAGE_ITEMS_DEFAULT: usize = 100;
@@ -391,8 +391,8 @@ impl<'c, 'a> Call<'c, 'a> {
         let count = self.text("MaxItems").parse().unwrap_or(PAGE_ITEMS_DEFAULT);
         let page = rest.by_ref().take(count).map(|(_, item)| item).collect();
         let marker = rest.next().map(|(key, _)| URL_SAFE_NO_PAD.encode(format!("{MARKER_PREFIX}{key}")));
-        let mut members = vec![("IsTruncated", Member::Boolean(marker.is_some()))];
-        members.extend(marker.map(|marker| ("Marker", Member::text(marker))));
+        let mut members = vec![("IsTruncated", MemberValue::Boolean(marker.is_some()))];
+        members.extend(marker.map(|marker| ("Marker", MemberValue::text(marker))));
         Ok((page, members))
     }
 
@@ -401,10 +401,10 @@ impl<'c, 'a> Call<'c, 'a> {
         &self,
         list: &'static str,
         items: impl IntoIterator<Item = (String, T)>,
-        describe: impl Fn(T) -> Member<'static>,
+        describe: impl Fn(T) -> MemberValue<'static>,
     ) -> Outcome {
         let (page, mut members) = self.select_page(items)?;
-        members.push((list, Member::List(page.into_iter().map(describe).collect())));
+        members.push((list, MemberValue::List(page.into_iter().map(describe).collect())));
         Ok(members)
     }
 }
@@ -453,15 +453,15 @@ pub(super) fn malformed(error: MalformedPolicy, text: &str) -> ApiError {
 }
 
 /// Returns a policy document as IAM does, which is percent-encoded.
-pub(super) fn encoded_document(text: &str) -> Member<'static> {
-    Member::text(query::percent_encode(text))
+pub(super) fn encoded_document(text: &str) -> MemberValue<'static> {
+    MemberValue::text(query::percent_encode(text))
 }
 
-pub(super) fn describe_tag((key, value): (&String, &String)) -> Member<'static> {
-    Member::Group(vec![("Key", Member::text(key)), ("Value", Member::text(value))])
+pub(super) fn describe_tag((key, value): (&String, &String)) -> MemberValue<'static> {
+    MemberValue::Group(vec![("Key", MemberValue::text(key)), ("Value", MemberValue::text(value))])
 }
 
 /// Returns the member `Tags`, which IAM omits if there are no tags.
-pub(super) fn tags_member(tags: &BTreeMap<String, String>) -> Option<(&'static str, Member<'static>)> {
-    (!tags.is_empty()).then(|| ("Tags", Member::List(tags.iter().map(describe_tag).collect())))
+pub(super) fn tags_member(tags: &BTreeMap<String, String>) -> Option<(&'static str, MemberValue<'static>)> {
+    (!tags.is_empty()).then(|| ("Tags", MemberValue::List(tags.iter().map(describe_tag).collect())))
 }

@@ -7,7 +7,7 @@ use keyrum_state::{Group, IamSettings, Identity, User};
 use super::call::{Call, Outcome};
 use super::{Kind, principals};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::Member;
+use crate::protocol::query::MemberValue;
 
 /// Source: IAM User Guide, "IAM and AWS STS quotas".
 const GROUPS_PER_USER_MAX: usize = 10;
@@ -39,7 +39,7 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     let group = target(call)?;
     let mut result = principals::page_of(call, "Users", members(call, &group))?;
     let description = principals::describe(call, &Identity::Group(group));
-    result.push(("Group", Member::Group(description)));
+    result.push(("Group", MemberValue::Group(description)));
     Ok(result)
 }
 

@@ -5,7 +5,7 @@ use super::{
     API_VERSION, Kind, access_keys, authorization_details, groups, instance_profiles, no_such_entity, permissions,
     policies, principals, service_linked,
 };
-use crate::protocol::query::{Form, Member};
+use crate::protocol::query::{Form, MemberValue};
 
 /// Whether an operation can change identities. Only a read may be sent to a second node.
 #[derive(Debug, PartialEq, Eq)]
@@ -164,12 +164,12 @@ const OPERATIONS: &[Operation] = operations! {
 fn list_account_aliases(call: &mut Call<'_, '_>) -> Outcome {
     let account = call.state.account(call.account);
     let alias = account.and_then(|account| account.alias.as_ref());
-    call.page("AccountAliases", alias.map(|alias| (alias.clone(), alias)), Member::text)
+    call.page("AccountAliases", alias.map(|alias| (alias.clone(), alias)), MemberValue::text)
 }
 
 fn list_nothing(call: &mut Call<'_, '_>, list: &'static str) -> Outcome {
     call.target()?;
-    Ok(vec![(list, Member::List(Vec::new())), ("IsTruncated", Member::Boolean(false))])
+    Ok(vec![(list, MemberValue::List(Vec::new())), ("IsTruncated", MemberValue::Boolean(false))])
 }
 
 fn no_login_profile(call: &mut Call<'_, '_>) -> Outcome {

@@ -6,7 +6,7 @@ use super::call::{Call, Outcome, encoded_document, no_such_policy, parse_policy_
 use super::entity::Permissions;
 use super::{Kind, conflict, no_such_entity};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::Member;
+use crate::protocol::query::MemberValue;
 
 /// Default quotas. Source: IAM User Guide, "IAM and AWS STS quotas".
 const USER_INLINE_CHARS_MAX: usize = 2_048;
@@ -51,16 +51,16 @@ pub(super) fn get_inline(call: &mut Call<'_, '_>) -> Outcome {
     let permissions = Permissions::of(&mut target);
     let name = inline_name(call, &permissions)?;
     Ok(vec![
-        (call.kind.members().name, Member::text(&call.name)),
+        (call.kind.members().name, MemberValue::text(&call.name)),
         ("PolicyDocument", encoded_document(permissions.inline[&name].text())),
-        ("PolicyName", Member::text(name)),
+        ("PolicyName", MemberValue::text(name)),
     ])
 }
 
 pub(super) fn list_inline(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
     let names = Permissions::of(&mut target).inline.keys();
-    call.page("PolicyNames", names.map(|name| (name.clone(), name)), Member::text)
+    call.page("PolicyNames", names.map(|name| (name.clone(), name)), MemberValue::text)
 }
 
 pub(super) fn delete_inline(call: &mut Call<'_, '_>) -> Outcome {
@@ -106,10 +106,10 @@ pub(super) fn list_attached(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
     let items = Permissions::of(&mut target).iam.attached.iter().filter_map(|arn| {
         let parsed = PolicyArn::parse(arn).filter(|parsed| call.matches_path(parsed.path))?;
-        let members = vec![("PolicyName", Member::text(parsed.name)), ("PolicyArn", Member::text(arn))];
+        let members = vec![("PolicyName", MemberValue::text(parsed.name)), ("PolicyArn", MemberValue::text(arn))];
         Some((format!("{} {}", parsed.name, parsed.account.is_some()), members))
     });
-    call.page("AttachedPolicies", items, Member::Group)
+    call.page("AttachedPolicies", items, MemberValue::Group)
 }
 
 pub(super) fn put_boundary(call: &mut Call<'_, '_>) -> Outcome {

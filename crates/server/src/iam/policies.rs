@@ -10,7 +10,7 @@ use super::call::{Call, Outcome, encoded_document, first_version, tags_member};
 use super::entity::Entity;
 use super::{Kind, conflict, no_such_entity, principals};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::{Member, Members};
+use crate::protocol::query::{MemberValue, Members};
 
 /// How many entities have a policy attached, and how many have it as their permissions boundary.
 #[derive(Clone, Copy, Default)]
@@ -46,35 +46,36 @@ fn target(call: &Call<'_, '_>) -> Result<ManagedPolicy, ApiError> {
 fn describe(arn: &str, policy: &ManagedPolicy, usage: Usage) -> Members {
     let updated = policy.versions.values().last().map_or(policy.created, |version| version.created);
     vec![
-        ("PolicyName", Member::text(&policy.name)),
-        ("PolicyId", Member::text(&policy.id)),
-        ("Arn", Member::text(arn)),
-        ("Path", Member::text(&policy.path)),
-        ("DefaultVersionId", Member::text(format!("v{}", policy.default_version))),
-        ("AttachmentCount", Member::Number(usage.attachments)),
-        ("PermissionsBoundaryUsageCount", Member::Number(usage.boundaries)),
-        ("IsAttachable", Member::Boolean(true)),
-        ("CreateDate", Member::Date(policy.created)),
-        ("UpdateDate", Member::Date(updated)),
+        ("PolicyName", MemberValue::text(&policy.name)),
+        ("PolicyId", MemberValue::text(&policy.id)),
+        ("Arn", MemberValue::text(arn)),
+        ("Path", MemberValue::text(&policy.path)),
+        ("DefaultVersionId", MemberValue::text(format!("v{}", policy.default_version))),
+        ("AttachmentCount", MemberValue::Number(usage.attachments)),
+        ("PermissionsBoundaryUsageCount", MemberValue::Number(usage.boundaries)),
+        ("IsAttachable", MemberValue::Boolean(true)),
+        ("CreateDate", MemberValue::Date(policy.created)),
+        ("UpdateDate", MemberValue::Date(updated)),
     ]
 }
 
 /// Returns the target with the members that lists omit.
 fn describe_fully(call: &Call<'_, '_>, policy: &ManagedPolicy) -> Members {
     let mut members = describe(&call.arn, policy, usages(call).remove(&*call.arn).unwrap_or_default());
-    members.extend(policy.description.iter().map(|text| ("Description", Member::text(text))));
+    members.extend(policy.description.iter().map(|text| ("Description", MemberValue::text(text))));
     // Unlike CreatePolicy, GetPolicy returns the list even if it is empty.
-    let no_tags = (call.request.name() == "GetPolicy").then(|| ("Tags", Member::List(Vec::new())));
+    let no_tags = (call.request.name() == "GetPolicy").then(|| ("Tags", MemberValue::List(Vec::new())));
     members.extend(tags_member(&policy.tags).or(no_tags));
-    vec![("Policy", Member::Group(members))]
+    vec![("Policy", MemberValue::Group(members))]
 }
 
 /// Returns a policy with all of its versions and their documents, newest first.
 pub(super) fn describe_with_versions(arn: &str, policy: &ManagedPolicy, usage: Usage) -> Members {
-    let versions = policy.versions.keys().rev().map(|number| Member::Group(version_with_document(policy, *number)));
+    let versions =
+        policy.versions.keys().rev().map(|number| MemberValue::Group(version_with_document(policy, *number)));
     let mut members = describe(arn, policy, usage);
-    members.extend(policy.description.iter().map(|text| ("Description", Member::text(text))));
-    members.push(("PolicyVersionList", Member::List(versions.collect())));
+    members.extend(policy.description.iter().map(|text| ("Description", MemberValue::text(text))));
+    members.push(("PolicyVersionList", MemberValue::List(versions.collect())));
     members
 }
 
@@ -113,7 +114,7 @@ pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
             && (!must_be_used || matches_usage(call, usage.attachments > 0, usage.boundaries > 0));
         is_listed.then(|| (format!("{other_scope} {}", policy.name.to_ascii_lowercase()), (arn, policy, usage)))
     });
-    call.page("Policies", items, |(arn, policy, usage)| Member::Group(describe(&arn, &policy, usage)))
+    call.page("Policies", items, |(arn, policy, usage)| MemberValue::Group(describe(&arn, &policy, usage)))
 }
 
 pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
@@ -126,9 +127,9 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
 
 fn describe_version(policy: &ManagedPolicy, number: u32) -> Members {
     vec![
-        ("VersionId", Member::text(format!("v{number}"))),
-        ("IsDefaultVersion", Member::Boolean(number == policy.default_version)),
-        ("CreateDate", Member::Date(policy.versions[&number].created)),
+        ("VersionId", MemberValue::text(format!("v{number}"))),
+        ("IsDefaultVersion", MemberValue::Boolean(number == policy.default_version)),
+        ("CreateDate", MemberValue::Date(policy.versions[&number].created)),
     ]
 }
 
@@ -161,18 +162,18 @@ pub(super) fn create_version(call: &mut Call<'_, '_>) -> Outcome {
     }
     let version = describe_version(&policy, number);
     call.put(Identity::Policy(policy))?;
-    Ok(vec![("PolicyVersion", Member::Group(version))])
+    Ok(vec![("PolicyVersion", MemberValue::Group(version))])
 }
 
 pub(super) fn get_version(call: &mut Call<'_, '_>) -> Outcome {
     let (policy, number) = find_version(call)?;
-    Ok(vec![("PolicyVersion", Member::Group(version_with_document(&policy, number)))])
+    Ok(vec![("PolicyVersion", MemberValue::Group(version_with_document(&policy, number)))])
 }
 
 pub(super) fn list_versions(call: &mut Call<'_, '_>) -> Outcome {
     let policy = target(call)?;
     let newest_first = policy.versions.keys().map(|number| (format!("{:010}", u32::MAX - number), *number));
-    call.page("Versions", newest_first, |number| Member::Group(describe_version(&policy, number)))
+    call.page("Versions", newest_first, |number| MemberValue::Group(describe_version(&policy, number)))
 }
 
 pub(super) fn set_default_version(call: &mut Call<'_, '_>) -> Outcome {
@@ -196,13 +197,13 @@ pub(super) fn list_entities(call: &mut Call<'_, '_>) -> Outcome {
         let is_listed = call.optional("EntityFilter").is_none_or(|filter| filter == kind.members().one)
             && call.matches_path(path)
             && matches_usage(call, iam.attached.contains(&call.arn), iam.boundary_arn.as_ref() == Some(&call.arn));
-        let member = || Member::Group(principals::name_and_id(identity).into());
+        let member = || MemberValue::Group(principals::name_and_id(identity).into());
         is_listed.then(|| (format!("{kind:?} {}", name.to_ascii_lowercase()), (kind, member())))
     });
     let (mut page, mut members) = call.select_page(items)?;
     for (list, kind) in [("PolicyGroups", Kind::Group), ("PolicyUsers", Kind::User), ("PolicyRoles", Kind::Role)] {
         let entities = page.extract_if(.., |(other, _)| *other == kind);
-        members.push((list, Member::List(entities.map(|(_, member)| member).collect())));
+        members.push((list, MemberValue::List(entities.map(|(_, member)| member).collect())));
     }
     Ok(members)
 }

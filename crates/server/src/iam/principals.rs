@@ -12,7 +12,7 @@ use super::call::{Call, Outcome, describe_tag, encoded_document, malformed, tags
 use super::entity::{Entity, Permissions};
 use super::{conflict, instance_profiles, parameters, permissions};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::{Member, Members};
+use crate::protocol::query::{MemberValue, Members};
 
 /// Default quotas. Source: IAM User Guide, "IAM and AWS STS quotas".
 const TRUST_CHARS_MAX: usize = 2_048;
@@ -87,53 +87,55 @@ fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
     members.extend(tags_member(Entity::of(identity).tags));
     if call.request.name() == "GetRole" {
         // Deviation: the use of roles is not recorded.
-        members.push(("RoleLastUsed", Member::Group(Vec::new())));
+        members.push(("RoleLastUsed", MemberValue::Group(Vec::new())));
     }
     members.extend(identity.iam_settings().and_then(|iam| iam.boundary_arn.as_deref()).map(boundary_member));
-    Ok(vec![(call.kind.members().one, Member::Group(members))])
+    Ok(vec![(call.kind.members().one, MemberValue::Group(members))])
 }
 
 /// Returns the member that names a permissions boundary.
-pub(super) fn boundary_member(arn: &str) -> (&'static str, Member<'static>) {
-    let boundary =
-        vec![("PermissionsBoundaryType", Member::text("Policy")), ("PermissionsBoundaryArn", Member::text(arn))];
-    ("PermissionsBoundary", Member::Group(boundary))
+pub(super) fn boundary_member(arn: &str) -> (&'static str, MemberValue<'static>) {
+    let boundary = vec![
+        ("PermissionsBoundaryType", MemberValue::text("Policy")),
+        ("PermissionsBoundaryArn", MemberValue::text(arn)),
+    ];
+    ("PermissionsBoundary", MemberValue::Group(boundary))
 }
 
 /// Returns the members that describe a user, group, role or instance profile in a list.
 pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
     if let Identity::Account(root) = identity {
-        let id = Member::text(root.account);
-        let arn = Member::text(&call.arn);
-        return vec![("UserId", id), ("Arn", arn), ("CreateDate", Member::Date(root.created))];
+        let id = MemberValue::text(root.account);
+        let arn = MemberValue::text(&call.arn);
+        return vec![("UserId", id), ("Arn", arn), ("CreateDate", MemberValue::Date(root.created))];
     }
 
     let Entity { kind, path, name, created, .. } = Entity::of(identity);
     let mut members = Vec::from(name_and_id(identity));
     members.extend([
-        ("Path", Member::text(path)),
-        ("Arn", Member::text(call.arn_of_kind(kind, path, name))),
-        ("CreateDate", Member::Date(created)),
+        ("Path", MemberValue::text(path)),
+        ("Arn", MemberValue::text(call.arn_of_kind(kind, path, name))),
+        ("CreateDate", MemberValue::Date(created)),
     ]);
 
     if let Identity::Role(role) = identity {
         members.push(("AssumeRolePolicyDocument", encoded_document(&call.state.trust_policy_document(role))));
-        members.push(("MaxSessionDuration", Member::Number(role.session_seconds_max.into())));
-        members.extend(role.iam.description.iter().map(|text| ("Description", Member::text(text))));
+        members.push(("MaxSessionDuration", MemberValue::Number(role.session_seconds_max.into())));
+        members.extend(role.iam.description.iter().map(|text| ("Description", MemberValue::text(text))));
     }
     if let Identity::InstanceProfile(profile) = identity {
         let role = instance_profiles::role_of(call, profile);
-        let roles = role.map(|role| Member::Group(describe(call, role)));
-        members.push(("Roles", Member::List(Vec::from_iter(roles))));
+        let roles = role.map(|role| MemberValue::Group(describe(call, role)));
+        members.push(("Roles", MemberValue::List(Vec::from_iter(roles))));
     }
     members
 }
 
 /// Returns the members that identify an entity.
-pub(super) fn name_and_id(identity: &Identity) -> [(&'static str, Member<'static>); 2] {
+pub(super) fn name_and_id(identity: &Identity) -> [(&'static str, MemberValue<'static>); 2] {
     let Entity { kind, name, id, .. } = Entity::of(identity);
     let members = kind.members();
-    [(members.name, Member::text(name)), (members.id, Member::text(id))]
+    [(members.name, MemberValue::text(name)), (members.id, MemberValue::text(id))]
 }
 
 pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
@@ -149,7 +151,7 @@ pub(super) fn page_of<'i>(
     identities: impl Iterator<Item = &'i Identity>,
 ) -> Outcome {
     let items = identities.map(|identity| (Entity::of(identity).name.to_ascii_lowercase(), identity));
-    call.page(list, items, |identity| Member::Group(describe(call, identity)))
+    call.page(list, items, |identity| MemberValue::Group(describe(call, identity)))
 }
 
 pub(super) fn update_user(call: &mut Call<'_, '_>) -> Outcome {

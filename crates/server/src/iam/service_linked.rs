@@ -11,7 +11,7 @@ use super::call::{Call, Outcome};
 use super::entity::Entity;
 use super::{Kind, invalid_input, no_such_entity, principals};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::Member;
+use crate::protocol::query::MemberValue;
 
 const PATH_PREFIX: &str = "/aws-service-role/";
 const NAME_PREFIX: &str = "AWSServiceRoleFor";
@@ -132,14 +132,14 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     }
     call.transaction.delete = Some(target.name());
     let task = format!("task{}{}/{}", role.path, role.name, role.id);
-    Ok(vec![("DeletionTaskId", Member::text(task))])
+    Ok(vec![("DeletionTaskId", MemberValue::text(task))])
 }
 
 pub(super) fn deletion_status(call: &mut Call<'_, '_>) -> Outcome {
     let [_, name, id] = parse_task(call)?;
     let has_existed = call.state.identity_update(&Kind::Role.identity_name(call.account, name)).is_some();
     if has_existed && call.state.identity_with_id(id).is_none() {
-        Ok(vec![("Status", Member::text("SUCCEEDED"))])
+        Ok(vec![("Status", MemberValue::text("SUCCEEDED"))])
     } else {
         Err(no_such_entity(format!("Cannot find the deletion task of the role {name}.")))
     }

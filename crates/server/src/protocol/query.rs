@@ -111,27 +111,27 @@ impl Format {
 }
 
 /// The value of one member of a response.
-pub(crate) enum Member<'a> {
+pub(crate) enum MemberValue<'a> {
     Text(Cow<'a, str>),
     Number(u64),
     Boolean(bool),
     Date(UnixMillis),
-    Group(Vec<(&'static str, Member<'a>)>),
-    List(Vec<Member<'a>>),
+    Group(Vec<(&'static str, MemberValue<'a>)>),
+    List(Vec<MemberValue<'a>>),
 }
 
 /// The members of a structure, by name.
-pub(crate) type Members = Vec<(&'static str, Member<'static>)>;
+pub(crate) type Members = Vec<(&'static str, MemberValue<'static>)>;
 
-impl Member<'static> {
+impl MemberValue<'static> {
     pub(crate) fn text(text: impl ToString) -> Self {
         Self::Text(text.to_string().into())
     }
 }
 
 /// Returns the contents of the member `ResponseMetadata`.
-pub(crate) fn request_id(id: RequestUid) -> Member<'static> {
-    Member::Group(vec![("RequestId", Member::Text(id.to_string().into()))])
+pub(crate) fn request_id(id: RequestUid) -> MemberValue<'static> {
+    MemberValue::Group(vec![("RequestId", MemberValue::Text(id.to_string().into()))])
 }
 
 /// Returns an error response.
@@ -157,9 +157,9 @@ pub(crate) fn error_response(
         status => status,
     };
 
-    let text = |text| Member::Text(Cow::Borrowed(text));
+    let text = |text| MemberValue::Text(Cow::Borrowed(text));
     let details = vec![("Type", text(error_type)), ("Code", text(code)), ("Message", text(&*error.message))];
-    let members = vec![("Error", Member::Group(details)), ("RequestId", Member::Text(id.to_string().into()))];
+    let members = vec![("Error", MemberValue::Group(details)), ("RequestId", MemberValue::Text(id.to_string().into()))];
     let mut response = formatted_response(status, format, namespace, ERROR_ROOT, &members);
     mark_outcome(&mut response, error);
     response
@@ -171,7 +171,7 @@ pub(crate) fn formatted_response(
     format: Format,
     namespace: &str,
     name: &'static str,
-    members: &[(&'static str, Member<'_>)],
+    members: &[(&'static str, MemberValue<'_>)],
 ) -> Response<Full<Bytes>> {
     match format {
         Format::Xml => xml_response(status, namespace, name, members),
@@ -192,7 +192,7 @@ pub(crate) fn xml_response(
     status: u16,
     namespace: &str,
     name: &str,
-    members: &[(&str, Member<'_>)],
+    members: &[(&str, MemberValue<'_>)],
 ) -> Response<Full<Bytes>> {
     let mut body = format!("<{name} xmlns=\"{namespace}\">\n");
     members.iter().for_each(|(name, member)| write_xml(&mut body, name, member, 1));
@@ -200,20 +200,20 @@ pub(crate) fn xml_response(
     build_response(status, XML, body.into_bytes())
 }
 
-fn write_xml(to: &mut String, name: &str, member: &Member<'_>, depth: usize) {
+fn write_xml(to: &mut String, name: &str, member: &MemberValue<'_>, depth: usize) {
     let indent = "  ".repeat(depth);
     *to += &format!("{indent}<{name}>");
     let text = match member {
-        Member::Text(text) => escape(text),
-        Member::Number(number) => number.to_string(),
-        Member::Boolean(value) => value.to_string(),
-        Member::Date(UnixMillis(at)) => iso_date(at / 1000),
-        Member::Group(members) => {
+        MemberValue::Text(text) => escape(text),
+        MemberValue::Number(number) => number.to_string(),
+        MemberValue::Boolean(value) => value.to_string(),
+        MemberValue::Date(UnixMillis(at)) => iso_date(at / 1000),
+        MemberValue::Group(members) => {
             to.push('\n');
             members.iter().for_each(|(name, child)| write_xml(to, name, child, depth + 1));
             indent
         }
-        Member::List(items) => {
+        MemberValue::List(items) => {
             to.push('\n');
             items.iter().for_each(|item| write_xml(to, "member", item, depth + 1));
             indent
@@ -222,17 +222,17 @@ fn write_xml(to: &mut String, name: &str, member: &Member<'_>, depth: usize) {
     *to += &format!("{text}</{name}>\n");
 }
 
-fn write_json(to: &mut ObjectWriter, members: &[(&'static str, Member<'_>)]) {
+fn write_json(to: &mut ObjectWriter, members: &[(&'static str, MemberValue<'_>)]) {
     for (name, member) in members {
         match member {
-            Member::Text(text) => to.text(name, text),
-            Member::Number(number) => to.number(name, *number),
-            Member::Boolean(value) => to.boolean(name, *value),
-            Member::List(_) => {
+            MemberValue::Text(text) => to.text(name, text),
+            MemberValue::Number(number) => to.number(name, *number),
+            MemberValue::Boolean(value) => to.boolean(name, *value),
+            MemberValue::List(_) => {
                 unreachable!("only IAM responses have lists, and they are always XML")
             }
-            Member::Date(UnixMillis(at)) => to.number(name, at / 1000),
-            Member::Group(members) => to.object(name, |to| write_json(to, members)),
+            MemberValue::Date(UnixMillis(at)) => to.number(name, at / 1000),
+            MemberValue::Group(members) => to.object(name, |to| write_json(to, members)),
         };
     }
 }

@@ -152,13 +152,13 @@ pub(crate) fn respond(backend: &dyn KeyBackend, path: &str, body: &[u8]) -> Resu
 }
 
 /// A member of `requestMetadata`, as its name and its accessor.
-type Member = (&'static str, for<'r, 'a> fn(&'r RequestMetadata<'a>) -> Option<&'r SecretText<'a>>);
+type MetadataField = (&'static str, for<'r, 'a> fn(&'r RequestMetadata<'a>) -> Option<&'r SecretText<'a>>);
 
-const PRINCIPAL: Member = ("awsPrincipalArn", |metadata| metadata.aws_principal_arn.as_ref());
-const KEY_ARN: Member = ("kmsKeyArn", |metadata| metadata.kms_key_arn.as_ref());
+const PRINCIPAL: MetadataField = ("awsPrincipalArn", |metadata| metadata.aws_principal_arn.as_ref());
+const KEY_ARN: MetadataField = ("kmsKeyArn", |metadata| metadata.kms_key_arn.as_ref());
 
 /// Checks that `requestMetadata` identifies the KMS request, and that it also has the members in `extra_members`.
-fn check_request_metadata(request: &XksRequest<'_>, extra_members: &[Member]) -> Result<(), Rejection> {
+fn check_request_metadata(request: &XksRequest<'_>, extra_members: &[MetadataField]) -> Result<(), Rejection> {
     let metadata = require(request.request_metadata.as_ref(), "requestMetadata")?;
     require(metadata.kms_request_id.as_ref(), "requestMetadata.kmsRequestId")?;
     require(metadata.kms_operation.as_ref(), "requestMetadata.kmsOperation")?;

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 /// What is known about one running node. Nodes send it to each other, so its fields are part of the peer protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct ProbedNode {
     /// Whether the node can store log entries and votes.
     pub(crate) can_acknowledge: bool,
     /// The nodes that respond to its calls, or `None` if it does not report them.
     pub(crate) reaches: Option<BTreeSet<NodeId>>,
 }
 
-impl Member {
+impl ProbedNode {
     /// A node that responds, but whose version cannot probe.
     pub(crate) const UNPROBED: Self = Self { can_acknowledge: true, reaches: None };
 }
