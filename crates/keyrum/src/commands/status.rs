@@ -12,6 +12,29 @@ use serde_json::json;
 use super::cluster::readiness::not_ready_cause;
 use crate::{Failure, cli, selection};
 
+#[derive(Clone, Copy)]
+enum RegionStatus {
+    Ready,
+    Degraded,
+    Unavailable,
+    Outage,
+}
+
+impl RegionStatus {
+    fn serves(self) -> bool {
+        matches!(self, Self::Ready | Self::Degraded)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Degraded => "degraded",
+            Self::Unavailable => "unavailable",
+            Self::Outage => "outage",
+        }
+    }
+}
+
 /// Prints the summary, and fails if a Region cannot serve requests.
 pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Failure> {
     let (controller, report) = selection::inspect(selector).await?;
@@ -30,17 +53,19 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     let default_region = report.default_region.as_ref().map(|region| region.as_str());
     by_region.sort_by_key(|nodes| Some(nodes[0].region()) != default_region);
     let mut rows = vec![["REGION", "STATUS", "NODES READY", "LEADER"].map(str::to_owned)];
-    let (mut regions, mut is_available) = (Vec::new(), true);
+    let mut regions = Vec::new();
+    let mut is_available = true;
     for nodes in by_region {
         let region = nodes[0].region();
         let ready = Vec::from_iter(nodes.iter().filter(|node| not_ready_cause(node).is_none()));
         let status = region_status(nodes, ready.len(), faults.as_ref());
-        is_available &= matches!(status, "ready" | "degraded");
+        is_available &= status.serves();
         let leader = leader_name(nodes, &ready);
         let counts = format!("{}/{}", ready.len(), nodes.len());
-        rows.push([region, status, &counts, leader.as_deref().unwrap_or("-")].map(str::to_owned));
+        rows.push([region, status.name(), &counts, leader.as_deref().unwrap_or("-")].map(str::to_owned));
         regions.push(json!({
-            "region": region, "status": status, "nodes": nodes.len(), "nodes_ready": ready.len(), "leader": leader,
+            "region": region, "status": status.name(), "nodes": nodes.len(),
+            "nodes_ready": ready.len(), "leader": leader,
         }));
     }
     text += &format!("\n{}", output::columns(&rows));
@@ -60,12 +85,12 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
 }
 
 /// Returns the status of the Region of `nodes`, of which `ready_count` are ready.
-fn region_status(nodes: &[NodeReport], ready_count: usize, faults: Option<&FaultReport>) -> &'static str {
+fn region_status(nodes: &[NodeReport], ready_count: usize, faults: Option<&FaultReport>) -> RegionStatus {
     match ready_count {
-        _ if faults.is_some_and(|faults| has_outage(faults, nodes)) => "outage",
-        count if count == 0 || !has_quorum(nodes) => "unavailable",
-        count if count < nodes.len() => "degraded",
-        _ => "ready",
+        _ if faults.is_some_and(|faults| has_outage(faults, nodes)) => RegionStatus::Outage,
+        count if count == 0 || !has_quorum(nodes) => RegionStatus::Unavailable,
+        count if count < nodes.len() => RegionStatus::Degraded,
+        _ => RegionStatus::Ready,
     }
 }
 

@@ -6,13 +6,32 @@
 
 use std::sync::{Arc, Weak};
 
-use keyrum_consensus::{Delivery, IdentityProgress, ReadMode, Receipt, Receiver};
+use keyrum_consensus::{Delivery, IdentityProgress, ReadError, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{Channel, Command, FEATURE_LEVEL_SUPPORTED, Feature, Message, Refusal, command, decide};
 use keyrum_types::{CodeProbe, Mechanism, Region, SealedMaterial};
 
 use crate::multi_region::Replication;
 use crate::{Inner, ServiceError};
+
+/// Why a delivery was not committed. The sender receives the text.
+#[derive(Debug, thiserror::Error)]
+enum ReceiveError {
+    /// No retry can succeed.
+    #[error("{}", Refusal::RegionRemoved { region: _0.clone() })]
+    SenderRemoved(Region),
+    /// A retry succeeds only after an operator has repaired the Region keys.
+    #[error("{0}")]
+    CannotUnwrap(String),
+    #[error("replication messages are held until every node of {0} is upgraded to a version that can read them")]
+    AwaitsUpgrade(Region),
+    #[error("deliveries are paused for a moment, while a backup begins")]
+    PausedForBackup,
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Commit(ServiceError),
+}
 
 /// Handles the RPCs that the Raft group passes to the service, such as deliveries from other Regions.
 ///
@@ -26,7 +45,7 @@ impl Receiver for DeliveryReceiver {
             let replication = &inner.replication;
             // Look up the sender if it is unknown, because the replies to its messages must reach it.
             replication.is_known_region(&from).await;
-            replication.accept_delivery(from, delivery).await
+            replication.accept_delivery(from, delivery).await.map_err(|error| error.to_string())
         })
     }
 
@@ -45,16 +64,16 @@ impl Receiver for DeliveryReceiver {
 impl Replication {
     /// Commits a delivery from another Region to this Region's log. Returns `Committed` with the number of the last
     /// message that this Region has, or `Missing` if there is a gap before the delivery.
-    async fn accept_delivery(self: &Arc<Self>, from: Region, delivery: Delivery) -> Result<Receipt, String> {
+    async fn accept_delivery(self: &Arc<Self>, from: Region, delivery: Delivery) -> Result<Receipt, ReceiveError> {
         let group = &self.group;
         if group.state().is_removed(&from) {
-            return Err(Refusal::RegionRemoved { region: from }.to_string());
+            return Err(ReceiveError::SenderRemoved(from));
         }
         if delivery.messages.is_empty() {
-            return self.respond_to_probe(&from, delivery.reported_cursor()).await;
+            return Ok(self.respond_to_probe(&from, delivery.reported_cursor()).await?);
         }
         if self.backups.are_deliveries_paused() {
-            return Err("deliveries are paused for a moment, while a backup begins".to_owned());
+            return Err(ReceiveError::PausedForBackup);
         }
         let Delivery { after, mut messages, backlog } = delivery;
 
@@ -81,21 +100,16 @@ impl Replication {
             return Ok(Receipt::Committed(cursor));
         };
 
-        // Nodes with an older binary could not decode a message above the feature level, the version that all nodes
-        // support. The sender retries later.
         let level = self.latest_feature_level().await?;
         if messages.iter().any(|(_, message)| message.level() > level) {
-            return Err(format!(
-                "replication messages are held until every node of {} is upgraded to a version that can read them",
-                self.group.region()
-            ));
+            return Err(ReceiveError::AwaitsUpgrade(group.region().clone()));
         }
 
         // Re-encrypt the messages' secrets under this Region's domain key, and commit the messages.
         let replication = self.clone();
         let sender = from.clone();
         let unwrap = move || replication.unwrap_batch(&sender, &messages);
-        let messages = self.world.blocking.run(unwrap).await?;
+        let messages = self.world.blocking.run(unwrap).await.map_err(ReceiveError::CannotUnwrap)?;
         let backlog = backlog.filter(|_| Feature::AtomicIdentities.applies_at(level));
         let deliver = command::Deliver { from, after, messages }.with_backlog(backlog);
         match self.log.propose_as_region(deliver).await {
@@ -105,14 +119,14 @@ impl Replication {
                 Ok(Receipt::Committed(last_number))
             }
             Err(ServiceError::Refused(Refusal::MessagesMissing { cursor, .. })) => Ok(Receipt::Missing(cursor)),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(ReceiveError::Commit(error)),
         }
     }
 
     /// Responds to an empty delivery, a *probe*. Any response confirms that this Region has a quorum.
     ///
     /// The response is `Missing` if `sender_cursor` shows that the sender has lost messages that it had acknowledged.
-    async fn respond_to_probe(&self, from: &Region, sender_cursor: Option<u64>) -> Result<Receipt, String> {
+    async fn respond_to_probe(&self, from: &Region, sender_cursor: Option<u64>) -> Result<Receipt, ReadError> {
         let channel = self.latest_channel(from).await?;
         Ok(match sender_cursor {
             Some(sender_cursor) if sender_cursor < channel.delivered => Receipt::Missing(channel.delivered),
@@ -121,25 +135,25 @@ impl Replication {
     }
 
     /// Returns this Region's message sequence numbers for another Region, from a linearizable read.
-    pub(crate) async fn latest_channel(&self, peer: &Region) -> Result<Channel, String> {
-        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+    async fn latest_channel(&self, peer: &Region) -> Result<Channel, ReadError> {
+        let state = self.group.read(ReadMode::Linearizable).await?;
         Ok(state.channel(peer))
     }
 
     /// Returns this Region's feature level, even if this node has not applied the entry that raised it.
-    async fn latest_feature_level(&self) -> Result<u32, String> {
+    async fn latest_feature_level(&self) -> Result<u32, ReadError> {
         if self.group.state().feature_level() == FEATURE_LEVEL_SUPPORTED {
             return Ok(FEATURE_LEVEL_SUPPORTED);
         }
-        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+        let state = self.group.read(ReadMode::Linearizable).await?;
         Ok(state.feature_level())
     }
 
     /// Truncates a delivery before the first message that the `hold_transient` setting delays to prolong a transient
     /// key state. Returns the number of the last message already received.
-    async fn hold_back(&self, from: &Region, after: u64, messages: &mut Vec<(u64, Message)>) -> Result<u64, String> {
+    async fn hold_back(&self, from: &Region, after: u64, messages: &mut Vec<(u64, Message)>) -> Result<u64, ReadError> {
         // Read the latest state, because the sender would mistake a stale cursor for a log loss.
-        let state = self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+        let state = self.group.read(ReadMode::Linearizable).await?;
 
         let deliver = Command::Deliver(command::Deliver { from: from.clone(), after, messages: messages.clone() });
         // Hold nothing back from a delivery that would be rejected, so that the state machine rejects it.
