@@ -14,9 +14,9 @@ use std::rc::Rc;
 use keyrum_authz::{NamedPrincipal, matches_wildcards};
 use keyrum_types::{KeyId, PrincipalName};
 
-use crate::member::Member;
 use crate::operations::Operations;
 use crate::recorded::{RecordedCalls, short_name};
+use crate::regional_key::RegionalKey;
 use crate::rule::{Condition, Layer, Rule};
 use crate::site::{Actor, Site};
 use crate::value_source::is_caller_attribute;
@@ -135,19 +135,19 @@ impl Cohorts {
         self.by_name.get(arn).is_some_and(|index| self.actors[*index].name == arn)
     }
 
-    /// Returns representatives of all principals that may be able to use the first of `members` for one of
-    /// `operations`. Each stands for its peers on all of `members`.
+    /// Returns representatives of all principals that may be able to use the first of `keys` for one of
+    /// `operations`. Each stands for its peers on all of `keys`.
     pub(crate) fn representatives(
         &self,
-        members: &[&Member<'_>],
+        keys: &[&RegionalKey<'_>],
         operations: Operations,
         calls: &RecordedCalls,
     ) -> Vec<Representative> {
-        let used = members[0];
-        let mut marks = self.marks(members);
+        let used = keys[0];
+        let mut marks = self.marks(keys);
 
         // Single out the principals that have to do with this very key.
-        let named = members.iter().flat_map(|member| member.principals(|_| true)).chain(calls.callers(&used.arn));
+        let named = keys.iter().flat_map(|regional| regional.principals(|_| true)).chain(calls.callers(&used.arn));
         let mut alone = BTreeSet::from_iter(named.filter_map(|name| self.by_name.get(&name).copied()));
         alone.extend(self.by_key_id.get(&used.key.id).into_iter().flatten());
         let mut chosen = Vec::new();
@@ -176,9 +176,9 @@ impl Cohorts {
         chosen
     }
 
-    /// Returns each principal's mark, which is equal for two principals if no condition of the members tells them apart.
-    fn marks(&self, members: &[&Member<'_>]) -> Vec<u64> {
-        let rules = members.iter().flat_map(|member| &member.rules);
+    /// Returns each principal's mark, which is equal for two principals if no condition of the keys tells them apart.
+    fn marks(&self, keys: &[&RegionalKey<'_>]) -> Vec<u64> {
+        let rules = keys.iter().flat_map(|regional| &regional.rules);
         let tests = BTreeSet::from_iter(rules.flat_map(|rule| caller_tests(rule)));
 
         let mut marks = vec![0; self.actors.len()];
@@ -203,7 +203,7 @@ impl Cohorts {
 
 impl Cohort {
     /// Returns false if the cohort's own policies cannot allow any of `operations` on a key.
-    fn may_be_allowed(&self, member: &Member<'_>, operations: Operations) -> bool {
+    fn may_be_allowed(&self, regional: &RegionalKey<'_>, operations: Operations) -> bool {
         if (self.operations & operations).is_empty() {
             return false;
         }
@@ -211,9 +211,9 @@ impl Cohort {
         let holds = |anchor: &Anchor| {
             let is_listed = |value: &String| anchor.values.iter().any(|glob| glob.matches(value));
             if anchor.key.starts_with("kms:") {
-                member.aliases.iter().any(is_listed)
+                regional.aliases.iter().any(is_listed)
             } else {
-                member.tag(&anchor.key).is_some_and(|(_, value)| is_listed(value))
+                regional.tag(&anchor.key).is_some_and(|(_, value)| is_listed(value))
             }
         };
         self.anchors.as_ref().is_none_or(|anchors| anchors.iter().any(holds))

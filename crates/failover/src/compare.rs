@@ -7,7 +7,7 @@
 //!
 //! The method is to try *probes*, which are sample requests derived from the conditions in the policies. Each is tried
 //! on every *side*: the principal's access to the key in one Region. A side has the principal (`actor`), that Region's
-//! copy of the key (`member`), and the *rules*: the policy statements and grants that apply to this principal with this
+//! copy of the key (`regional`), and the *rules*: the policy statements and grants that apply to this principal with this
 //! key. Where probes cannot settle the question, the result has a [`Doubt`], which says why.
 
 use std::collections::{BTreeSet, HashMap};
@@ -21,7 +21,7 @@ use crate::doubt::Doubt;
 use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::recorded::Calls;
-use crate::regional::{admitted_buckets, bucket_in, translate, with_bucket};
+use crate::regional_values::{admitted_buckets, bucket_in, translate, with_bucket};
 use crate::rule::{Condition, Layer};
 use crate::side::Side;
 use crate::site::Policies;
@@ -225,7 +225,7 @@ impl Comparison<'_> {
     fn recorded_probes(&self, operation: GrantOperation, simplest: Option<&Probe>) -> Vec<Probe> {
         let calls = self.calls.into_iter().flat_map(|calls| &calls.requests).filter(|(_, used)| used.has(operation));
         Vec::from_iter(calls.map(|(call, _)| Probe {
-            alias: call.alias.clone().filter(|alias| self.lost.member.aliases.contains(alias)),
+            alias: call.alias.clone().filter(|alias| self.lost.regional.aliases.contains(alias)),
             conditions: simplest.map(|probe| probe.conditions.clone()).unwrap_or_default(),
             ..call.clone()
         }))
@@ -271,7 +271,7 @@ impl Comparison<'_> {
     /// with its Region.
     fn doubt_about_bucket(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let is_service = side.actor.is_service();
-        let region = side.member.region();
+        let region = side.regional.region();
         let first_bucket =
             |mut probe: Probe| probe.resource_arns(is_service).find_map(|arn| bucket_in(arn).map(str::to_owned));
 
@@ -291,7 +291,7 @@ impl Comparison<'_> {
             }
             side.allows(operation, &changed)
         };
-        let account = side.member.key.account.to_string();
+        let account = side.regional.key.account.to_string();
         let admitted = admitted_buckets(side.rules_for(operation).map(|(rule, _)| rule));
         let has_other = admitted.map(|pattern| matching_text(pattern, region, &account)).any(|other| {
             bucket_in(&other).is_some_and(|name| {
@@ -305,20 +305,20 @@ impl Comparison<'_> {
     /// surviving Region may allow only its own S3 bucket, which the application may well use after a failover.
     fn doubt_about_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let lost = &self.lost;
-        let account = side.member.key.account.to_string();
+        let account = side.regional.key.account.to_string();
         for (rule, _) in side.rules_for(operation) {
             // Make the request name the resources that this rule names. `matching_text` fills in a pattern's wildcards.
             let mut renamed = side.equivalent_probe(probe, lost);
             let mut doubt = None;
             for condition in &rule.conditions {
                 if let (Some(field), Some(value)) = (resource_field(condition), condition.values.first()) {
-                    renamed.set(&field, &matching_text(value, side.member.region(), &account));
+                    renamed.set(&field, &matching_text(value, side.regional.region(), &account));
                     doubt = Some(Doubt::Resource(condition.key.clone()));
                 }
             }
 
             // A resource that the lost Region allows too is in use already, so it does not replace the original one.
-            let moved_back = || renamed.moved(side.member.region(), lost.member.region(), side.actor.is_service());
+            let moved_back = || renamed.moved(side.regional.region(), lost.regional.region(), side.actor.is_service());
             if doubt.is_some() && side.allows(operation, &renamed) && !lost.allows(operation, &moved_back()) {
                 return doubt;
             }
@@ -386,8 +386,8 @@ impl Comparison<'_> {
         }
 
         // Compare the rules, both written for the surviving Region.
-        let lost_rules = terms_in(lost, operation, side.member.region());
-        let surviving_rules = terms_in(side, operation, side.member.region());
+        let lost_rules = terms_in(lost, operation, side.regional.region());
+        let surviving_rules = terms_in(side, operation, side.regional.region());
         let keeps_every_allow = lost_rules.difference(&surviving_rules).all(|rule| rule.is_deny);
         let adds_no_deny = surviving_rules.difference(&lost_rules).all(|rule| !rule.is_deny);
         keeps_every_allow && adds_no_deny
@@ -418,7 +418,7 @@ fn terms_in(side: &Side<'_>, operation: GrantOperation, region: &Region) -> BTre
     let rules = side.rules_for(operation).map(|(rule, named)| {
         let mut conditions = rule.conditions.clone();
         for value in conditions.iter_mut().flat_map(|condition| &mut condition.values) {
-            *value = translate(value, side.member.region(), region);
+            *value = translate(value, side.regional.region(), region);
         }
         RuleTerms { layer: rule.layer, is_deny: rule.is_deny, named, conditions }
     });

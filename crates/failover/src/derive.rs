@@ -1,6 +1,6 @@
 //! Derives the requests, or *probes*, that can show a difference in one principal's access to a key and its replicas.
 //! `compare` calls [`probes`], and tries each probe on every *side*: the principal (`actor`) together with the key in
-//! one Region (`member`). The check assumes that one Region is *lost*, and the other sides are the *survivors*.
+//! one Region (`regional`). The check assumes that one Region is *lost*, and the other sides are the *survivors*.
 //!
 //! For example, a statement requires the encryption context `tenant=a` in one Region, and `tenant=b` in the other.
 //! There are then four probes: one without a context, and one each with `tenant=a`, `tenant=any-other` and `tenant=b`.
@@ -18,7 +18,7 @@ use keyrum_types::{GrantOperation, KeySpec};
 
 use crate::doubt::Doubt;
 use crate::probe::{Field, Probe};
-use crate::regional::translate;
+use crate::regional_values::translate;
 use crate::rule::{Condition, Rule};
 use crate::side::Side;
 use crate::value_source::{ValueSource, context_field, value_source};
@@ -71,7 +71,7 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
 
     // Collect the accounts that an ARN with wildcards may stand for. A source ARN's account becomes the request's
     // `aws:SourceAccount`, so include the accounts that those conditions name.
-    let mut accounts = vec![lost.member.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
+    let mut accounts = vec![lost.regional.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
     let conditions = sides().flat_map(|side| side.rules_for(operation)).flat_map(|(rule, _)| &rule.conditions);
     for condition in conditions.filter(|condition| condition.key == "aws:sourceaccount") {
         accounts.extend(condition.values.iter().cloned());
@@ -109,7 +109,7 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
         // so for a key such as `aws:principalorgpaths`, look up `aws:principalorgid`.
         ValueSource::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
         // Only symmetric encryption keys take an encryption context.
-        ValueSource::ContextPair | ValueSource::ContextPairNames => side.member.key.spec == KeySpec::SymmetricDefault,
+        ValueSource::ContextPair | ValueSource::ContextPairNames => side.regional.key.spec == KeySpec::SymmetricDefault,
         // The sender chooses all other values, or they depend on where it runs.
         _ => true,
     }
@@ -171,7 +171,7 @@ impl Derivation<'_> {
 
             // These have a fixed set of values, whatever the condition names. CreateGrant accepts no alias.
             ValueSource::RequestAlias if self.operation == GrantOperation::CreateGrant => {}
-            ValueSource::RequestAlias => self.vary_with(Field::Alias, self.lost.member.aliases.clone()),
+            ValueSource::RequestAlias => self.vary_with(Field::Alias, self.lost.regional.aliases.clone()),
             ValueSource::OperationParameter => self.add_parameter_values(key),
 
             // This one names fields, and not their values.
@@ -226,7 +226,7 @@ impl Derivation<'_> {
 
     /// Adds every valid value of a parameter such as the algorithm, which can be neither absent nor invented.
     fn add_parameter_values(&mut self, key: &str) {
-        for value in parameter_values(key, self.operation, self.lost.member.key.spec) {
+        for value in parameter_values(key, self.operation, self.lost.regional.key.spec) {
             self.choices.entry(Field::ConditionKey(key.to_owned())).or_default().insert(Some(value));
         }
     }
@@ -249,7 +249,7 @@ impl Derivation<'_> {
     fn sample_value(&self, field: &Field) -> Option<String> {
         match field {
             Field::Alias => None,
-            Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.member.region().partition())),
+            Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.regional.region().partition())),
             Field::ConditionKey(key) if key == "aws:sourceaccount" => Some(OTHER_ACCOUNT.to_owned()),
             // A Boolean has no value that rules cannot name. These two are never true unless the probe sets them.
             Field::ConditionKey(key)
@@ -269,10 +269,10 @@ impl Derivation<'_> {
 
         // Try each value as the lost Region would write it, because a failover translates the ARNs in a service's
         // request. Also try it as it is written, because other values stay unchanged (see `Probe::moved`).
-        let region = self.lost.member.region();
+        let region = self.lost.regional.region();
         let mut values = Vec::new();
         for written in written_values(side, condition, field) {
-            let in_lost_region = translate(&written, side.member.region(), region);
+            let in_lost_region = translate(&written, side.regional.region(), region);
             values.extend(values_to_try(condition, &in_lost_region, region, &self.accounts));
             if in_lost_region != written {
                 values.extend(values_to_try(condition, &written, region, &self.accounts));
@@ -292,7 +292,7 @@ impl Derivation<'_> {
         let mut probes_suffice = !is_range;
         for written in written_values(side, condition, field) {
             if condition.has_wildcards() && written.contains(['*', '?']) {
-                let pattern = translate(&written, side.member.region(), self.lost.member.region());
+                let pattern = translate(&written, side.regional.region(), self.lost.regional.region());
                 let earlier = self.patterns.entry(field.clone()).or_default();
                 if !earlier.contains(&pattern) {
                     let overlaps = earlier.iter().any(|other| may_overlap_partly(&pattern, other));

@@ -12,10 +12,10 @@ use std::rc::Rc;
 
 use keyrum_types::{AccountId, Region};
 
-use crate::member::Member;
 use crate::notes::Gap;
 use crate::operations::Operations;
 use crate::probe::Probe;
+use crate::regional_key::RegionalKey;
 use crate::report::{Cause, Example, Finding, Outage, Place, Source, Status};
 use crate::rule::Interner;
 use crate::site::{Actor, label};
@@ -75,7 +75,7 @@ impl Remark {
 /// A request that fails or is undecided.
 pub(crate) struct Failure<'a> {
     /// The key in the lost Region.
-    pub(crate) member: &'a Member<'a>,
+    pub(crate) regional: &'a RegionalKey<'a>,
     pub(crate) actor: &'a Actor,
     /// The other principals that fail in the same way.
     pub(crate) peers: &'a [Rc<Actor>],
@@ -140,9 +140,9 @@ impl Findings {
         remark: Remark,
         failure: &Failure<'_>,
     ) -> usize {
-        let Failure { member, actor, .. } = *failure;
+        let Failure { regional, actor, .. } = *failure;
         let affected = self.affected_by(diagnosis, remark);
-        let is_new_key = !affected.keys.contains(&member.arn) && affected.keys.insert(member.arn.clone());
+        let is_new_key = !affected.keys.contains(&regional.arn) && affected.keys.insert(regional.arn.clone());
         let is_new_principal = affected.add_principal(actor);
         for peer in failure.peers {
             affected.add_principal(peer);
@@ -153,11 +153,11 @@ impl Findings {
             affected.examples.extend(failure.probe.map(|probe| Example {
                 principal: actor.name.clone(),
                 operation: failure.operations.first().to_string(),
-                key_id: member.key.id.to_string(),
+                key_id: regional.key.id.to_string(),
                 probe: probe.clone(),
             }));
         }
-        affected.accounts.insert(member.key.account);
+        affected.accounts.insert(regional.key.account);
         affected.operations |= failure.operations;
         affected.values.extend(value);
         affected.index

@@ -12,9 +12,9 @@ use keyrum_state::{KeyRef, State};
 use keyrum_types::{Arn, Region};
 
 use crate::findings::{Diagnosis, Fix, Remark, without_key};
-use crate::member::Member;
 use crate::notes::{Gap, GapKind, Note};
 use crate::recorded::short_name;
+use crate::regional_key::RegionalKey;
 use crate::report::{Cause, Outage};
 use crate::selection::{Request, Selection};
 use crate::site::Actor;
@@ -64,7 +64,7 @@ impl<'g> Gaps<'g> {
     /// the only Region that may, if there is one.
     pub(crate) fn of_key(
         &self,
-        lost: &Member<'g>,
+        lost: &RegionalKey<'g>,
         survivors: &[&Region],
         to: Option<&Region>,
         selection: &'g Selection,

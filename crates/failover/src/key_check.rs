@@ -44,12 +44,12 @@ use crate::diagnose::key::{no_replica, not_imported, unusable, wrong_alias};
 use crate::diagnose::standby::{self, Twin};
 use crate::findings::{Diagnosis, Failure, Findings, Fix, Remark, unreachable};
 use crate::gaps::{self, Excuse, KeyGaps};
-use crate::member::Member;
 use crate::notes::GapKind;
 use crate::operations::Operations;
 use crate::outage_check::OutageCheck;
 use crate::probe::Probe;
-use crate::regional::translate;
+use crate::regional_key::RegionalKey;
+use crate::regional_values::translate;
 use crate::report::{Cause, KeyResult, Status};
 use crate::side::Side;
 use crate::site::Actor;
@@ -67,10 +67,10 @@ const OTHER_ACCOUNTS_NOTE: &str =
 const NO_PRINCIPALS_NOTE: &str =
     "There are no users or roles, so only key policies and grants were checked. A role's own policy can still break.";
 
-/// The key's copy in a surviving Region. A `Member` is a key in one Region. Unlike in the glossary, it can also be a
+/// The key's copy in a surviving Region. A `RegionalKey` is a key in one Region. Unlike in the glossary, it can also be a
 /// single-Region key.
 struct Survivor<'s> {
-    member: Member<'s>,
+    regional: RegionalKey<'s>,
     /// Why nobody can use it, such as its key state.
     obstacle: Option<Diagnosis>,
     /// The principals that may be the standby roles of others. They are looked up at the first denial.
@@ -113,20 +113,20 @@ impl<'a> Attempt<'a> {
         // `Comparison::uses` gives each use one decision per side, in the same order.
         let surviving_sides = &self.comparison.survivors;
         let decisions = surviving_sides.iter().zip(&self.usage.decisions);
-        decisions.filter(|(side, _)| side.member.region() == survivor.member.region())
+        decisions.filter(|(side, _)| side.regional.region() == survivor.regional.region())
     }
 
     /// Returns the survivor's obstacle, unless the use is GetPublicKey, which works on a disabled key.
     fn obstacle<'s>(&self, survivor: &'s Survivor<'_>) -> Option<&'s Diagnosis> {
         // GetPublicKey is alone in its class, so this exempts no other operation.
         let is_get_public_key = self.usage.operations.has(GrantOperation::GetPublicKey);
-        let is_exempt = is_get_public_key && survivor.member.key.state == KeyState::Disabled;
+        let is_exempt = is_get_public_key && survivor.regional.key.state == KeyState::Disabled;
         if is_exempt { None } else { survivor.obstacle.as_ref() }
     }
 
     /// Returns the attempt's alias, if it does not point to the survivor.
     fn missing_alias(&self, survivor: &Survivor<'_>) -> Option<&'a String> {
-        self.alias.filter(|alias| !survivor.member.aliases.contains(alias))
+        self.alias.filter(|alias| !survivor.regional.aliases.contains(alias))
     }
 
     /// Returns whether only authorization can make the request fail.
@@ -178,10 +178,10 @@ pub(crate) struct KeyCheck<'s> {
     /// The lost Region's users and roles.
     cohorts: &'s Cohorts,
     /// The key in the lost Region.
-    lost: Member<'s>,
+    lost: RegionalKey<'s>,
     survivors: Vec<Survivor<'s>>,
     /// An unreachable Region that has the key's primary or a replica, and so might serve its uses.
-    unreachable_member: Option<&'s Region>,
+    unreachable_region: Option<&'s Region>,
     gaps: KeyGaps<'s>,
     /// The operations to check that suit this kind of key.
     operations: Operations,
@@ -189,23 +189,23 @@ pub(crate) struct KeyCheck<'s> {
 
 impl<'s> KeyCheck<'s> {
     pub(crate) fn new(outage: &'s OutageCheck<'s>, cohorts: &'s Cohorts, key: &'s Key, operations: Operations) -> Self {
-        let lost = Member::new(outage.lost, key);
+        let lost = RegionalKey::new(outage.lost, key);
         // A key with the same account and ID is a survivor only if it also has the same spec and usage. If it has other
         // material, `unusable` reports that as its obstacle.
         let survivors = Vec::from_iter(outage.survivors.iter().filter_map(|site| {
             let other =
                 site.state.key(key.reference()).filter(|other| (other.spec, other.usage) == (key.spec, key.usage))?;
-            let member = Member::new(site, other);
-            Some(Survivor { obstacle: unusable(&lost, &member), member, standby_candidates: OnceCell::new() })
+            let regional = RegionalKey::new(site, other);
+            Some(Survivor { obstacle: unusable(&lost, &regional), regional, standby_candidates: OnceCell::new() })
         }));
 
         let family = outage.lost.state.family(key.reference());
-        let has_member = |region: &&Region| family.is_some_and(|family| family.roster.contains_key(*region));
-        let unreachable_member = outage.unreachable.iter().copied().find(has_member);
+        let has_key = |region: &&Region| family.is_some_and(|family| family.roster.contains_key(*region));
+        let unreachable_region = outage.unreachable.iter().copied().find(has_key);
 
-        let regions = Vec::from_iter(survivors.iter().map(|survivor| survivor.member.region()));
+        let regions = Vec::from_iter(survivors.iter().map(|survivor| survivor.regional.region()));
         let gaps = outage.gaps.of_key(&lost, &regions, outage.to, outage.selection);
-        Self { outage, cohorts, lost, survivors, unreachable_member, gaps, operations }.for_operations(operations)
+        Self { outage, cohorts, lost, survivors, unreachable_region, gaps, operations }.for_operations(operations)
     }
 
     /// Returns the check of other operations on the same key.
@@ -228,12 +228,12 @@ impl<'s> KeyCheck<'s> {
     /// Records the key's findings and notes, and returns its entry in the report.
     pub(crate) fn run(&self, cache: &mut Cache, findings: &mut Findings, notes: &mut BTreeSet<String>) -> KeyResult {
         // Check the declared principals, and those that only this key's rules, a survivor's Deny or real calls name.
-        let survivors = || self.survivors.iter().map(|survivor| &survivor.member);
-        let members = Vec::from_iter([&self.lost].into_iter().chain(survivors()));
+        let survivors = || self.survivors.iter().map(|survivor| &survivor.regional);
+        let keys = Vec::from_iter([&self.lost].into_iter().chain(survivors()));
         let mut named = self.lost.principals(|_| true);
-        named.extend(survivors().flat_map(|member| member.principals(|rule| rule.is_deny)));
+        named.extend(survivors().flat_map(|regional| regional.principals(|rule| rule.is_deny)));
         named.extend(self.outage.calls.other_callers(&self.lost.arn));
-        let mut chosen = self.representatives(&members, named);
+        let mut chosen = self.representatives(&keys, named);
         chosen.retain(|principal| self.outage.selection.includes_principal(&principal.actor.name));
 
         let principals = self.principals_with_uses(chosen, cache);
@@ -242,13 +242,13 @@ impl<'s> KeyCheck<'s> {
         self.judge(&principals, record)
     }
 
-    /// Returns the declared principals that may be able to use the first of `members`, and the undeclared ones among
+    /// Returns the declared principals that may be able to use the first of `keys`, and the undeclared ones among
     /// `named`. These include services, which have no account of their own, and act in the key's.
-    fn representatives(&self, members: &[&Member<'_>], named: BTreeSet<String>) -> Vec<Representative> {
+    fn representatives(&self, keys: &[&RegionalKey<'_>], named: BTreeSet<String>) -> Vec<Representative> {
         let undeclared = named.into_iter().filter(|name| !self.cohorts.has(name));
         let actors = undeclared.map(|name| self.outage.lost.actor(&name, self.lost.key.account));
 
-        let mut all = self.cohorts.representatives(members, self.operations, self.outage.calls);
+        let mut all = self.cohorts.representatives(keys, self.operations, self.outage.calls);
         all.extend(actors.map(Representative::alone));
         all
     }
@@ -277,11 +277,12 @@ impl<'s> KeyCheck<'s> {
     /// Returns a side for each survivor and each of `actor`'s successors there, of which there is at least one.
     fn surviving_sides(&self, actor: &Actor) -> Vec<Side<'_>> {
         let mut sides = Vec::new();
-        for Survivor { member, .. } in &self.survivors {
+        for Survivor { regional, .. } in &self.survivors {
             // A service's name can contain its Region, as `logs.us-east-1.amazonaws.com` does.
-            let service = actor.is_service().then(|| translate(&actor.name, self.lost.region(), member.region()));
-            let names = self.outage.selection.successors(service.as_ref().unwrap_or(&actor.name), member.is_primary());
-            sides.extend(names.map(|name| Side::new(member, member.site.actor(name, self.lost.key.account))));
+            let service = actor.is_service().then(|| translate(&actor.name, self.lost.region(), regional.region()));
+            let names =
+                self.outage.selection.successors(service.as_ref().unwrap_or(&actor.name), regional.is_primary());
+            sides.extend(names.map(|name| Side::new(regional, regional.site.actor(name, self.lost.key.account))));
         }
         sides
     }
@@ -311,7 +312,7 @@ impl<'s> KeyCheck<'s> {
     /// Returns an attempt for each use, and one for each alias that the use could name instead. An alias that every
     /// survivor has needs none, because it would end like the attempt by key ID.
     fn attempts<'a>(&'a self, principals: &'a [PrincipalUses<'a>]) -> Vec<Attempt<'a>> {
-        let is_missing = |alias: &&String| self.survivors.iter().any(|other| !other.member.aliases.contains(alias));
+        let is_missing = |alias: &&String| self.survivors.iter().any(|other| !other.regional.aliases.contains(alias));
         let missing_aliases = Vec::from_iter(self.lost.aliases.iter().filter(is_missing));
 
         let mut attempts = Vec::new();
@@ -357,9 +358,9 @@ impl<'s> KeyCheck<'s> {
             is_in_use
                 && !has_gap
                 && failure_count(survivor) == 0
-                && (is_narrowed || unproven(&self.lost, &[&survivor.member], self.operations).is_empty())
+                && (is_narrowed || unproven(&self.lost, &[&survivor.regional], self.operations).is_empty())
         });
-        let serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.member.region().clone()));
+        let serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.regional.region().clone()));
         let (status, summary) = self.verdict_without_findings(principals, &serving_regions, record.has_accepted);
         let logical_id = || self.lost.site.state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
         KeyResult {
@@ -419,7 +420,7 @@ impl<'s> KeyCheck<'s> {
                 .iter()
                 .all(|(diagnosis, _)| diagnosis.place.as_ref().is_none_or(|place| place.arn.contains(":kms:")));
         let failure = Failure {
-            member: &self.lost,
+            regional: &self.lost,
             actor: &side.actor,
             peers: if is_shared { attempt.peers } else { &[] },
             operations: attempt.usage.operations,
@@ -477,13 +478,13 @@ impl<'s> KeyCheck<'s> {
             return None;
         }
 
-        let survivor = self.survivors.iter().find(|survivor| survivor.member.region() == side.member.region())?;
-        let member = &survivor.member;
+        let survivor = self.survivors.iter().find(|survivor| survivor.regional.region() == side.regional.region())?;
+        let regional = &survivor.regional;
         let candidates = survivor.standby_candidates.get_or_init(|| {
-            let principals = self.representatives(&[member, &self.lost], member.principals(|rule| !rule.is_deny));
-            standby::candidates(&self.lost, member, principals, self.operations)
+            let principals = self.representatives(&[regional, &self.lost], regional.principals(|rule| !rule.is_deny));
+            standby::candidates(&self.lost, regional, principals, self.operations)
         });
-        standby::twin(lost, member, candidates, (attempt.usage.operations.first(), &attempt.request()))
+        standby::twin(lost, regional, candidates, (attempt.usage.operations.first(), &attempt.request()))
     }
 
     /// Records each Allow for callers that no attempt stands for, unless a survivor provably has it too.
@@ -494,12 +495,12 @@ impl<'s> KeyCheck<'s> {
         }
 
         let selection = self.outage.selection;
-        let has_aliases = |member: &Member<'_>| {
-            self.lost.aliases.iter().all(|alias| member.aliases.contains(alias) || selection.accepts_alias(alias))
+        let has_aliases = |regional: &RegionalKey<'_>| {
+            self.lost.aliases.iter().all(|alias| regional.aliases.contains(alias) || selection.accepts_alias(alias))
         };
         let usable =
-            self.survivors.iter().filter(|survivor| survivor.obstacle.is_none() && has_aliases(&survivor.member));
-        let usable = Vec::from_iter(usable.map(|survivor| &survivor.member));
+            self.survivors.iter().filter(|survivor| survivor.obstacle.is_none() && has_aliases(&survivor.regional));
+        let usable = Vec::from_iter(usable.map(|survivor| &survivor.regional));
 
         // The root user of the callers' account stands for them in the flags and in the report.
         let key = self.lost.key;
@@ -514,10 +515,10 @@ impl<'s> KeyCheck<'s> {
                 continue;
             }
 
-            let survivor = best.map(|survivor| &survivor.member);
+            let survivor = best.map(|survivor| &survivor.regional);
             let diagnosis = unseen_callers(&self.lost, survivor, &unproven, &root.label(key.account));
             let operations = unproven.operations;
-            let failure = Failure { member: &self.lost, actor: &root, peers: &[], operations, probe: None };
+            let failure = Failure { regional: &self.lost, actor: &root, peers: &[], operations, probe: None };
             record.indexes.insert(record.findings.add((diagnosis, None), Remark::default(), &failure));
         }
     }
@@ -569,7 +570,7 @@ impl<'s> KeyCheck<'s> {
         let lost = &attempt.comparison.lost;
         let operation = attempt.usage.operations.first();
 
-        if let Some(region) = self.unreachable_member {
+        if let Some(region) = self.unreachable_region {
             return Some(Explanation::undecided(lost, unreachable(region, format!("needs {region}"))));
         }
         let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
@@ -606,7 +607,7 @@ impl<'s> KeyCheck<'s> {
             causes.push((obstacle.clone(), None));
         }
         if let Some(alias) = attempt.missing_alias(best) {
-            causes.push((wrong_alias(&self.lost, &best.member, alias), None));
+            causes.push((wrong_alias(&self.lost, &best.regional, alias), None));
         }
         // A principal that does not exist there explains any denial. Otherwise the policies are at fault, unless they
         // allow another of the principal's successors.

@@ -11,14 +11,14 @@ pub(crate) struct Operations(u32);
 
 impl Operations {
     /// Returns the actions that decide the result by default: the cryptographic ones, and GetPublicKey.
-    pub(crate) fn all() -> Self {
+    pub(crate) fn key_uses() -> Self {
         use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
         Self::from_iter(GrantOperation::ALL.iter().copied()) - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
     }
 
     /// Returns all actions that the check can examine, which include CreateGrant.
     pub(crate) fn examined() -> Self {
-        Self(Self::all().0 | Self::only(GrantOperation::CreateGrant).0)
+        Self(Self::key_uses().0 | Self::only(GrantOperation::CreateGrant).0)
     }
 
     pub(crate) fn only(operation: GrantOperation) -> Self {

@@ -14,7 +14,7 @@ use keyrum_state::{RequestConditions, SOURCE_ACCOUNT, encryption_context_values}
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
-use crate::regional::{is_written_by_service, translate};
+use crate::regional_values::{is_written_by_service, translate};
 
 /// A request, apart from its principal, operation and key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

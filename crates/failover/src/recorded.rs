@@ -50,7 +50,7 @@ impl RecordedCalls {
         // Only the source half of a ReEncrypt can be repeated, because the record lacks the destination's encryption
         // context.
         let action = if operation == "ReEncrypt" { "ReEncryptFrom" } else { operation };
-        let operation = GrantOperation::from_name(action).filter(|action| Operations::all().has(*action));
+        let operation = GrantOperation::from_name(action).filter(|action| Operations::key_uses().has(*action));
         let (Some(operation), Some(key_arn)) = (operation, &decision.key_arn) else {
             return;
         };

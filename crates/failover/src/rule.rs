@@ -6,7 +6,7 @@
 //! yields the same `Condition`, so the `derive` module chooses requests for both in one way. A rule only suggests
 //! requests. Whether one is allowed is decided by the real authorizer, `keyrum_authz`.
 //!
-//! The `member` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
+//! The `regional` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};

@@ -16,10 +16,10 @@ use keyrum_state::{Key, KeyRef};
 use keyrum_types::{GrantOperation, PrincipalError, PrincipalName, Region, alias_arn, key_arn, similar_names};
 use serde::{Deserialize, Serialize};
 
-use crate::member::Member;
 use crate::notes::Gap;
 use crate::operations::Operations;
 use crate::recorded::RecordedCalls;
+use crate::regional_key::RegionalKey;
 use crate::report::{Outage, Status, Unreachable};
 use crate::site::Site;
 use crate::text::list;
@@ -181,7 +181,7 @@ impl Selection {
             keys: select_all(&request.keys, keys)?,
             principals: select_all(&request.principals, principals)?,
             broad_principals: select_all(&broad, principals)?,
-            operations: if operations.is_empty() { Operations::all() } else { operations },
+            operations: if operations.is_empty() { Operations::key_uses() } else { operations },
             accepted_keys: select_all(&request.accept_keys, keys)?,
             accepted_aliases: select_all(&request.accept_aliases, |selector| select_aliases(selector, sites))?,
             accepted_principals: select_all(&request.accept_principals, principals)?,
@@ -288,7 +288,9 @@ fn select_operations(selector: &str) -> Result<Vec<GrantOperation>, CheckError> 
         pattern => pattern,
     };
     let matched = Vec::from_iter(
-        Operations::all().iter().filter(|operation| matches_wildcards(pattern, &operation.name().to_ascii_lowercase())),
+        Operations::key_uses()
+            .iter()
+            .filter(|operation| matches_wildcards(pattern, &operation.name().to_ascii_lowercase())),
     );
     if matched.is_empty() {
         return Err(invalid(format!(
@@ -372,9 +374,9 @@ fn selectable_principals(sites: &[Site<'_>], calls: &RecordedCalls, gaps: &[Gap]
     let mut names = BTreeSet::from_iter(gaps.iter().filter_map(|gap| gap.principal.clone()));
     for site in sites {
         names.extend(site.state.principal_arns());
-        for member in site.state.all_keys().map(|key| Member::new(site, key)) {
-            names.extend(member.principals(|_| true));
-            names.extend(calls.other_callers(&member.arn));
+        for regional in site.state.all_keys().map(|key| RegionalKey::new(site, key)) {
+            names.extend(regional.principals(|_| true));
+            names.extend(calls.other_callers(&regional.arn));
         }
     }
     names.into_iter().collect()

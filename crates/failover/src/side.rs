@@ -6,7 +6,7 @@
 //! to the account. Only in us-east-1, statement 2 allows Decrypt to `role/orders`, which has no policy of its own. That
 //! role has two sides:
 //!
-//! | Member | [`Side::rules`], and whom each names | [`Side::allows`] Decrypt |
+//! | RegionalKey | [`Side::rules`], and whom each names | [`Side::allows`] Decrypt |
 //! |---|---|---|
 //! | The key in us-east-1 | Statement 1 (the account), statement 2 (the role) | Yes |
 //! | The key in eu-west-1 | Statement 1 (the account) | No: the role would need an identity policy |
@@ -25,20 +25,20 @@ use keyrum_state::{Caller, inspect_key_request, permit_key};
 use keyrum_types::{AccountId, GrantOperation};
 
 use crate::managed_policies::UnevaluatedPolicy;
-use crate::member::Member;
 use crate::operations::Operations;
 use crate::probe::Probe;
-use crate::regional::{bucket_in, bucket_pair, with_bucket};
+use crate::regional_key::RegionalKey;
+use crate::regional_values::{bucket_in, bucket_pair, with_bucket};
 use crate::rule::{Body, Condition, Layer, Rule};
 use crate::site::Actor;
 
 /// The name of a key's ARN among [`Side::tested_properties`]. No condition key has this name.
 const KEY_ARN_PROPERTY: &str = "the key's ARN";
 
-/// A principal's access to one member.
+/// A principal's access to one key.
 pub(crate) struct Side<'s> {
-    pub(crate) member: &'s Member<'s>,
-    /// The principal, as the member's Region knows it.
+    pub(crate) regional: &'s RegionalKey<'s>,
+    /// The principal, as the key's Region knows it.
     pub(crate) actor: Rc<Actor>,
     /// The rules that name this principal and may cover this key, each with how directly it names the principal. A
     /// rule's *layer* says where it is from: the key (its policy or a grant), an identity policy or the permissions
@@ -47,16 +47,16 @@ pub(crate) struct Side<'s> {
 }
 
 impl<'s> Side<'s> {
-    pub(crate) fn new(member: &'s Member<'s>, actor: Rc<Actor>) -> Self {
-        let of_key = member.rules.iter().map(|rule| (rule, member.principal_match(rule, &actor)));
+    pub(crate) fn new(regional: &'s RegionalKey<'s>, actor: Rc<Actor>) -> Self {
+        let of_key = regional.rules.iter().map(|rule| (rule, regional.principal_match(rule, &actor)));
         // The principal's own policies have no `Principal` element, and apply to it directly.
         let of_principal = actor.rules.iter().map(|rule| (rule, PrincipalMatch::Direct));
         let rules = of_key
             .chain(of_principal)
-            .filter(|(rule, named)| *named != PrincipalMatch::NoMatch && rule.may_cover(member.key.id, &member.arn))
+            .filter(|(rule, named)| *named != PrincipalMatch::NoMatch && rule.may_cover(regional.key.id, &regional.arn))
             .map(|(rule, named)| (rule.clone(), named))
             .collect();
-        Self { member, actor, rules }
+        Self { regional, actor, rules }
     }
 
     /// Returns false if the Allow rules cannot permit any of the operations, whatever the request. This is a cheap test
@@ -89,7 +89,7 @@ impl<'s> Side<'s> {
 
     /// Returns whether the principal belongs to another account than the key.
     pub(crate) fn is_cross_account(&self) -> bool {
-        self.actor.caller.account != self.member.key.account
+        self.actor.caller.account != self.regional.key.account
     }
 
     /// Returns whether an Allow rule of the key defers to the principal's identity policies, because it names only the
@@ -110,24 +110,24 @@ impl<'s> Side<'s> {
         self.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys())
     }
 
-    /// Returns the member's values for those condition keys that the rules read and that can differ between Regions:
+    /// Returns the key's values for those condition keys that the rules read and that can differ between Regions:
     /// its aliases, its type (primary or replica), its Region and its tags. For example, `aws:resourcetag/team` maps to
     /// the value of the tag `team`. The values serve only to compare sides, and need not be spelled as in a request.
     pub(crate) fn tested_properties(&self) -> BTreeMap<&str, String> {
-        let member = self.member;
+        let regional = self.regional;
         let mut properties = BTreeMap::new();
         for (rule, _) in &self.rules {
             if rule.has_variable_resource {
                 // A resource with a policy variable is matched against the ARN.
-                properties.insert(KEY_ARN_PROPERTY, member.arn.clone());
+                properties.insert(KEY_ARN_PROPERTY, regional.arn.clone());
             }
             for key in rule.condition_keys() {
                 let value = match key {
-                    "kms:resourcealiases" | "kms:requestalias" => Some(member.aliases.join(" ")),
-                    "kms:multiregionkeytype" => Some(member.noun().to_owned()),
-                    "aws:requestedregion" => Some(member.region().to_string()),
-                    // This is `None` for a tag that the member lacks, and for any condition key that is not a tag.
-                    _ => member.tag(key).map(|(_, value)| value.clone()),
+                    "kms:resourcealiases" | "kms:requestalias" => Some(regional.aliases.join(" ")),
+                    "kms:multiregionkeytype" => Some(regional.noun().to_owned()),
+                    "aws:requestedregion" => Some(regional.region().to_string()),
+                    // This is `None` for a tag that the key lacks, and for any condition key that is not a tag.
+                    _ => regional.tag(key).map(|(_, value)| value.clone()),
                 };
                 properties.extend(value.map(|value| (key, value)));
             }
@@ -142,8 +142,8 @@ impl<'s> Side<'s> {
         let properties = self.tested_properties();
         // `usize::MAX` stands for no properties.
         let properties_id =
-            if properties.is_empty() { usize::MAX } else { self.member.site.interner.id(format!("{properties:?}")) };
-        signature.extend([self.member.kind_id, self.actor.id, properties_id, self.rules.len()]);
+            if properties.is_empty() { usize::MAX } else { self.regional.site.interner.id(format!("{properties:?}")) };
+        signature.extend([self.regional.kind_id, self.actor.id, properties_id, self.rules.len()]);
         // Rules share a `terms_id` if they act alike on the principals and keys that they cover.
         signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.terms_id, *named as usize]));
     }
@@ -151,7 +151,7 @@ impl<'s> Side<'s> {
     /// Translates a probe for the side `from` into the one that this side's Region would receive after a failover.
     pub(crate) fn equivalent_probe(&self, probe: &Probe, from: &Side<'_>) -> Probe {
         let is_service = self.actor.is_service();
-        let mut moved = probe.moved(from.member.region(), self.member.region(), is_service);
+        let mut moved = probe.moved(from.regional.region(), self.regional.region(), is_service);
         for arn in moved.resource_arns(is_service).filter(|arn| bucket_in(arn).is_some()) {
             if let Some((_, standby)) = self.standby_bucket(from).filter(|(lost, _)| bucket_in(arn) == Some(*lost)) {
                 *arn = with_bucket(arn, standby);
@@ -163,7 +163,7 @@ impl<'s> Side<'s> {
     /// Returns a bucket of the side `from` and the one that takes over from it here, if their rules show that.
     pub(crate) fn standby_bucket<'a>(&'a self, from: &'a Side<'_>) -> Option<(&'a str, &'a str)> {
         let lost_rules = from.rules.iter().map(|(rule, _)| &**rule);
-        bucket_pair(lost_rules, self.rules.iter().map(|(rule, _)| &**rule), from.member.region())
+        bucket_pair(lost_rules, self.rules.iter().map(|(rule, _)| &**rule), from.regional.region())
     }
 
     /// Returns the principal as the caller of a probe, which may claim to come through an AWS service or on behalf of a
@@ -177,14 +177,14 @@ impl<'s> Side<'s> {
         if call == ServiceCall::default() {
             return Some(Cow::Borrowed(&self.actor.caller));
         }
-        call.apply_to(self.actor.caller.clone(), self.member.region()).ok().map(Cow::Owned)
+        call.apply_to(self.actor.caller.clone(), self.regional.region()).ok().map(Cow::Owned)
     }
 
     /// Returns whether the server's authorizer allows a request. It does not check the key state, or that the probe's
     /// alias exists: `key_check` does.
     pub(crate) fn allows(&self, operation: GrantOperation, probe: &Probe) -> bool {
-        let state = self.member.site.state;
-        let key = self.member.key.reference();
+        let state = self.regional.site.state;
+        let key = self.regional.key.reference();
         self.caller(probe).is_some_and(|caller| permit_key(state, &caller, key, operation.name(), probe).is_ok())
     }
 
@@ -192,8 +192,8 @@ impl<'s> Side<'s> {
     fn inspect<T>(&self, probe: &Probe, inspect: impl FnOnce(&AuthorizationRequest<'_>, AccountId) -> T) -> T {
         // `inspect` needs a request even if the probe's claim is rejected, so fall back to the plain principal.
         let caller = self.caller(probe).unwrap_or(Cow::Borrowed(&self.actor.caller));
-        let state = self.member.site.state;
-        let key = self.member.key;
+        let state = self.regional.site.state;
+        let key = self.regional.key;
         // Conditions and resources do not depend on which cryptographic action is requested.
         inspect_key_request(state, &caller, key, "Decrypt", probe, |request| inspect(request, key.account))
     }
@@ -203,13 +203,13 @@ impl<'s> Side<'s> {
         self.inspect(probe, |request, owner| request.value_of(key, owner))
     }
 
-    /// Returns whether a rule's resources include this member. The probe supplies the values of policy variables.
+    /// Returns whether a rule's resources include this key. The probe supplies the values of policy variables.
     pub(crate) fn is_covered_by(&self, rule: &Rule, probe: &Probe) -> bool {
         match rule.statement() {
             Some(statement) if rule.has_variable_resource => {
                 self.inspect(probe, |request, owner| statement.covers_resource(request, owner))
             }
-            _ => rule.may_cover(self.member.key.id, &self.member.arn),
+            _ => rule.may_cover(self.regional.key.id, &self.regional.arn),
         }
     }
 
@@ -237,7 +237,8 @@ impl<'s> Side<'s> {
                 };
                 // The operation matters only in that some are exempt from context constraints, so the grant's first
                 // cryptographic one stands for all. `allows` does not depend on this approximation.
-                let operation = (rule.operations & Operations::all()).iter().next().unwrap_or(rule.operations.first());
+                let operation =
+                    (rule.operations & Operations::key_uses()).iter().next().unwrap_or(rule.operations.first());
                 let is_met =
                     constraints_met(&constraints, operation, &probe.encryption_context, probe.source_arn.as_deref());
                 if is_met { Vec::new() } else { rule.conditions.iter().collect() }
@@ -245,7 +246,7 @@ impl<'s> Side<'s> {
         }
     }
 
-    /// Returns whether a rule covers this member, and a request meets all of its conditions.
+    /// Returns whether a rule covers this key, and a request meets all of its conditions.
     pub(crate) fn applies(&self, rule: &Rule, probe: &Probe) -> bool {
         self.is_covered_by(rule, probe) && self.unmet_conditions(rule, probe).is_empty()
     }

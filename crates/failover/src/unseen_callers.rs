@@ -13,10 +13,10 @@ use keyrum_authz::{NamedPrincipal, matches_wildcards};
 use keyrum_state::GrantPrincipal;
 use keyrum_types::{AccountId, GrantOperation, PrincipalName, Region};
 
-use crate::member::Member;
 use crate::operations::Operations;
 use crate::probe::Probe;
-use crate::regional::{bucket_in, is_written_by_service, translate};
+use crate::regional_key::RegionalKey;
+use crate::regional_values::{bucket_in, is_written_by_service, translate};
 use crate::rule::{Body, Condition, Rule};
 use crate::side::Side;
 use crate::site::Policies;
@@ -29,13 +29,13 @@ pub(crate) struct Unproven<'m> {
     pub(crate) audience: Option<AccountId>,
     pub(crate) operations: Operations,
     /// A surviving key's Deny, if that is all that stands in the way of the proof.
-    pub(crate) deny: Option<(&'m Member<'m>, &'m Rule)>,
+    pub(crate) deny: Option<(&'m RegionalKey<'m>, &'m Rule)>,
 }
 
 /// An account, or `None` for everyone.
 type Audience = Option<AccountId>;
 
-/// An open rule that can apply to its member.
+/// An open rule that can apply to its key.
 struct OpenRule<'m> {
     rule: &'m Rule,
     audiences: Vec<Audience>,
@@ -47,20 +47,20 @@ struct OpenRule<'m> {
     tells_callers_apart: bool,
 }
 
-/// The open rules of one member.
+/// The open rules of one key.
 struct OpenRules<'m> {
-    member: &'m Member<'m>,
+    regional: &'m RegionalKey<'m>,
     rules: Vec<OpenRule<'m>>,
 }
 
 /// Returns the lost key's open Allows of `operations` that are not known to hold on any of the usable `survivors`.
 pub(crate) fn unproven<'m>(
-    lost: &'m Member<'m>,
-    survivors: &[&'m Member<'m>],
+    lost: &'m RegionalKey<'m>,
+    survivors: &[&'m RegionalKey<'m>],
     operations: Operations,
 ) -> Vec<Unproven<'m>> {
     let lost = OpenRules::of(lost);
-    let survivors = Vec::from_iter(survivors.iter().map(|member| OpenRules::of(member)));
+    let survivors = Vec::from_iter(survivors.iter().map(|regional| OpenRules::of(regional)));
 
     let mut all = Vec::new();
     for allow in lost.rules.iter().filter(|open| !open.rule.is_deny && !open.is_pinned) {
@@ -88,9 +88,10 @@ struct Claim<'c, 'm> {
 
 impl<'m> Claim<'_, 'm> {
     /// Succeeds if the probes or a proof settle the claim. The error has the Deny that prevents a proof, if any does.
-    fn prove(&self, survivors: &[OpenRules<'m>]) -> Result<(), Option<(&'m Member<'m>, &'m Rule)>> {
+    fn prove(&self, survivors: &[OpenRules<'m>]) -> Result<(), Option<(&'m RegionalKey<'m>, &'m Rule)>> {
         // The lost key may deny everyone but a few listed principals, which are probed.
-        if self.denies(self.lost).any(|deny| deny.admits(self.audience) && deny.spares_only_listed(self.lost.member)) {
+        if self.denies(self.lost).any(|deny| deny.admits(self.audience) && deny.spares_only_listed(self.lost.regional))
+        {
             return Ok(());
         }
 
@@ -103,14 +104,14 @@ impl<'m> Claim<'_, 'm> {
         for survivor in survivors.iter().filter(|survivor| self.is_kept_by(survivor)) {
             let is_tried = |deny: &OpenRule<'m>| deny.is_pinned || (is_probed && !deny.tells_callers_apart);
             match self.denies(survivor).find(|deny| !is_tried(deny) && self.is_new(deny, survivor)) {
-                Some(deny) => obstacle = Some((survivor.member, deny.rule)),
+                Some(deny) => obstacle = Some((survivor.regional, deny.rule)),
                 None => return Ok(()),
             }
         }
         Err(obstacle)
     }
 
-    /// Returns a member's open rules that concern the operation, and some of the audience.
+    /// Returns a key's open rules that concern the operation, and some of the audience.
     fn rules<'r>(&self, of: &'r OpenRules<'m>) -> impl Iterator<Item = &'r OpenRule<'m>> {
         of.rules.iter().filter(move |open| {
             open.rule.operations.has(self.operation) && (self.audience.is_none() || open.admits(self.audience))
@@ -126,7 +127,7 @@ impl<'m> Claim<'_, 'm> {
     /// An Allow for everyone admits the owner's roles without any policy of their own. Another account's root user stands
     /// for them, unless a condition keeps other accounts out. The owner's does not, because it has other ways in.
     fn selects_callers(&self) -> bool {
-        let owner = self.lost.member.key.account.to_string();
+        let owner = self.lost.regional.key.account.to_string();
         let may_admit_only_owner = |condition: &&Condition| match condition.key.as_str() {
             "kms:calleraccount" | "aws:principalaccount" => {
                 !condition.is_exact_list() || condition.values.contains(&owner)
@@ -139,40 +140,40 @@ impl<'m> Claim<'_, 'm> {
 
     /// Returns whether a survivor has an Allow that includes the claim's.
     fn is_kept_by(&self, survivor: &OpenRules<'m>) -> bool {
-        let conditions = self.allow.conditions_in(self.lost.member.region(), survivor.member.region());
+        let conditions = self.allow.conditions_in(self.lost.regional.region(), survivor.regional.region());
         self.rules(survivor).any(|open| {
             let own = Vec::from_iter(open.conditions.iter().copied().cloned());
             !open.rule.is_deny
                 && open.admits(self.audience)
                 && exempts_no_more(open.rule, self.allow.rule)
-                && includes(&own, &conditions, survivor.member.region())
+                && includes(&own, &conditions, survivor.regional.region())
         })
     }
 
     /// Returns whether a survivor's Deny may apply to a call that no Deny of the lost key applies to.
     fn is_new(&self, deny: &OpenRule<'m>, survivor: &OpenRules<'m>) -> bool {
-        let region = survivor.member.region();
+        let region = survivor.regional.region();
         let conditions = Vec::from_iter(deny.conditions.iter().copied().cloned());
         !self.denies(self.lost).any(|old| {
             (old.admits(self.audience) || deny.audiences.iter().all(|audience| old.admits(*audience)))
                 && exempts_no_more(old.rule, deny.rule)
-                && includes(&old.conditions_in(self.lost.member.region(), region), &conditions, region)
+                && includes(&old.conditions_in(self.lost.regional.region(), region), &conditions, region)
         })
     }
 }
 
 impl<'m> OpenRules<'m> {
-    fn of(member: &'m Member<'m>) -> Self {
-        let owner = member.key.account;
-        let root = Side::new(member, member.site.actor(&member.root_arn(owner), owner));
-        let covering = member.rules.iter().filter(|rule| rule.may_cover(member.key.id, &member.arn));
-        Self { member, rules: covering.filter_map(|rule| OpenRule::new(rule, member, &root)).collect() }
+    fn of(regional: &'m RegionalKey<'m>) -> Self {
+        let owner = regional.key.account;
+        let root = Side::new(regional, regional.site.actor(&regional.root_arn(owner), owner));
+        let covering = regional.rules.iter().filter(|rule| rule.may_cover(regional.key.id, &regional.arn));
+        Self { regional, rules: covering.filter_map(|rule| OpenRule::new(rule, regional, &root)).collect() }
     }
 }
 
 impl<'m> OpenRule<'m> {
     /// Returns `None` if the rule is not open, or if a condition about the key does not hold. `root` evaluates those.
-    fn new(rule: &'m Rule, member: &Member<'_>, root: &Side<'_>) -> Option<Self> {
+    fn new(rule: &'m Rule, regional: &RegionalKey<'_>, root: &Side<'_>) -> Option<Self> {
         let audiences = audiences(rule);
         if audiences.is_empty() {
             return None;
@@ -184,7 +185,7 @@ impl<'m> OpenRule<'m> {
             return None;
         }
 
-        let pin = conditions.iter().find(|condition| condition.is_exact_list() && lists_callers(condition, member));
+        let pin = conditions.iter().find(|condition| condition.is_exact_list() && lists_callers(condition, regional));
         let tells_callers_apart = match pin {
             Some(pin) => pin.values.iter().any(|arn| arn.ends_with(":root")),
             None => {
@@ -202,9 +203,9 @@ impl<'m> OpenRule<'m> {
     }
 
     /// Returns whether this Deny applies to every request, except for those of some listed principals.
-    fn spares_only_listed(&self, member: &Member<'_>) -> bool {
+    fn spares_only_listed(&self, regional: &RegionalKey<'_>) -> bool {
         let is_negated_list =
-            |only: &Condition| only.is_negated() && !only.operator_has("foranyvalue") && lists_callers(only, member);
+            |only: &Condition| only.is_negated() && !only.operator_has("foranyvalue") && lists_callers(only, regional);
         !self.rule.has_not_principal && matches!(self.conditions[..], [only] if is_negated_list(only))
     }
 
@@ -264,10 +265,10 @@ fn is_account_pattern(condition: &Condition) -> bool {
 }
 
 /// Returns whether a condition compares the caller's ARN with those of principals that can be probed.
-fn lists_callers(condition: &Condition, member: &Member<'_>) -> bool {
+fn lists_callers(condition: &Condition, regional: &RegionalKey<'_>) -> bool {
     let can_be_probed = |arn: &String| {
         !arn.contains(['*', '?', '$'])
-            && member.site.actor(arn, member.key.account).policies != Policies::NoSuchPrincipal
+            && regional.site.actor(arn, regional.key.account).policies != Policies::NoSuchPrincipal
     };
     condition.key == "aws:principalarn"
         && !condition.operator_has("ignorecase")

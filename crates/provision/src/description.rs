@@ -1,7 +1,7 @@
 //! Defines the [`Description`], into which every format of seed file is read, and which `install` puts into a cluster.
 //!
 //! A key appears in it twice. Its *seed* ([`KeySeed`]) has what the key is created with, including its replicas and
-//! aliases. A [`Member`] has what the key gets afterwards in one Region: its final policy, its state and its grants.
+//! aliases. A [`WantedKey`] has what the key gets afterwards in one Region: its final policy, its state and its grants.
 //!
 //! The two steps exist because a key policy may name a role that does not exist yet, and because a disabled key cannot
 //! be replicated. In between, the key of a stack has [`LOCKED_POLICY`], so an interrupted start leaves it unusable.
@@ -28,7 +28,7 @@ pub(crate) const LOCKED_POLICY: &str = r#"{"Version":"2012-10-17","Id":"keyrum-u
 pub(crate) struct Description {
     pub(crate) keys: Vec<DescribedKey>,
     /// One entry for each key and each replica.
-    pub(crate) members: Vec<Member>,
+    pub(crate) wanted_keys: Vec<WantedKey>,
     /// The managed policies, users and roles, in this order, in which they can be created.
     pub(crate) identities: Vec<(Position, Identity)>,
     /// The stacks. A list of keys forms none.
@@ -44,11 +44,11 @@ pub(crate) struct DescribedKey {
 }
 
 /// The settings that a key or replica gets once it exists. Its description, tags and aliases are those of its seed.
-pub(crate) struct Member {
+pub(crate) struct WantedKey {
     pub(crate) at: Position,
     pub(crate) region: Region,
     pub(crate) key: KeyRef,
-    pub(crate) source: MemberSource,
+    pub(crate) source: KeySource,
     /// The key policy, or `None` for the default one.
     pub(crate) policy: Option<String>,
     pub(crate) state: WantedState,
@@ -57,7 +57,7 @@ pub(crate) struct Member {
 
 /// Where a member comes from, which decides what becomes of its differences.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MemberSource {
+pub(crate) enum KeySource {
     /// A file in Keyrum's or local-kms's format. The key is created with its policy, and a difference is only a warning.
     KeyList,
     Template,
@@ -95,8 +95,8 @@ pub(crate) fn symmetric_seed(region: Region, key: KeyRef) -> KeySeed {
 
 impl DescribedKey {
     /// Returns the member in one Region of a key that is created with its final settings.
-    fn plain_member(&self, region: &Region, source: MemberSource) -> Member {
-        Member {
+    fn plain_wanted_key(&self, region: &Region, source: KeySource) -> WantedKey {
+        WantedKey {
             at: self.at.clone(),
             region: region.clone(),
             key: self.seed.key,
@@ -112,7 +112,7 @@ impl Description {
     /// Adds the keys of a file in Keyrum's or local-kms's format.
     pub(crate) fn add_key_list(&mut self, keys: Vec<DescribedKey>) {
         for key in keys {
-            self.members.extend(key.seed.regions().map(|region| key.plain_member(region, MemberSource::KeyList)));
+            self.wanted_keys.extend(key.seed.regions().map(|region| key.plain_wanted_key(region, KeySource::KeyList)));
             self.keys.push(key);
         }
     }
@@ -120,7 +120,7 @@ impl Description {
     /// Adds the description of other files.
     pub(crate) fn append(&mut self, mut other: Self) {
         self.keys.append(&mut other.keys);
-        self.members.append(&mut other.members);
+        self.wanted_keys.append(&mut other.wanted_keys);
         self.catalog.append(other.catalog);
         self.summary += &other.summary;
 
@@ -156,7 +156,7 @@ impl Description {
         }
 
         let assumed = self.keys.iter().filter(|key| key.seed.is_assumed);
-        self.members.extend(assumed.map(|key| key.plain_member(&key.seed.region, MemberSource::Assumed)));
+        self.wanted_keys.extend(assumed.map(|key| key.plain_wanted_key(&key.seed.region, KeySource::Assumed)));
         self.note_assumed_keys();
     }
 

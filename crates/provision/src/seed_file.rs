@@ -10,7 +10,7 @@ use keyrum_types::{AccountId, Region};
 
 use crate::catalog::{Catalog, LoadedStack, StackFormat};
 use crate::defaults::SeedDefaults;
-use crate::description::{Description, MemberSource};
+use crate::description::{Description, KeySource};
 use crate::error::SeedFileError;
 use crate::install::{self, RegionServices};
 use crate::sources;
@@ -53,14 +53,14 @@ impl SeedFile {
     /// Returns the account that has all keys, or without keys all identities, if the files are only states, plans and
     /// exports. Nothing is in the default account then.
     pub fn deployed_account(&self) -> Option<AccountId> {
-        let Description { members, identities, catalog, .. } = &self.description;
+        let Description { wanted_keys, identities, catalog, .. } = &self.description;
         if catalog.stacks.iter().any(|stack| stack.format == StackFormat::Template)
-            || members.iter().any(|member| member.source == MemberSource::KeyList)
+            || wanted_keys.iter().any(|wanted_key| wanted_key.source == KeySource::KeyList)
         {
             return None;
         }
 
-        let mut accounts = BTreeSet::from_iter(members.iter().map(|member| member.key.account));
+        let mut accounts = BTreeSet::from_iter(wanted_keys.iter().map(|wanted_key| wanted_key.key.account));
         if accounts.is_empty() {
             accounts.extend(identities.iter().filter_map(|(_, identity)| identity.name().account()));
         }

@@ -20,7 +20,7 @@ use serde_json::json;
 use super::key::wrong_alias;
 use crate::findings::{Diagnosis, Fix};
 use crate::probe::Probe;
-use crate::regional::translate;
+use crate::regional_values::translate;
 use crate::report::{Cause, Place};
 use crate::rule::{Body, Condition, Layer, Rule, variables_in};
 use crate::side::Side;
@@ -32,7 +32,7 @@ use crate::values::OTHER;
 pub(crate) type Causes = Vec<(Diagnosis, Option<String>)>;
 
 /// A request that only the lost side allows. A *side* pairs the principal (`actor`) with the multi-Region key's
-/// `member` in one Region. The two actors, and so their `id`s, differ if a standby role takes over, or if a service's
+/// `regional` in one Region. The two actors, and so their `id`s, differ if a standby role takes over, or if a service's
 /// name contains its Region.
 pub(crate) struct Denial<'a> {
     pub(crate) lost: &'a Side<'a>,
@@ -79,7 +79,7 @@ impl Denial<'_> {
         if causes.is_empty() {
             let name = &survivor.actor.name;
             let operation = self.operation;
-            let arn = &survivor.member.arn;
+            let arn = &survivor.regional.arn;
             let fix = Fix::Text(format!("Run `keyrum policy explain {name} {operation} {arn}`."));
             let reason = "The policies and grants do not allow it.".to_owned();
             causes.push((diagnosis(survivor, Cause::KeyPolicy, Place::of(arn), reason, fix), None));
@@ -139,12 +139,12 @@ impl Denial<'_> {
         let (fix, value) = match exemption {
             Some((condition, value)) => (Fix::AddTo(format!("the values of {}", condition.name)), Some(value)),
             None if rule.has_not_resource() && !self.lost.is_covered_by(rule, self.lost_request) => {
-                (Fix::AddTo("NotResource".to_owned()), Some(self.survivor.member.arn.clone()))
+                (Fix::AddTo("NotResource".to_owned()), Some(self.survivor.regional.arn.clone()))
             }
             None => (
                 Fix::Text(format!(
                     "Exempt this use from that Deny. If nobody needs it, deny it in {} too.",
-                    self.lost.member.region()
+                    self.lost.regional.region()
                 )),
                 None,
             ),
@@ -166,7 +166,7 @@ impl Denial<'_> {
 
     /// Returns the statement of the surviving key's policy that comes closest to doing the work of `model`.
     fn closest_statement(&self, model: &Rule, named: PrincipalMatch) -> Option<&Rule> {
-        let member = self.survivor.member;
+        let regional = self.survivor.regional;
 
         // A *copy* has the model's `terms_id`: the same actions and conditions, but maybe other principals or
         // resources. Any other statement that the lost key has too is there for another purpose, so leave it alone.
@@ -174,12 +174,12 @@ impl Denial<'_> {
         let has_other_purpose =
             |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.terms_id == rule.terms_id);
 
-        // Search the member's rules, because the side's rules omit a statement whose resources exclude the key.
-        let candidates = member.rules.iter().map(|rule| &**rule).filter(|rule| {
+        // Search the key's rules, because the side's rules omit a statement whose resources exclude the key.
+        let candidates = regional.rules.iter().map(|rule| &**rule).filter(|rule| {
             !rule.is_deny
                 && rule.statement().is_some()
                 && rule.operations.has(self.operation)
-                && member.principal_match(rule, &self.survivor.actor) >= named
+                && regional.principal_match(rule, &self.survivor.actor) >= named
                 && !has_other_purpose(rule)
         });
         // Prefer a copy (`false` sorts first), and then the fewest unmet conditions.
@@ -189,10 +189,10 @@ impl Denial<'_> {
 
     /// Asks for a copy of the statement `model`, with the changes that the surviving Region needs.
     fn missing_statement(&self, model: &Rule, named: PrincipalMatch) -> Diagnosis {
-        let member = self.survivor.member;
+        let regional = self.survivor.regional;
         let actor = &self.survivor.actor;
-        let from = self.lost.member.region();
-        let to = member.region();
+        let from = self.lost.regional.region();
+        let to = regional.region();
 
         let mut changes = Vec::new();
         // A statement that names only the account needs no change for another principal.
@@ -208,16 +208,16 @@ impl Denial<'_> {
         let changes = if changes.is_empty() { String::new() } else { format!(", with {}", list(changes)) };
 
         let reason = format!("The key policy in {to} does not allow it, unlike the one in {from}.");
-        let fix = Fix::Text(format!("Copy {} to {}{changes}.", model.title, member.title()));
-        diagnosis(self.survivor, Cause::KeyPolicy, Place::of(&member.arn), reason, fix)
+        let fix = Fix::Text(format!("Copy {} to {}{changes}.", model.title, regional.title()));
+        diagnosis(self.survivor, Cause::KeyPolicy, Place::of(&regional.arn), reason, fix)
     }
 
     /// Asks for a grant like the one of `model`, with the grantee and constraints that the surviving Region needs.
     fn missing_grant(&self, model: &Rule, grant: &Grant) -> Diagnosis {
-        let member = self.survivor.member;
+        let regional = self.survivor.regional;
         let actor = &self.survivor.actor;
         // A stored grant can name its principals by their unique IDs. Turn those back into ARNs.
-        let terms = self.lost.member.site.state.unbind_grant(&grant.terms);
+        let terms = self.lost.regional.site.state.unbind_grant(&grant.terms);
         // Keep the grantee if the principal is the same in both Regions. Otherwise, and for a service, whose stored
         // name may contain the lost Region, name the surviving Region's principal.
         let grantee = match &terms.grantee {
@@ -243,11 +243,14 @@ impl Denial<'_> {
         }
 
         let operations = Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
-        let reason =
-            format!("In {}, {} allows it. No grant on the surviving key does.", self.lost.member.region(), model.title);
+        let reason = format!(
+            "In {}, {} allows it. No grant on the surviving key does.",
+            self.lost.regional.region(),
+            model.title
+        );
         let fix =
-            Fix::Text(format!("Create a grant of {operations} for {grantee} on {}{constraints}.", member.title()));
-        diagnosis(self.survivor, Cause::Grant, Place::of(&member.arn), reason, fix)
+            Fix::Text(format!("Create a grant of {operations} for {grantee} on {}{constraints}.", regional.title()));
+        diagnosis(self.survivor, Cause::Grant, Place::of(&regional.arn), reason, fix)
     }
 
     /// Explains why no identity policy, or no statement of the boundary, allows the request. `model` is `None` if that
@@ -267,8 +270,8 @@ impl Denial<'_> {
         let model_statement = allows().find(|rule| model.is_some_and(|model| model.place == rule.place));
         let covering_either_key = || {
             allows().find(|rule| {
-                rule.may_cover(survivor.member.key.id, &survivor.member.arn)
-                    || rule.may_cover(self.lost.member.key.id, &self.lost.member.arn)
+                rule.may_cover(survivor.regional.key.id, &survivor.regional.arn)
+                    || rule.may_cover(self.lost.regional.key.id, &self.lost.regional.arn)
             })
         };
         if let Some(rule) = model_statement.or_else(covering_either_key) {
@@ -277,10 +280,10 @@ impl Denial<'_> {
 
         // There is none, so ask for a new statement.
         let kind = if layer == Layer::Boundary { "the permissions boundary" } else { "the identity policies" };
-        let policy = format!("{kind} of {}", actor.label(survivor.member.key.account));
+        let policy = format!("{kind} of {}", actor.label(survivor.regional.key.account));
         let reason = format!("No statement in {policy} allows it.");
         let diagnosis = diagnosis(survivor, cause_of(layer), Place::of(&actor.name), reason, Fix::AllowIn(policy));
-        vec![(diagnosis, Some(survivor.member.arn.clone()))]
+        vec![(diagnosis, Some(survivor.regional.arn.clone()))]
     }
 
     /// Returns everything that keeps an Allow for the right principal and action from applying.
@@ -305,7 +308,7 @@ impl Denial<'_> {
                 Some(_) => Fix::AddTo(format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(
                     "Widen that condition. If nobody needs this use, add the condition in {} too.",
-                    self.lost.member.region()
+                    self.lost.regional.region()
                 )),
             };
             causes.push((self.about(rule, &format!("applies only if {}", describe(condition)), fix), value));
@@ -315,24 +318,24 @@ impl Denial<'_> {
 
     /// Explains an Allow whose `Resource` or `NotResource` leaves out the surviving key.
     fn wrong_resource(&self, rule: &Rule) -> (Diagnosis, Option<String>) {
-        let lost = self.lost.member;
-        let member = self.survivor.member;
+        let lost = self.lost.regional;
+        let regional = self.survivor.regional;
         // A statement without `Resource` has `NotResource`.
         let Some(resources) = &rule.resources else {
             let fix = Fix::Text("Narrow NotResource so that it does not match that ARN.".to_owned());
-            return (self.about(rule, &format!("excludes the key's ARN in {}", member.region()), fix), None);
+            return (self.about(rule, &format!("excludes the key's ARN in {}", regional.region()), fix), None);
         };
 
         let predicate = match &resources[..] {
             [only] if *only == lost.arn => format!("names only the {}'s ARN", lost.noun()),
-            _ => format!("does not cover the key's ARN in {}", member.region()),
+            _ => format!("does not cover the key's ARN in {}", regional.region()),
         };
         // Prefer one of the statement's own patterns with its Region replaced, and fall back to the key's exact ARN.
         let value = resources
             .iter()
-            .map(|arn| translate(arn, lost.region(), member.region()))
-            .find(|pattern| matches_wildcards(pattern, &member.arn))
-            .unwrap_or_else(|| member.arn.clone());
+            .map(|arn| translate(arn, lost.region(), regional.region()))
+            .find(|pattern| matches_wildcards(pattern, &regional.arn))
+            .unwrap_or_else(|| regional.arn.clone());
         (self.about(rule, &predicate, Fix::AddTo("Resource".to_owned())), Some(value))
     }
 
@@ -348,21 +351,21 @@ impl Denial<'_> {
         let pattern = condition
             .values
             .iter()
-            .map(|pattern| translate(pattern, self.lost.member.region(), self.survivor.member.region()))
+            .map(|pattern| translate(pattern, self.lost.regional.region(), self.survivor.regional.region()))
             .find(|pattern| condition.has_wildcards() && matches_wildcards(pattern, &value));
         // The requests are made up, and `OTHER` stands in them for any text that no rule names. Show it as `*`.
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
     }
 
-    /// Returns a cause for each tag that a condition reads and that differs between the two members, or for each alias
-    /// that it names and that only the lost member has.
+    /// Returns a cause for each tag that a condition reads and that differs between the two keys, or for each alias
+    /// that it names and that only the lost key has.
     fn key_differences(&self, condition: &Condition) -> Causes {
-        let lost = self.lost.member;
-        let member = self.survivor.member;
+        let lost = self.lost.regional;
+        let regional = self.survivor.regional;
         if condition.key == "kms:resourcealiases" {
             let is_named = |alias: &str| condition.values.iter().any(|value| matches_wildcards(value, alias));
-            let missing = lost.aliases.iter().filter(|alias| is_named(alias) && !member.aliases.contains(alias));
-            return missing.map(|alias| (wrong_alias(lost, member, alias), None)).collect();
+            let missing = lost.aliases.iter().filter(|alias| is_named(alias) && !regional.aliases.contains(alias));
+            return missing.map(|alias| (wrong_alias(lost, regional, alias), None)).collect();
         }
 
         // A condition can read a tag as its own key, or through a variable such as `${aws:ResourceTag/team}`.
@@ -374,10 +377,10 @@ impl Denial<'_> {
             .collect()
     }
 
-    /// Describes the tag that a lowercase condition key refers to, if it differs between the two members.
+    /// Describes the tag that a lowercase condition key refers to, if it differs between the two keys.
     fn tag_difference(&self, key: &str) -> Option<Diagnosis> {
-        let member = self.survivor.member;
-        let (difference, fix) = match (self.lost.member.tag(key), member.tag(key)) {
+        let regional = self.survivor.regional;
+        let (difference, fix) = match (self.lost.regional.tag(key), regional.tag(key)) {
             (Some((name, value)), None) => (format!("lacks the tag {name}"), format!("Tag it with {name}={value}.")),
             (Some((_, value)), Some((name, other))) if value != other => {
                 (format!("has the tag {name}={other}"), format!("Tag it with {name}={value}."))
@@ -386,15 +389,15 @@ impl Denial<'_> {
             _ => return None,
         };
 
-        let title = member.title();
+        let title = regional.title();
         let reason = format!("{title} {difference}, which a policy tests.");
-        Some(diagnosis(self.survivor, Cause::Tag, Place::of(&member.arn), reason, Fix::Text(fix)))
+        Some(diagnosis(self.survivor, Cause::Tag, Place::of(&regional.arn), reason, Fix::Text(fix)))
     }
 }
 
 /// Describes a principal that has not yet been replicated from the home Region to the surviving one.
 pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
-    let reason = format!("The principal or one of its policies has not reached {}.", side.member.region());
+    let reason = format!("The principal or one of its policies has not reached {}.", side.regional.region());
     let fix = Fix::Text("Wait until `keyrum cluster status --check` passes.".to_owned());
     diagnosis(side, Cause::IdentityMissing, Place::of(&side.actor.name), reason, fix)
 }
@@ -402,7 +405,7 @@ pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
 /// Returns a diagnosis in the Region of `side`. It has no `problem` text, so the report lists the affected principals
 /// and operations instead.
 pub(super) fn diagnosis(side: &Side<'_>, cause: Cause, place: Place, reason: String, fix: Fix) -> Diagnosis {
-    Diagnosis { cause, region: Some(side.member.region().clone()), place: Some(place), problem: None, reason, fix }
+    Diagnosis { cause, region: Some(side.regional.region().clone()), place: Some(place), problem: None, reason, fix }
 }
 
 fn cause_of(layer: Layer) -> Cause {

@@ -15,8 +15,8 @@ use keyrum_types::GrantOperation;
 use super::access::diagnosis;
 use crate::doubt::Doubt;
 use crate::findings::{Diagnosis, Fix};
-use crate::member::Member;
-use crate::regional::{admitted_buckets, bucket_in};
+use crate::regional_key::RegionalKey;
+use crate::regional_values::{admitted_buckets, bucket_in};
 use crate::report::{Cause, Place};
 use crate::rule::{Layer, Rule};
 use crate::side::Side;
@@ -24,7 +24,7 @@ use crate::unseen_callers::Unproven;
 
 /// Describes a use that `side` neither allows nor denies for certain.
 pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperation, doubt: &Doubt) -> Diagnosis {
-    let region = side.member.region();
+    let region = side.regional.region();
     let about_key = |key: &str, problem: &str| condition_reason(lost, side, operation, key, problem);
     let same_rules = "Use the same conditions in both Regions".to_owned();
 
@@ -48,12 +48,12 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
             let rule = side.rules_for(operation).map(|(rule, _)| rule).find(names_bucket);
             let title = rule.map_or("a policy", |rule| rule.title.as_str());
             let reason = format!("{title} admits only the bucket {name}, which is in one Region.");
-            let place = rule.map_or_else(|| Place::of(&side.member.arn), |rule| rule.place.clone());
+            let place = rule.map_or_else(|| Place::of(&side.regional.arn), |rule| rule.place.clone());
             (place, reason, "Admit each Region's own bucket".to_owned())
         }
         Doubt::Combinations => {
             let reason = "The conditions have too many combinations to try.".to_owned();
-            (Place::of(&side.member.arn), reason, same_rules)
+            (Place::of(&side.regional.arn), reason, same_rules)
         }
         Doubt::Resource(key) => {
             let (place, reason) = about_key(key, "and names another resource than the lost Region's rules");
@@ -83,16 +83,16 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
 
 /// Describes an Allow for callers that the check cannot list. `label` selects the root user that stands for them.
 pub(crate) fn unseen_callers(
-    lost: &Member<'_>,
-    survivor: Option<&Member<'_>>,
+    lost: &RegionalKey<'_>,
+    survivor: Option<&RegionalKey<'_>>,
     unproven: &Unproven<'_>,
     label: &str,
 ) -> Diagnosis {
     let survivor = match unproven.deny {
-        Some((member, _)) => Some(member),
+        Some((regional, _)) => Some(regional),
         None => survivor,
     };
-    let target = survivor.map_or("a replica".to_owned(), |member| member.title());
+    let target = survivor.map_or("a replica".to_owned(), |regional| regional.title());
     let (rule, predicate, fix) = match unproven.deny {
         Some((_, deny)) => (
             deny,
@@ -108,7 +108,7 @@ pub(crate) fn unseen_callers(
 
     let who =
         unproven.audience.map_or("some callers".to_owned(), |account| format!("some callers of account {account}"));
-    let region = survivor.map(|member| member.region().clone());
+    let region = survivor.map(|regional| regional.region().clone());
     let whereabouts = region.as_ref().map_or("another Region", |region| region.as_str());
     Diagnosis {
         cause: Cause::Condition,
@@ -131,7 +131,7 @@ fn condition_reason(
 ) -> (Place, String) {
     let mut rules = side.rules_for(operation).chain(lost.rules_for(operation)).map(|(rule, _)| rule);
     let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
-        return (Place::of(&side.member.arn), format!("A policy depends on {key}, {problem}."));
+        return (Place::of(&side.regional.arn), format!("A policy depends on {key}, {problem}."));
     };
     // Show the key as the policy spells it. No condition has it if the rule reads it only as a policy variable.
     let name = rule.conditions.iter().find(|condition| condition.key == key).map_or(key, |condition| &condition.name);
@@ -148,7 +148,7 @@ fn unknown_policy(
 ) -> (String, &'static str) {
     if let Doubt::ManagedPolicy(policy) = doubt {
         let name = &policy.name;
-        let region = lost.member.region();
+        let region = lost.regional.region();
         let reason =
             format!("Keyrum does not evaluate the AWS managed policy {name}, which may allow this only in {region}.");
         return (reason, "Replace that policy with a copy");
@@ -166,7 +166,7 @@ fn unknown_policy(
             format!(
                 "{} names it, but in {} it needs a policy of its own, which Keyrum does not have.",
                 rule.title,
-                side.member.region()
+                side.regional.region()
             ),
             "Give it the same permission on both keys, define it",
         ),

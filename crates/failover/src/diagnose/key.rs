@@ -2,8 +2,8 @@
 //! missing replica, the key state, the material and the aliases. Each function returns a [`Diagnosis`], which holds the
 //! report's texts for the problem, its reason and its fix. The `key_check` and `access` modules call them.
 //!
-//! A *member* is a key in one Region. Unlike in the glossary, it may be a single-Region key. `lost` is always the
-//! member in the Region whose loss is checked, and `member` its counterpart in a surviving Region. A member's `site`
+//! A *key* is a key in one Region. Unlike in the glossary, it may be a single-Region key. `lost` is always the
+//! key in the Region whose loss is checked, and `survivor` its counterpart in a surviving Region. A key's `site`
 //! holds the state of its Region.
 
 use keyrum_service::check_state;
@@ -11,11 +11,11 @@ use keyrum_state::MaterialVersion;
 use keyrum_types::{AliasName, KeyState, Origin, Region};
 
 use crate::findings::{Diagnosis, Fix};
-use crate::member::Member;
+use crate::regional_key::RegionalKey;
 use crate::report::{Cause, Place};
 
 /// Describes a key that no surviving Region has. `to` is the Region that must take over, if the user chose one.
-pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
+pub(crate) fn no_replica(lost: &RegionalKey<'_>, to: Option<&Region>) -> Diagnosis {
     let state = lost.site.state;
     let key = lost.key;
     let region = lost.region();
@@ -51,7 +51,7 @@ pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
 
 /// Describes a key that awaits its first import, as every key of origin `EXTERNAL` in a template does. Returns `None`
 /// for any other key, and for a replica, so that a multi-Region key gets this finding only at its primary.
-pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
+pub(crate) fn not_imported(lost: &RegionalKey<'_>) -> Option<Diagnosis> {
     let key = lost.key;
     let is_replica = key.multi_region.is_some() && !lost.is_primary();
     let awaits_first_import = key.state == KeyState::PendingImport && key.materials.is_empty();
@@ -65,13 +65,13 @@ pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
     })
 }
 
-/// Returns why nobody can use a surviving member in place of the lost one, or `None` if it is usable.
-pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnosis> {
-    let state = member.site.state;
-    let key = member.key;
-    let region = member.region();
+/// Returns why nobody can use a surviving key in place of the lost one, or `None` if it is usable.
+pub(crate) fn unusable(lost: &RegionalKey<'_>, survivor: &RegionalKey<'_>) -> Option<Diagnosis> {
+    let state = survivor.site.state;
+    let key = survivor.key;
+    let region = survivor.region();
 
-    // The member is usable if its state allows that, and it has every version of the lost key's material.
+    // The key is usable if its state allows that, and it has every version of the lost key's material.
     let is_missing =
         |version: &MaterialVersion| !state.material(key, &version.id).is_some_and(MaterialVersion::has_bytes);
     let lacks_material = lost.key.materials.iter().any(is_missing);
@@ -99,23 +99,23 @@ pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnos
     Some(Diagnosis {
         cause,
         region: Some(region.clone()),
-        place: Some(Place::of(&member.arn)),
+        place: Some(Place::of(&survivor.arn)),
         problem: Some(format!("cannot be used in {region}")),
-        reason: format!("The {} there is {key_state}{}.", member.noun(), material_clause.unwrap_or_default()),
+        reason: format!("The {} there is {key_state}{}.", survivor.noun(), material_clause.unwrap_or_default()),
         fix: Fix::Text(format!("{fix}.")),
     })
 }
 
-/// Describes an alias of the lost member that the surviving one does not have.
-pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -> Diagnosis {
-    let region = member.region();
-    let account = member.key.account;
-    let id = member.key.id;
+/// Describes an alias of the lost key that the surviving one does not have.
+pub(crate) fn wrong_alias(lost: &RegionalKey<'_>, survivor: &RegionalKey<'_>, alias: &str) -> Diagnosis {
+    let region = survivor.region();
+    let account = survivor.key.account;
+    let id = survivor.key.id;
     let alias_place =
         |region: &Region| Some(Place::of(&format!("arn:{}:kms:{region}:{account}:{alias}", region.partition())));
 
     // The surviving Region either has the alias for another key, or lacks it.
-    match AliasName::new(alias).ok().and_then(|name| member.site.state.alias(account, &name)) {
+    match AliasName::new(alias).ok().and_then(|name| survivor.site.state.alias(account, &name)) {
         Some(other) => Diagnosis {
             cause: Cause::AliasTarget,
             region: Some(region.clone()),

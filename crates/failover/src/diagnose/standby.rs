@@ -12,9 +12,9 @@ use keyrum_authz::{PrincipalKind, PrincipalMatch};
 use keyrum_types::GrantOperation;
 
 use crate::cohorts::Representative;
-use crate::member::Member;
 use crate::operations::Operations;
 use crate::probe::Probe;
+use crate::regional_key::RegionalKey;
 use crate::rule::Layer;
 use crate::side::Side;
 use crate::site::{Actor, Policies};
@@ -31,10 +31,10 @@ pub(crate) struct Twin {
     pub(crate) is_likely: bool,
 }
 
-/// Returns those users and roles among `principals` whose access to the two members may differ.
+/// Returns those users and roles among `principals` whose access to the two keys may differ.
 pub(crate) fn candidates(
-    lost: &Member<'_>,
-    survivor: &Member<'_>,
+    lost: &RegionalKey<'_>,
+    survivor: &RegionalKey<'_>,
     principals: Vec<Representative>,
     operations: Operations,
 ) -> Vec<Rc<Actor>> {
@@ -61,11 +61,11 @@ pub(crate) fn candidates(
 /// Returns the twin of the principal of `lost`, for a request that it can make there, but not on `survivor`.
 pub(crate) fn twin(
     lost: &Side<'_>,
-    survivor: &Member<'_>,
+    survivor: &RegionalKey<'_>,
     candidates: &[Rc<Actor>],
     (operation, request): (GrantOperation, &Probe),
 ) -> Option<Twin> {
-    let stacks = lost.member.site.state.stacks();
+    let stacks = lost.regional.site.state.stacks();
     let own_id = stacks.logical_id(&lost.actor.name);
     let likeness = |actor: &Actor| {
         (own_id.is_some() && own_id == stacks.logical_id(&actor.name), shared_percent(&lost.actor.name, &actor.name))
@@ -77,7 +77,7 @@ pub(crate) fn twin(
     let twin = ranked.into_iter().find(|actor| {
         let there = side_of(survivor, actor);
         has_own_access(&there, operation, &there.equivalent_probe(request, lost))
-            && !has_own_access(&side_of(lost.member, actor), operation, request)
+            && !has_own_access(&side_of(lost.regional, actor), operation, request)
     })?;
 
     // One flag serves both directions, if it starts with the role of the primary key's Region.
@@ -91,8 +91,8 @@ pub(crate) fn twin(
     })
 }
 
-fn side_of<'s>(member: &'s Member<'s>, actor: &Actor) -> Side<'s> {
-    Side::new(member, member.site.actor(&actor.name, member.key.account))
+fn side_of<'s>(regional: &'s RegionalKey<'s>, actor: &Actor) -> Side<'s> {
+    Side::new(regional, regional.site.actor(&actor.name, regional.key.account))
 }
 
 /// Returns whether a side allows a request, and not only because of a policy that the authorizer assumes.

@@ -12,7 +12,7 @@ use super::inventory::{Inventory, Key, KeyPlace};
 use super::repair::make_readable;
 use super::report::Report;
 use crate::catalog::{KEY, REPLICA_KEY};
-use crate::description::{DescribedKey, Description, LOCKED_POLICY, Member, MemberSource, WantedState, symmetric_seed};
+use crate::description::{DescribedKey, Description, KeySource, LOCKED_POLICY, WantedKey, WantedState, symmetric_seed};
 
 /// Moves the inventory's keys into a description.
 pub(super) fn build(inventory: &mut Inventory, description: &mut Description) {
@@ -44,11 +44,11 @@ pub(super) fn build(inventory: &mut Inventory, description: &mut Description) {
                 seed.replicas.insert(place.region.clone(), settings);
             }
 
-            description.members.push(Member {
+            description.wanted_keys.push(WantedKey {
                 at: report.position(&key.definition),
                 region: place.region.clone(),
                 key: place.key,
-                source: MemberSource::Deployed,
+                source: KeySource::Deployed,
                 policy: Some(policy_of(place, key, report)),
                 state: key.state,
                 grants: key.grants.values().cloned().collect(),

@@ -56,8 +56,14 @@ fn read(texts: &[String]) -> String {
             text += &format!("{region} {aliases:?} {:?}\n", seed.settings_in(region).tags);
         }
     }
-    for member in &description.members {
-        text += &format!("{} {:?} grants={} {:?}\n", member.region, member.state, member.grants.len(), member.policy);
+    for wanted_key in &description.wanted_keys {
+        text += &format!(
+            "{} {:?} grants={} {:?}\n",
+            wanted_key.region,
+            wanted_key.state,
+            wanted_key.grants.len(),
+            wanted_key.policy
+        );
     }
     for note in description.catalog.notes.values().flatten() {
         text += &format!("{}\n", serde_json::to_string(note).unwrap());

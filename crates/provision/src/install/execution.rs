@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::plan::{KeyStep, Plan};
 use super::regions::Regions;
-use crate::description::{Member, WantedState};
+use crate::description::{WantedKey, WantedState};
 use crate::error::SeedFileError;
 use crate::position::Position;
 
@@ -47,8 +47,8 @@ pub(super) async fn execute(plan: Plan<'_>, regions: &Regions<'_>, all_files: &P
         let is_suspended = step.can_be_suspended && (step.changes_access() || entries.len() > 1);
         let is_enabled_afterwards = step.settings.is_enabled.take_if(|is_enabled| *is_enabled).is_some()
             || (is_suspended && step.settings.is_enabled.is_none());
-        suspended.extend(is_suspended.then_some(step.member));
-        resumed.extend(is_enabled_afterwards.then_some(step.member));
+        suspended.extend(is_suspended.then_some(step.wanted_key));
+        resumed.extend(is_enabled_afterwards.then_some(step.wanted_key));
     }
     keys.retain(KeyStep::has_changes);
 
@@ -123,22 +123,23 @@ impl Executor<'_> {
         SeedFileError::failed(at, format!("{cause}{}", self.hint))
     }
 
-    fn key_failed(&self, member: &Member, error: ServiceError) -> SeedFileError {
+    fn key_failed(&self, wanted_key: &WantedKey, error: ServiceError) -> SeedFileError {
         // A state or an export has no lines.
-        match member.at.line {
-            0 => self.failed(&member.at, format!("key {} in {}: {error}", member.key.id, member.region)),
-            _ => self.failed(&member.at, error),
+        match wanted_key.at.line {
+            0 => self.failed(&wanted_key.at, format!("key {} in {}: {error}", wanted_key.key.id, wanted_key.region)),
+            _ => self.failed(&wanted_key.at, error),
         }
     }
 
-    async fn switch_all(&self, members: &[&Member], is_enabled: bool) -> Result<(), SeedFileError> {
-        for batch in members.chunks(BATCH_SIZE) {
+    async fn switch_all(&self, wanted_keys: &[&WantedKey], is_enabled: bool) -> Result<(), SeedFileError> {
+        for batch in wanted_keys.chunks(BATCH_SIZE) {
             let mut writes = Vec::new();
-            for member in batch {
-                writes.push(self.regions.nodes[&member.region].seed_key_settings(switch(member.key, is_enabled)));
+            for wanted_key in batch {
+                writes
+                    .push(self.regions.nodes[&wanted_key.region].seed_key_settings(switch(wanted_key.key, is_enabled)));
             }
-            for (member, result) in batch.iter().zip(join_all(writes).await) {
-                result.map_err(|error| self.key_failed(member, error))?;
+            for (wanted_key, result) in batch.iter().zip(join_all(writes).await) {
+                result.map_err(|error| self.key_failed(wanted_key, error))?;
             }
         }
         Ok(())
@@ -179,12 +180,12 @@ impl Executor<'_> {
     /// Gives the new replicas of imported keys their material. A primary key may give up its own afterwards.
     async fn import_into_replicas(&self, steps: &[KeyStep<'_>]) -> Result<(), SeedFileError> {
         let nodes = self.regions.nodes;
-        for KeyStep { member, imports_from, .. } in steps {
+        for KeyStep { wanted_key, imports_from, .. } in steps {
             if let Some(source) = *imports_from
-                && member.state != WantedState::PendingImport
+                && wanted_key.state != WantedState::PendingImport
             {
-                let imported = nodes[&member.region].seed_import(member.key, nodes[source]).await;
-                imported.map_err(|error| self.key_failed(member, error))?;
+                let imported = nodes[&wanted_key.region].seed_import(wanted_key.key, nodes[source]).await;
+                imported.map_err(|error| self.key_failed(wanted_key, error))?;
             }
         }
         Ok(())
@@ -199,7 +200,7 @@ impl Executor<'_> {
                     writes.push(self.change_key(step));
                 }
                 for (step, result) in batch.iter().zip(join_all(writes).await) {
-                    result.map_err(|error| self.key_failed(step.member, error))?;
+                    result.map_err(|error| self.key_failed(step.wanted_key, error))?;
                     progress.step();
                 }
             }
@@ -209,9 +210,9 @@ impl Executor<'_> {
     }
 
     async fn change_key(&self, step: &KeyStep<'_>) -> Result<(), ServiceError> {
-        let node = self.regions.nodes[&step.member.region];
-        let key = step.member.key;
-        let new_state = step.is_unfinished.then_some(step.member.state);
+        let node = self.regions.nodes[&step.wanted_key.region];
+        let key = step.wanted_key.key;
+        let new_state = step.is_unfinished.then_some(step.wanted_key.state);
 
         // Neither command makes the key usable: the first leaves it disabled.
         if step.cancels_deletion {

@@ -15,12 +15,12 @@ use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, hex};
 use super::difference::Differences;
 use super::identity_update::ChangedIds;
 use super::provenance::PartKind;
-use crate::description::{LOCKED_POLICY_ID, Member, MemberSource, WantedState};
+use crate::description::{KeySource, LOCKED_POLICY_ID, WantedKey, WantedState};
 
 /// A key or replica key, with what its file says about it.
 pub(super) struct Comparison<'a> {
     pub(super) existing: &'a Key,
-    pub(super) member: &'a Member,
+    pub(super) wanted_key: &'a WantedKey,
     pub(super) seed: &'a KeySeed,
     /// The state of the key's Region.
     pub(super) state: &'a State,
@@ -42,16 +42,16 @@ impl Comparison<'_> {
     /// Returns whether the key has been created, but has not received its settings yet. Version 1.5 left such a key of
     /// a template without a policy.
     pub(super) fn is_unfinished(&self) -> bool {
-        match (self.member.source, &self.existing.policy) {
-            (MemberSource::KeyList | MemberSource::Assumed, _) => false,
-            (source, None) => source == MemberSource::Template,
+        match (self.wanted_key.source, &self.existing.policy) {
+            (KeySource::KeyList | KeySource::Assumed, _) => false,
+            (source, None) => source == KeySource::Template,
             (_, Some(policy)) => policy.text().contains(LOCKED_POLICY_ID),
         }
     }
 
     /// Returns an update that changes nothing.
     pub(super) fn unchanged(&self, noun: &'static str) -> KeyUpdate {
-        let settings = SeedKeySettings::unchanged(self.member.key, self.member.source == MemberSource::Deployed);
+        let settings = SeedKeySettings::unchanged(self.wanted_key.key, self.wanted_key.source == KeySource::Deployed);
         KeyUpdate { differences: Differences::new(noun), cancels_deletion: false, settings }
     }
 
@@ -59,7 +59,7 @@ impl Comparison<'_> {
     /// earlier, as in `tag team`. An update removes no others.
     pub(super) fn update(&self, stack_parts: &BTreeSet<String>, noun: &'static str) -> KeyUpdate {
         let mut update = self.unchanged(noun);
-        let wanted = self.seed.settings_in(&self.member.region);
+        let wanted = self.seed.settings_in(&self.wanted_key.region);
 
         if *self.existing.description != *wanted.description {
             update.differences.differs("description");
@@ -74,7 +74,7 @@ impl Comparison<'_> {
         self.compare_policy(&mut update);
         self.compare_rotation(&mut update);
         // A list of keys can express neither a state nor grants.
-        if self.member.source != MemberSource::KeyList {
+        if self.wanted_key.source != KeySource::KeyList {
             self.compare_state(&mut update);
             self.compare_grants(&mut update, stack_parts);
         }
@@ -82,7 +82,7 @@ impl Comparison<'_> {
     }
 
     fn compare_policy(&self, update: &mut KeyUpdate) {
-        let Member { region, key, policy, .. } = self.member;
+        let WantedKey { region, key, policy, .. } = self.wanted_key;
         let stored = self.existing.policy.as_ref().map(|stored| stored.text());
         if !self.is_unfinished() && stored == policy.as_deref() {
             return;
@@ -101,7 +101,7 @@ impl Comparison<'_> {
 
     /// Compares the rotation period, except on a replica, which follows its primary key.
     fn compare_rotation(&self, update: &mut KeyUpdate) {
-        let current = self.state.rotation(self.member.key).and_then(|rotation| rotation.automatic);
+        let current = self.state.rotation(self.wanted_key.key).and_then(|rotation| rotation.automatic);
         let period = self.seed.rotation.map(|rotation| rotation.period);
         let is_replica = self.existing.multi_region == Some(MultiRegionRole::Replica);
         if !is_replica && !self.seed.is_assumed && current.map(|rotation| rotation.period) != period {
@@ -112,7 +112,7 @@ impl Comparison<'_> {
 
     fn compare_state(&self, update: &mut KeyUpdate) {
         let noun = update.differences.noun;
-        let wanted = self.member.state;
+        let wanted = self.wanted_key.state;
         // An update deletes nothing, so it only disables a key that AWS is about to delete, or that has lost its material.
         let should_be_enabled = wanted == WantedState::Enabled;
 
@@ -125,7 +125,7 @@ impl Comparison<'_> {
             }
             // An unfinished replica is about to get its material.
             KeyState::PendingImport if self.is_unfinished() => update.settings.is_enabled = Some(should_be_enabled),
-            KeyState::PendingImport if self.member.source == MemberSource::Deployed && should_be_enabled => {
+            KeyState::PendingImport if self.wanted_key.source == KeySource::Deployed && should_be_enabled => {
                 update
                     .differences
                     .remarks
@@ -142,15 +142,15 @@ impl Comparison<'_> {
 
     /// Compares the grants that a stack has set. Applications create others all the time, so those are no difference.
     fn compare_grants(&self, update: &mut KeyUpdate, stack_parts: &BTreeSet<String>) {
-        if self.member.source != MemberSource::Deployed {
+        if self.wanted_key.source != KeySource::Deployed {
             return;
         }
 
         let bound = |grant: &SeededGrant| {
             (hex(&grant.id.0), SeededGrant { terms: self.identities.bind_grant(&grant.terms), ..grant.clone() })
         };
-        let wanted = BTreeMap::from_iter(self.member.grants.iter().map(bound));
-        let stored = self.state.grants_on(self.member.key, None);
+        let wanted = BTreeMap::from_iter(self.wanted_key.grants.iter().map(bound));
+        let stored = self.state.grants_on(self.wanted_key.key, None);
         let current = BTreeMap::from_iter(
             stored
                 .map(|grant| bound(&SeededGrant { id: grant.id, issuer: grant.issuer, terms: grant.terms.clone() }))
@@ -166,8 +166,8 @@ impl Comparison<'_> {
 
     /// Returns each of the file's aliases that does not point to the key, with the key that it points to instead.
     pub(super) fn differing_aliases(&self) -> impl Iterator<Item = (&AliasName, Option<KeyRef>)> {
-        let key = self.member.key;
-        let aliases = self.seed.aliases_in(&self.member.region).iter();
+        let key = self.wanted_key.key;
+        let aliases = self.seed.aliases_in(&self.wanted_key.region).iter();
         aliases
             .map(move |alias| (alias, self.state.alias(key.account, alias).map(|existing| existing.target)))
             .filter(move |(_, target)| *target != Some(key))
@@ -175,8 +175,8 @@ impl Comparison<'_> {
 
     /// Returns the aliases that point to the key, although its file does not have them.
     pub(super) fn other_aliases(&self) -> impl Iterator<Item = &AliasName> {
-        let wanted = self.seed.aliases_in(&self.member.region);
-        let existing = self.state.aliases_of(self.member.key, None).map(|(alias, _)| alias);
+        let wanted = self.seed.aliases_in(&self.wanted_key.region);
+        let existing = self.state.aliases_of(self.wanted_key.key, None).map(|(alias, _)| alias);
         existing.filter(move |alias| !wanted.contains(alias))
     }
 
@@ -187,7 +187,7 @@ impl Comparison<'_> {
 
     /// Returns why the key lacks the material that its file gives it, if it does.
     pub(super) fn material_remark(&self) -> Option<String> {
-        if self.member.region != self.seed.region || self.seed.materials.is_empty() {
+        if self.wanted_key.region != self.seed.region || self.seed.materials.is_empty() {
             return None;
         }
         if self.existing.tags.contains_key(CUSTOM_MATERIAL_TAG) {

@@ -62,9 +62,9 @@ fn wanted_provenances(description: &Description) -> BTreeMap<CanonicalName, Prov
             provenances.entry(name).or_default().parts.extend(tags);
         }
     }
-    for member in &description.members {
-        let name = CanonicalName::of_arn(&key_arn(&member.region, member.key.account, member.key.id));
-        let grants = member.grants.iter().map(|grant| PartKind::Grant.part(&hex(&grant.id.0)));
+    for wanted_key in &description.wanted_keys {
+        let name = CanonicalName::of_arn(&key_arn(&wanted_key.region, wanted_key.key.account, wanted_key.key.id));
+        let grants = wanted_key.grants.iter().map(|grant| PartKind::Grant.part(&hex(&grant.id.0)));
         provenances.entry(name).or_default().parts.extend(grants);
     }
 

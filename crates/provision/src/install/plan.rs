@@ -16,7 +16,7 @@ use super::leftovers::{self, Removals};
 use super::ownership::IdentityEntries;
 use super::provenance::{PartKind, Provenance};
 use super::regions::Regions;
-use crate::description::{Description, Member, MemberSource};
+use crate::description::{Description, KeySource, WantedKey};
 use crate::error::SeedFileError;
 
 /// The changes of one pass of an installation.
@@ -34,7 +34,7 @@ pub(super) struct Plan<'d> {
 
 /// The changes to a key in one Region.
 pub(super) struct KeyStep<'d> {
-    pub(super) member: &'d Member,
+    pub(super) wanted_key: &'d WantedKey,
     pub(super) is_unfinished: bool,
     /// Whether the key is enabled now, and an update may change it.
     pub(super) can_be_suspended: bool,
@@ -191,18 +191,19 @@ impl<'d> Planner<'d, '_> {
         // A second pass finds the same differences again.
         self.notice.of_key_lists.clear();
         let mut steps = Vec::new();
-        for member in &description.members {
-            let Member { region, key, .. } = member;
+        for wanted_key in &description.wanted_keys {
+            let WantedKey { region, key, .. } = wanted_key;
             let state = &regions.states[region];
             let Some(existing) = state.key(*key) else {
-                self.note_missing_key(member)?;
+                self.note_missing_key(wanted_key)?;
                 continue;
             };
             let seed = seeds[&(region, *key)];
-            let comparison = Comparison { existing, member, seed, state, identities: &identities[region], ids: &ids };
+            let comparison =
+                Comparison { existing, wanted_key, seed, state, identities: &identities[region], ids: &ids };
 
             let is_unfinished = comparison.is_unfinished();
-            let may_change = self.update && matches!(member.source, MemberSource::Template | MemberSource::Deployed);
+            let may_change = self.update && matches!(wanted_key.source, KeySource::Template | KeySource::Deployed);
             let KeyUpdate { cancels_deletion, mut settings, .. } = self.compare_key(&comparison, record, may_change);
             self.compare_aliases(&comparison, record, may_change, &mut settings);
 
@@ -210,13 +211,13 @@ impl<'d> Planner<'d, '_> {
                 let arn = alias_arn(region, key.account, alias);
                 record.get(&arn).is_some() || removals.aliases.contains_key(&arn)
             });
-            let is_imported_replica = member.source == MemberSource::Deployed
+            let is_imported_replica = wanted_key.source == KeySource::Deployed
                 && existing.origin == Origin::External
                 && existing.multi_region == Some(MultiRegionRole::Replica);
             // No later update would enable a key that the files describe only in part.
             let is_undetermined = || description.catalog.undetermined.contains(&key_arn(region, key.account, key.id));
             let step = KeyStep {
-                member,
+                wanted_key,
                 is_unfinished,
                 can_be_suspended: may_change
                     && !is_unfinished
@@ -235,20 +236,20 @@ impl<'d> Planner<'d, '_> {
     }
 
     /// Handles a key that is not in its Region. `record` reports one that a stack could not create.
-    fn note_missing_key(&mut self, member: &Member) -> Result<(), SeedFileError> {
-        let Member { at, region, key, .. } = member;
+    fn note_missing_key(&mut self, wanted_key: &WantedKey) -> Result<(), SeedFileError> {
+        let WantedKey { at, region, key, .. } = wanted_key;
         // If a multi-Region key's `roster`, its list of Regions, includes this one, the replica is still on its way.
         let mut families = self.regions.states.values().filter_map(|state| state.family(*key));
         let is_on_its_way = families.any(|family| family.roster.contains_key(region));
 
-        match member.source {
-            MemberSource::Template | MemberSource::Deployed if is_on_its_way => {
+        match wanted_key.source {
+            KeySource::Template | KeySource::Deployed if is_on_its_way => {
                 return Err(SeedFileError::failed(
                     at,
                     format!("the replica {} has not arrived in {region} yet", key.id),
                 ));
             }
-            MemberSource::KeyList if !is_on_its_way => self.notice.of_key_lists.push(format!(
+            KeySource::KeyList if !is_on_its_way => self.notice.of_key_lists.push(format!(
                 "{at}: key {} was not created in {region}, because only an enabled primary key with material can be \
                  replicated",
                 key.id
@@ -260,7 +261,7 @@ impl<'d> Planner<'d, '_> {
 
     /// Reports the differences of a key, and returns the changes that this start makes to it.
     fn compare_key(&mut self, comparison: &Comparison<'_>, record: &Stacks, may_change: bool) -> KeyUpdate {
-        let Member { at, region, key, source, .. } = comparison.member;
+        let WantedKey { at, region, key, source, .. } = comparison.wanted_key;
         let catalog = &self.description.catalog;
         let arn = key_arn(region, key.account, key.id);
         let entry = record.get(&arn);
@@ -269,7 +270,7 @@ impl<'d> Planner<'d, '_> {
         match source {
             // An unfinished key gets its settings even without an update, and they do not count as differences.
             _ if comparison.is_unfinished() => return comparison.update(&stack_parts, catalog.noun()),
-            MemberSource::KeyList => {
+            KeySource::KeyList => {
                 // Nothing records which tags an earlier version of the file had, so all count as its own.
                 let tags = comparison.existing.tags.keys().map(|name| PartKind::Tag.part(name)).collect();
                 let differences = comparison.update(&tags, "file").differences.changes.into_iter();
@@ -277,7 +278,7 @@ impl<'d> Planner<'d, '_> {
                 let lines = comparison.material_remark().into_iter().chain(differences).chain(aliases);
                 self.notice.of_key_lists.extend(lines.map(|line| format!("{at}: key {} in {region}: {line}", key.id)));
             }
-            MemberSource::Template | MemberSource::Deployed if !catalog.undetermined.contains(&arn) => {
+            KeySource::Template | KeySource::Deployed if !catalog.undetermined.contains(&arn) => {
                 let mut update = comparison.update(&stack_parts, catalog.noun());
                 let differences = std::mem::replace(&mut update.differences, Differences::new(catalog.noun()));
                 self.notice.add(&entry.map_or(arn, label), differences);
@@ -298,7 +299,7 @@ impl<'d> Planner<'d, '_> {
         may_change: bool,
         settings: &mut SeedKeySettings,
     ) {
-        let Member { at, region, key, source, .. } = comparison.member;
+        let WantedKey { at, region, key, source, .. } = comparison.wanted_key;
         let noun = self.description.catalog.noun();
         for (alias, target) in comparison.differing_aliases() {
             // Every start creates a missing alias.
@@ -309,7 +310,7 @@ impl<'d> Planner<'d, '_> {
 
             let instead = target.map(|target| format!("points to key {} instead of {}", target.id, key.id));
             let text = instead.unwrap_or_else(|| "is missing, because its key is not enabled".to_owned());
-            if matches!(source, MemberSource::KeyList | MemberSource::Assumed) {
+            if matches!(source, KeySource::KeyList | KeySource::Assumed) {
                 self.notice.of_key_lists.push(format!("{at}: {alias} in {region} {text}, and was left unchanged"));
                 continue;
             }

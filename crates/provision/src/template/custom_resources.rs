@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use keyrum_control::failover::{Gap, GapKind};
 
 use super::functions::{Evaluator, Scope};
-use super::node::{Node, Value, is_listed};
+use super::node::{TemplateNode, Value, is_listed};
 use super::report::Report;
 use super::stacks::Resource;
 use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
@@ -87,7 +87,7 @@ fn text_of(scope: Scope<'_>, resource: &Resource) -> String {
 }
 
 /// Appends a value's texts, and the results of its functions as far as they are known.
-fn collect(scope: Scope<'_>, node: &Node, text: &mut String) {
+fn collect(scope: Scope<'_>, node: &TemplateNode, text: &mut String) {
     let is_function =
         node.map().is_ok_and(|fields| fields.keys().any(|name| name == "Ref" || name.starts_with("Fn::")));
     let result = is_function.then(|| scope.evaluate(node).ok()).flatten();

@@ -6,7 +6,7 @@
 //! `template` calls [`check`] once it has translated the templates into keys and identities. Values that cannot be
 //! evaluated are ignored here.
 //!
-//! A `Node` is a value in a template, and not a Raft node. A `Scope` evaluates the values of one stack. SAM, the
+//! A `TemplateNode` is a value in a template, and not a Raft node. A `Scope` evaluates the values of one stack. SAM, the
 //! Serverless Application Model, expands one definition, such as a function, into several resources.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use keyrum_types::{AccountId, Region};
 
 use super::cycles::{Graph, find_cycles};
 use super::functions::{Evaluator, Scope};
-use super::node::{Node, Result, is_listed};
+use super::node::{Result, TemplateNode, is_listed};
 use super::report::Report;
 use super::resource::check_declaration;
 use super::stacks::{Resource, Stack};
@@ -243,7 +243,7 @@ impl<'a> References<'a> {
     }
 
     /// Adds the names that the functions in a value refer to, at any depth.
-    fn add(&mut self, scope: Scope<'a>, node: &'a Node) {
+    fn add(&mut self, scope: Scope<'a>, node: &'a TemplateNode) {
         // The logical ID in `Key.Arn` is `Key`. A function is a mapping with one field.
         let logical_id = |name: &'a str| name.trim().split('.').next();
         let function = node.map().ok().filter(|fields| fields.len() == 1).and_then(|fields| fields.first_key_value());

@@ -1,4 +1,4 @@
-//! Parses a CloudFormation template in YAML or JSON into a tree of values, the [`Node`]s, each with its line.
+//! Parses a CloudFormation template in YAML or JSON into a tree of values, the [`TemplateNode`]s, each with its line.
 //!
 //! [`Reader::parse`] works in three steps, for both formats:
 //!
@@ -17,7 +17,7 @@ use keyrum_node::parse_errors;
 use keyrum_types::text;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError};
 
-use super::node::{Map, Node, Result, Value};
+use super::node::{Map, Result, TemplateNode, Value};
 use super::repairs;
 use crate::position::Position;
 use crate::yaml::misread_line;
@@ -115,7 +115,7 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
 }
 
 /// Parses JSON that is given as text, in a template or in `--seed-parameter`. An error has the position `at`.
-pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
+pub(super) fn parse_value(text: &str, at: &Position) -> Result<TemplateNode> {
     let mut reader = Reader::default();
     let node = reader.parse_leniently(&at.file, text).map_err(|problem| at.problem(problem.text))?;
     // CloudFormation passes such a text unchanged to a service such as KMS, which would not tolerate these flaws.
@@ -152,7 +152,7 @@ impl Reader {
     }
 
     /// Parses a file. Also warns about a character that YAML misreads, such as a curly quote.
-    pub(super) fn parse(&mut self, file: &Path, text: &str) -> Result<Node> {
+    pub(super) fn parse(&mut self, file: &Path, text: &str) -> Result<TemplateNode> {
         let document = self.parse_leniently(file, text)?;
         if let Some((line, cause)) = misread_line(text) {
             self.warnings.push((position(file, line), cause.to_owned()));
@@ -161,7 +161,7 @@ impl Reader {
     }
 
     /// Parses a text, and repairs its irregular forms one at a time, each with a warning.
-    fn parse_leniently(&mut self, file: &Path, text: &str) -> Result<Node> {
+    fn parse_leniently(&mut self, file: &Path, text: &str) -> Result<TemplateNode> {
         let start = position(file, 1);
         check_size(file, text.len())?;
         self.charge(&start, text.len())?;
@@ -191,7 +191,7 @@ impl Reader {
     }
 
     /// Builds the tree of a file, which must have exactly one YAML document.
-    fn build_document(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<Node> {
+    fn build_document(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<TemplateNode> {
         if events.len() > EVENTS_MAX {
             return Err(start.problem("the file has more than a million values"));
         }
@@ -242,7 +242,7 @@ impl Builder<'_> {
 
     /// Builds the value that starts at the event `next`, and advances `next` past it. `next` stays in bounds, because
     /// the parser has accepted the whole text, and so every list and mapping has its end event.
-    fn build(&mut self, next: &mut usize, depth: usize) -> Result<Node> {
+    fn build(&mut self, next: &mut usize, depth: usize) -> Result<TemplateNode> {
         let (event, at) = &self.events[*next];
         *next += 1;
         self.charge(event, at)?;
@@ -283,7 +283,7 @@ impl Builder<'_> {
     }
 
     /// Builds the items of a list, or the alternating names and values of a mapping, and skips the end event.
-    fn build_items(&mut self, next: &mut usize, depth: usize) -> Result<Vec<Node>> {
+    fn build_items(&mut self, next: &mut usize, depth: usize) -> Result<Vec<TemplateNode>> {
         let mut items = Vec::new();
         while !matches!(self.events[*next].0, Event::MappingEnd | Event::SequenceEnd) {
             items.push(self.build(next, depth + 1)?);
@@ -295,7 +295,7 @@ impl Builder<'_> {
 
 /// Pairs the alternating names and values in `items`. Each value gets the line of its name. The name `<<` is YAML's
 /// merge key: `<<: *defaults` copies the fields of another mapping.
-fn to_map(items: Vec<Node>, warnings: &mut Vec<(Position, String)>) -> Result<Map> {
+fn to_map(items: Vec<TemplateNode>, warnings: &mut Vec<(Position, String)>) -> Result<Map> {
     let mut fields = Map::new();
     let mut merged = Map::new();
     let mut items = items.into_iter();

@@ -1,4 +1,4 @@
-//! Evaluates the conditions and intrinsic functions of a CloudFormation template. A [`Node`] here is a value in the
+//! Evaluates the conditions and intrinsic functions of a CloudFormation template. A [`TemplateNode`] here is a value in the
 //! template, not a Raft node, and a [`Problem`] is an error at one of its lines.
 //!
 //! For example, [`Scope::evaluate`] turns `!Sub 'alias/${Stage}'` into `alias/dev` if the parameter `Stage` is `dev`.
@@ -10,7 +10,7 @@
 //! lists its *needs*: the values that the user would have to supply with `--seed-parameter`.
 //!
 //! An unknown value has two forms. Inside a function, it is an `Err` whose `missing` is set. [`Scope::evaluate`] wraps
-//! that in a [`Value::Unknown`], and reading the contents, as with [`Node::text`], makes it an `Err` again.
+//! that in a [`Value::Unknown`], and reading the contents, as with [`TemplateNode::text`], makes it an `Err` again.
 //!
 //! Source: AWS CloudFormation Template Reference, "Intrinsic functions".
 
@@ -20,7 +20,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::document::VALUE_BYTES;
-use super::node::{Map, Needs, Node, Problem, Result, Value, fail_if_any};
+use super::node::{Map, Needs, Problem, Result, TemplateNode, Value, fail_if_any};
 use super::overrides::Overrides;
 use super::policy::{add_needs, to_json};
 use super::stacks::{Resource, Stack};
@@ -94,7 +94,7 @@ impl Scope<'_> {
 
     /// Evaluates every function in a value, and removes the items and fields that are `AWS::NoValue` or empty (null).
     /// The result, or any value inside it, may be unknown.
-    pub(super) fn evaluate(self, node: &Node) -> Result<Node> {
+    pub(super) fn evaluate(self, node: &TemplateNode) -> Result<TemplateNode> {
         let depth = self.evaluator.depth.get();
         if depth > DEPTH_MAX {
             return Err(node.at.problem("this value refers to itself, or is nested too deeply"));
@@ -125,13 +125,13 @@ impl Scope<'_> {
     }
 
     /// Evaluates a value that must be a known text.
-    pub(super) fn text(self, node: &Node) -> Result<String> {
+    pub(super) fn text(self, node: &TemplateNode) -> Result<String> {
         self.evaluate(node)?.text().map(str::to_owned)
     }
 
     /// Evaluates the operands of a function. If any is unknown, the error has the missing values of all. Calling
     /// [`Self::text`] on each would report only those of the first.
-    fn operands<const N: usize>(self, operands: [&Node; N]) -> Result<[Node; N]> {
+    fn operands<const N: usize>(self, operands: [&TemplateNode; N]) -> Result<[TemplateNode; N]> {
         let values = operands.iter().map(|node| self.evaluate(node)).collect::<Result<Vec<_>>>()?;
         fail_if_any(values.iter().filter_map(|value| value.require_known().err()))?;
         Ok(values.try_into().expect("each operand has a value"))
@@ -140,7 +140,7 @@ impl Scope<'_> {
     /// Extends the problem that an unknown value selects among `choices`, such as the branches of an `Fn::If`. Adds the
     /// needs of all choices as *conditional* ones, which may vanish once the selecting value is supplied. Any other
     /// problem is returned unchanged.
-    fn with_needs_of_choices(self, problem: Problem, choices: &[&Node]) -> Problem {
+    fn with_needs_of_choices(self, problem: Problem, choices: &[&TemplateNode]) -> Problem {
         if problem.missing.is_none() {
             return problem;
         }
@@ -155,7 +155,7 @@ impl Scope<'_> {
     }
 
     /// Evaluates the items of a list, the fields of a mapping, or the function that a mapping stands for.
-    fn evaluate_value(self, node: &Node) -> Result<Node> {
+    fn evaluate_value(self, node: &TemplateNode) -> Result<TemplateNode> {
         let value = match &node.value {
             Value::List(items) => {
                 let mut items = items.iter().map(|item| self.evaluate(item)).collect::<Result<Vec<_>>>()?;
@@ -181,7 +181,7 @@ impl Scope<'_> {
     }
 
     /// Evaluates one function. A condition's result is the text `true` or `false`.
-    fn call(self, name: &str, argument: &Node) -> Result<Node> {
+    fn call(self, name: &str, argument: &TemplateNode) -> Result<TemplateNode> {
         let at = &argument.at;
         let truth = |is_true: bool| at.text(is_true.to_string());
 
@@ -256,7 +256,7 @@ impl Scope<'_> {
     }
 
     /// Evaluates the condition with this name.
-    pub(super) fn condition(self, name: &Node) -> Result<bool> {
+    pub(super) fn condition(self, name: &TemplateNode) -> Result<bool> {
         let text = name.text()?;
         match self.stack.template.find(&["Conditions", text]) {
             Some(definition) => self.is_true(definition),
@@ -264,13 +264,13 @@ impl Scope<'_> {
         }
     }
 
-    fn is_true(self, node: &Node) -> Result<bool> {
+    fn is_true(self, node: &TemplateNode) -> Result<bool> {
         // The argument of `parse` says what was expected, for the error.
         self.evaluate(node)?.parse("a condition")
     }
 
     /// Returns whether any operand evaluates to `wanted`. If one does, the others may be unknown.
-    fn any_is(self, wanted: bool, operands: &[Node]) -> Result<bool> {
+    fn any_is(self, wanted: bool, operands: &[TemplateNode]) -> Result<bool> {
         let mut unknown = Vec::new();
         for operand in operands {
             match self.is_true(operand) {
@@ -288,7 +288,7 @@ impl Scope<'_> {
 
 /// Returns the name and argument of the function that a mapping such as `{Ref: Key}` calls, if it calls one.
 /// Next to other fields, `Ref` and `Condition` are ordinary names, but one that starts with `Fn::` is an error.
-fn function_call(fields: &Map) -> Result<Option<(&String, &Node)>> {
+fn function_call(fields: &Map) -> Result<Option<(&String, &TemplateNode)>> {
     let is_only_field = fields.len() == 1;
     let call = fields.iter().find(|(name, argument)| match name.as_str() {
         "Ref" => is_only_field,

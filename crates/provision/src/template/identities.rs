@@ -10,7 +10,7 @@
 //! `extra` of the group `team` becomes each member's policy `team@extra`.
 //!
 //! Throughout, an `item` is a template resource with its evaluated properties, and `item.scope` resolves names and
-//! values within its stack. A `Node` is a value in a template, not a Raft node, and its `at` is its file and line.
+//! values within its stack. A `TemplateNode` is a value in a template, not a Raft node, and its `at` is its file and line.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use keyrum_state::{
 };
 use keyrum_types::{AccountId, UnixMillis};
 
-use super::node::{Node, Problem, Result};
+use super::node::{Problem, Result, TemplateNode};
 use super::policy::to_document;
 use super::references::IamName;
 use super::report::Report;
@@ -135,7 +135,7 @@ fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderNa
 
 impl Translation<'_> {
     /// Converts a policy in a template to a validated JSON document. `node` may also be the policy as JSON text.
-    fn read_policy(&mut self, node: &Node, kind: PolicyKind) -> Result<LocatedPolicy> {
+    fn read_policy(&mut self, node: &TemplateNode, kind: PolicyKind) -> Result<LocatedPolicy> {
         let document = to_document(node, kind, self.report)?;
         Ok(LocatedPolicy { policy: StoredPolicy::new(document.text), lines: document.statements, resource: None })
     }
@@ -148,7 +148,7 @@ impl Translation<'_> {
     }
 
     /// Adds a managed policy. `item` defines it, or else refers to a policy whose `document` the user has supplied.
-    fn add_managed_policy(&mut self, item: &Evaluated<'_>, name: IamName, document: &Node) -> Result<()> {
+    fn add_managed_policy(&mut self, item: &Evaluated<'_>, name: IamName, document: &TemplateNode) -> Result<()> {
         let document = self.read_policy(document, PolicyKind::Identity)?;
         let version = PolicyVersion { document: self.record_lines(&name.arn, None, document), created: UNSET };
         let policy = ManagedPolicy {
@@ -175,7 +175,7 @@ impl Translation<'_> {
     /// Makes a managed policy that `item` refers to available, and returns its ARN. It must be an AWS managed policy,
     /// one that a template defines, or one whose document the user supplies with `--seed-parameter`, which is then
     /// added.
-    fn use_managed_policy(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
+    fn use_managed_policy(&mut self, item: &Evaluated<'_>, node: &TemplateNode) -> Result<String> {
         let target = &item.scope.stack.target;
         let arn = node.text()?.to_owned();
         let parsed = PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
@@ -250,7 +250,7 @@ impl Translation<'_> {
     }
 
     /// Returns the group that `item` names, which a template must define.
-    fn require_group(&self, item: &Evaluated<'_>, name: &Node) -> Result<HolderName> {
+    fn require_group(&self, item: &Evaluated<'_>, name: &TemplateNode) -> Result<HolderName> {
         let group = holder_name(item, GROUP, name.text()?);
         if !self.holders.contains_key(&group) {
             return Err(name.at.problem(format!(
@@ -269,7 +269,7 @@ impl Translation<'_> {
         &mut self,
         item: &Evaluated<'_>,
         kind: &'static str,
-        node: &Node,
+        node: &TemplateNode,
         may_deny: bool,
     ) -> Result<Option<&mut Permissions>> {
         let name = node.text()?;
@@ -339,7 +339,13 @@ impl Translation<'_> {
     }
 
     /// Notes that the policy resource `item` belongs to a holder that no template defines.
-    fn detach(&mut self, item: &Evaluated<'_>, kind: &str, holder: &Node, document: &LocatedPolicy) -> Result<()> {
+    fn detach(
+        &mut self,
+        item: &Evaluated<'_>,
+        kind: &str,
+        holder: &TemplateNode,
+        document: &LocatedPolicy,
+    ) -> Result<()> {
         let target = &item.scope.stack.target;
         let kind = kind.trim_start_matches("AWS::IAM::").to_ascii_lowercase();
         let holder = format!("arn:{}:iam::{}:{kind}/{}", target.region.partition(), target.account, holder.text()?);
@@ -459,7 +465,7 @@ impl Translation<'_> {
 impl Permissions {
     /// Adds an inline policy. An identical one may be repeated. Rejects a different one of the same name, because in
     /// AWS the order of deployment would decide between the two.
-    fn add_inline(&mut self, name: &Node, document: LocatedPolicy) -> Result<()> {
+    fn add_inline(&mut self, name: &TemplateNode, document: LocatedPolicy) -> Result<()> {
         match self.inline.insert(name.text()?.to_owned(), document.clone()) {
             Some(other) if other.policy != document.policy => Err(name.at.problem(format!(
                 "two inline policies of one role, user or group are named {}; rename one",

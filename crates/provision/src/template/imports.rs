@@ -4,12 +4,12 @@
 //! If both stacks are loaded, [`Scope::import`] finds the export and evaluates it in the scope of `keys`. Otherwise the
 //! value is *missing*, unless the user has *supplied* it with `--seed-parameter key=VALUE`.
 //!
-//! A [`Scope`] is the evaluator of one stack, and `functions` calls these methods of it. A [`Node`] is a value in a
+//! A [`Scope`] is the evaluator of one stack, and `functions` calls these methods of it. A [`TemplateNode`] is a value in a
 //! template, and `at` is the line to which a result or error points. A stack's `target` has its name, account and
 //! Region.
 
 use super::functions::Scope;
-use super::node::{Needs, Node, Result, Value};
+use super::node::{Needs, Result, TemplateNode, Value};
 use crate::position::Position;
 
 impl<'a> Scope<'a> {
@@ -18,7 +18,7 @@ impl<'a> Scope<'a> {
     ///
     /// Deviation: `output:STACK.OUTPUT` is Keyrum's own form. In a parameter, it replaces the script that would pass
     /// one stack's output to the next.
-    pub(super) fn dynamic_reference(self, name: &str, at: &Position) -> Result<Option<Node>> {
+    pub(super) fn dynamic_reference(self, name: &str, at: &Position) -> Result<Option<TemplateNode>> {
         if let Some(text) = self.supplied(name) {
             // The supplied value may name an output.
             return self.evaluate(&at.text(text)).map(Some);
@@ -45,7 +45,7 @@ impl<'a> Scope<'a> {
     /// Returns the value of the `AWS::SSM::Parameter` resource named `path`, if there is exactly one in this stack's
     /// *place*, which is its account and Region. The value is marked as *derived* for the reference `name`: Keyrum
     /// has computed it for a resource that it does not create, and reports it to the user if a policy has it.
-    pub(super) fn stored_parameter(self, path: &str, name: &str) -> Option<Node> {
+    pub(super) fn stored_parameter(self, path: &str, name: &str) -> Option<TemplateNode> {
         // The search evaluates each parameter's `Name`, which must not start another search.
         let was_searching = self.evaluator.is_searching_parameter_store.replace(true);
         if was_searching {
@@ -64,11 +64,11 @@ impl<'a> Scope<'a> {
             return None;
         };
         let text = scope.text_property(resource, "Value").ok().flatten()?;
-        Some(Node { derived_from: Some(name.into()), ..resource.node.at.text(text) })
+        Some(TemplateNode { derived_from: Some(name.into()), ..resource.node.at.text(text) })
     }
 
     /// Evaluates one of this stack's `Outputs`.
-    pub(super) fn output(self, name: &str, at: &Position) -> Result<Node> {
+    pub(super) fn output(self, name: &str, at: &Position) -> Result<TemplateNode> {
         match self.stack.template.find(&["Outputs", name]) {
             Some(output) if self.is_deployed(output)? => self.evaluate(output.require("Value")?),
             _ => Err(at.problem(format!("the stack {} has no output {name}", self.stack.target.name))),
@@ -76,7 +76,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Evaluates `Fn::GetStackOutput`, which reads an output of a stack in any account and Region.
-    pub(super) fn stack_output(self, fields: &Node) -> Result<Node> {
+    pub(super) fn stack_output(self, fields: &TemplateNode) -> Result<TemplateNode> {
         let own = &self.stack.target;
         let stack = fields.require("StackName")?.text()?;
         let output = fields.require("OutputName")?.text()?;
@@ -99,7 +99,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Evaluates `Fn::ImportValue`, which sees the exports of the other stacks in its own account and Region.
-    pub(super) fn import(self, name: &str, at: &Position) -> Result<Node> {
+    pub(super) fn import(self, name: &str, at: &Position) -> Result<TemplateNode> {
         if let Some(text) = self.supplied(name) {
             return Ok(at.text(text));
         }

@@ -4,12 +4,12 @@
 //! matter: `!Sub 'arn:aws:s3:::${Bucket}'` cannot be a key's ARN, whatever `Bucket` is. All three forms therefore end
 //! in [`Scope::join`], which keeps that start, and lists the *needs*: the values that the user would have to supply.
 //!
-//! A [`Scope`] is the evaluator of one stack, and `functions` calls these methods of it. A [`Node`] is a value in a
+//! A [`Scope`] is the evaluator of one stack, and `functions` calls these methods of it. A [`TemplateNode`] is a value in a
 //! template. `charge` counts bytes toward the evaluation's size limit.
 
 use super::document::VALUE_BYTES;
 use super::functions::Scope;
-use super::node::{Map, Needs, Node, Result, Value};
+use super::node::{Map, Needs, Result, TemplateNode, Value};
 use crate::position::Position;
 
 /// The reason why the value of a `{{resolve:...}}` is missing.
@@ -18,7 +18,7 @@ const DYNAMIC_REFERENCE: &str = "is a dynamic reference";
 impl Scope<'_> {
     /// Joins evaluated items. If one is unknown, so is the result, which keeps its *pattern* and its known start, or
     /// *prefix*. For `alias/` and a missing `Stage`, the pattern is `alias/${Stage}` and the prefix is `alias/`.
-    pub(super) fn join(self, separator: &str, items: &Node) -> Result<Node> {
+    pub(super) fn join(self, separator: &str, items: &TemplateNode) -> Result<TemplateNode> {
         // Concatenate the items. An unknown item contributes its pattern, and the first such item ends the prefix.
         let mut joined = String::new();
         let mut known_prefix = None;
@@ -43,7 +43,10 @@ impl Scope<'_> {
         // item for a resource that it does not create, such as a queue's ARN.
         let first_missing_or_derived = items.first_missing_or_derived();
         let Err(mut problem) = items.require_known() else {
-            return Ok(Node { derived_from: first_missing_or_derived.map(Into::into), ..items.at.text(joined) });
+            return Ok(TemplateNode {
+                derived_from: first_missing_or_derived.map(Into::into),
+                ..items.at.text(joined)
+            });
         };
 
         // The result is unknown. Once it is known, the dynamic references in it will need values too.
@@ -70,7 +73,7 @@ impl Scope<'_> {
     }
 
     /// Evaluates `Fn::Sub`. `${NAME}` is one of the `variables` or else a reference, and `${!NAME}` is literal text.
-    pub(super) fn substitute(self, template: &Node, variables: &Map) -> Result<Node> {
+    pub(super) fn substitute(self, template: &TemplateNode, variables: &Map) -> Result<TemplateNode> {
         let at = &template.at;
         let mut rest = template.text()?;
         let mut parts = Vec::new();
@@ -92,7 +95,7 @@ impl Scope<'_> {
     }
 
     /// Replaces each `{{resolve:...}}` in a text with its value. If one is missing, the text becomes unknown.
-    pub(super) fn resolve_dynamic_references(self, node: Node) -> Result<Node> {
+    pub(super) fn resolve_dynamic_references(self, node: TemplateNode) -> Result<TemplateNode> {
         let Value::Text(text) = &node.value else {
             return Ok(node);
         };

@@ -4,7 +4,7 @@
 //! `AWS::KMS::Key`, an `AWS::KMS::ReplicaKey` of it and their aliases therefore become one seed. `template`
 //! calls [`translate`] with the evaluated resources of all stacks.
 //!
-//! Each key and each replica also becomes a [`Member`], with the policy and state that it gets once it exists.
+//! Each key and each replica also becomes a [`WantedKey`], with the policy and state that it gets once it exists.
 
 use std::collections::BTreeSet;
 
@@ -14,19 +14,19 @@ use keyrum_service::{CUSTOM_MATERIAL_TAG, RegionalSettings, RotationSeed};
 use keyrum_state::KeyRef;
 use keyrum_types::{AliasName, KeySpec, KeyUsage, Origin, Region, RotationDays};
 
-use super::node::{Node, Result};
+use super::node::{Result, TemplateNode};
 use super::policy::to_document;
 use super::report::Report;
 use super::resource::Evaluated;
 use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
-use crate::description::{DescribedKey, LOCKED_POLICY, Member, MemberSource, WantedState, symmetric_seed};
+use crate::description::{DescribedKey, KeySource, LOCKED_POLICY, WantedKey, WantedState, symmetric_seed};
 
 /// The keys of all stacks.
 #[derive(Default)]
 pub(super) struct Keys {
     pub(super) seeds: Vec<DescribedKey>,
     /// One entry for each key and each replica key.
-    pub(super) members: Vec<Member>,
+    pub(super) wanted_keys: Vec<WantedKey>,
 }
 
 /// Translates the KMS resources. Keys come first, because replicas and aliases are added to their seeds.
@@ -52,7 +52,7 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
 }
 
 /// Parses an optional property. `parse` returns `None` for a value that the API does not allow.
-fn property_or<T>(properties: &Node, name: &str, default: T, parse: impl Fn(&str) -> Option<T>) -> Result<T> {
+fn property_or<T>(properties: &TemplateNode, name: &str, default: T, parse: impl Fn(&str) -> Option<T>) -> Result<T> {
     let Some(node) = properties.get(name)? else {
         return Ok(default);
     };
@@ -64,7 +64,7 @@ impl Keys {
     /// Adds the seed of an `AWS::KMS::Key`.
     fn add_key(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let properties = &item.properties;
-        let (key, settings) = self.add_member(item, report)?;
+        let (key, settings) = self.add_wanted_key(item, report)?;
         let mut seed = symmetric_seed(item.scope.stack.target.region.clone(), key);
         seed.settings = settings;
 
@@ -95,7 +95,7 @@ impl Keys {
     fn add_replica(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<()> {
         let region = &item.scope.stack.target.region;
         // A replica takes its key ID from `PrimaryKeyArn`, so `key` also identifies the primary's seed.
-        let (key, settings) = self.add_member(item, report)?;
+        let (key, settings) = self.add_wanted_key(item, report)?;
 
         let arn = item.properties.require("PrimaryKeyArn")?;
         let expected = || arn.expected("the ARN of a key in another Region of this stack's account");
@@ -134,7 +134,7 @@ impl Keys {
 
     /// Adds the member for a key or replica key, and reports it as loaded. Returns the key, with the other
     /// settings, which go into its seed.
-    fn add_member(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
+    fn add_wanted_key(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
         let properties = &item.properties;
         let target = &item.scope.stack.target;
         let key = KeyRef { account: target.account, id: item.scope.key_id(item.resource)? };
@@ -157,11 +157,11 @@ impl Keys {
         }
 
         let is_enabled = properties.flag("Enabled")?.unwrap_or(true);
-        self.members.push(Member {
+        self.wanted_keys.push(WantedKey {
             at: item.resource.node.at.clone(),
             region: target.region.clone(),
             key,
-            source: MemberSource::Template,
+            source: KeySource::Template,
             policy,
             state: if is_enabled { WantedState::Enabled } else { WantedState::Disabled },
             grants: Vec::new(),

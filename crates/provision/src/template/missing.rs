@@ -15,7 +15,7 @@ use keyrum_state::PolicyArn;
 
 use super::functions::{Evaluator, Scope};
 use super::identities::missing_policy;
-use super::node::{Needs, Node, Problem, Value, is_listed};
+use super::node::{Needs, Problem, TemplateNode, Value, is_listed};
 use super::policy::add_needs;
 use super::report::Report;
 use super::resource::Evaluated;
@@ -130,7 +130,7 @@ pub(super) fn unused_override<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a st
 }
 
 /// Evaluates each reference within a value, which marks the supplied values as used.
-fn look_up_all(scope: Scope<'_>, node: &Node) {
+fn look_up_all(scope: Scope<'_>, node: &TemplateNode) {
     // A plain text may refer to a supplied value too, as a dynamic reference or as a managed policy's ARN.
     let is_reference = match &node.value {
         Value::Text(text) => text.contains("{{resolve:") || text.contains(":policy/"),

@@ -1,12 +1,12 @@
 //! Defines the parsed form of a CloudFormation template: a tree of values, each with its file and line.
 //!
-//! Every module of the template loader uses these types. A [`Node`] is one value in a template's tree, and has nothing
+//! Every module of the template loader uses these types. A [`TemplateNode`] is one value in a template's tree, and has nothing
 //! to do with a node of a cluster. A [`Problem`] is an error at a line.
 //!
 //! Some values are *missing*: the template is valid, but only a deployment to AWS would know them. For example, let
 //! `Name` be a parameter without a default. Then `!Sub 'arn:aws:s3:::${Name}/*'` evaluates to [`Value::Unknown`], which
 //! holds the problem "the user must supply `Name`". The loader reports it only if it reads the value, as with
-//! [`Node::text`], so a missing value that Keyrum never uses does no harm.
+//! [`TemplateNode::text`], so a missing value that Keyrum never uses does no harm.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::position::Position;
 /// A result whose error points to a line of a template.
 pub(super) type Result<T, E = Problem> = std::result::Result<T, E>;
 /// The fields of a mapping, by name.
-pub(super) type Map = BTreeMap<String, Node>;
+pub(super) type Map = BTreeMap<String, TemplateNode>;
 
 /// The reason why a template cannot be loaded, or why one of its values is unknown.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct Problem {
 /// What is known about a value with missing parts. The examples are for `!Sub 'arn:aws:s3:::${Name}/*'`.
 #[derive(Debug, Clone)]
 pub(super) struct Missing {
-    /// The name of the first part that is missing or derived (see [`Node::derived_from`]): `Name`. Where the value
+    /// The name of the first part that is missing or derived (see [`TemplateNode::derived_from`]): `Name`. Where the value
     /// cannot affect access, as in a policy statement about S3, `arn:aws:placeholder:::Name` replaces it.
     pub(super) name: String,
     /// The known start of the value, which can show whose ARN it is: `arn:aws:s3:::`.
@@ -116,7 +116,7 @@ impl Problem {
 
 /// A value of a template, with its line.
 #[derive(Debug, Clone)]
-pub(super) struct Node {
+pub(super) struct TemplateNode {
     pub(super) at: Position,
     pub(super) value: Value,
     /// The name of this text's first *derived* part, if any, such as `Queue.Arn`. Keyrum creates only KMS and IAM
@@ -124,14 +124,14 @@ pub(super) struct Node {
     pub(super) derived_from: Option<Arc<str>>,
 }
 
-/// The contents of a [`Node`].
+/// The contents of a [`TemplateNode`].
 #[derive(Debug, Clone)]
 pub(super) enum Value {
     /// An empty value, or `AWS::NoValue`.
     Null,
     /// Any scalar. CloudFormation also converts numbers and booleans to text.
     Text(String),
-    List(Vec<Node>),
+    List(Vec<TemplateNode>),
     Map(Map),
     /// The result of a function, such as `!Sub`, that needs a missing value. Reading it returns this problem.
     Unknown(Box<Problem>),
@@ -154,23 +154,23 @@ impl Position {
     }
 
     /// Returns a value at this line.
-    pub(super) fn node(&self, value: Value) -> Node {
-        Node { at: self.clone(), value, derived_from: None }
+    pub(super) fn node(&self, value: Value) -> TemplateNode {
+        TemplateNode { at: self.clone(), value, derived_from: None }
     }
 
     /// Returns a text at this line.
-    pub(super) fn text(&self, text: impl Into<String>) -> Node {
+    pub(super) fn text(&self, text: impl Into<String>) -> TemplateNode {
         self.node(Value::Text(text.into()))
     }
 
     /// Returns a mapping at this line.
-    pub(super) fn map<const N: usize>(&self, fields: [(&str, Node); N]) -> Node {
+    pub(super) fn map<const N: usize>(&self, fields: [(&str, TemplateNode); N]) -> TemplateNode {
         let fields = fields.map(|(name, value)| (name.to_owned(), value));
         self.node(Value::Map(fields.into()))
     }
 }
 
-impl Node {
+impl TemplateNode {
     /// Returns the error for a value that is not what `expected` describes, such as "a list". For an unknown value,
     /// returns the reason why it is unknown instead.
     pub(super) fn expected(&self, expected: &str) -> Problem {
@@ -196,7 +196,7 @@ impl Node {
         self.text()?.parse().map_err(|_| self.expected(expected))
     }
 
-    pub(super) fn list(&self) -> Result<&[Node]> {
+    pub(super) fn list(&self) -> Result<&[TemplateNode]> {
         match &self.value {
             Value::List(items) => Ok(items),
             _ => Err(self.expected("a list")),
@@ -204,7 +204,7 @@ impl Node {
     }
 
     /// Returns the items of a list. Any other value, even an unknown one, is returned as the only item.
-    pub(super) fn one_or_many(&self) -> &[Node] {
+    pub(super) fn one_or_many(&self) -> &[TemplateNode] {
         self.list().unwrap_or(std::slice::from_ref(self))
     }
 
@@ -219,33 +219,33 @@ impl Node {
     }
 
     /// Returns a field of a mapping, unless it is absent or [`Value::Null`].
-    pub(super) fn get(&self, name: &str) -> Result<Option<&Node>> {
+    pub(super) fn get(&self, name: &str) -> Result<Option<&TemplateNode>> {
         Ok(self.map()?.get(name).filter(|field| !field.is_null()))
     }
 
     /// Returns a field that must be present. The error's "missing" means absent from the mapping, not unknown.
-    pub(super) fn require(&self, name: &str) -> Result<&Node> {
+    pub(super) fn require(&self, name: &str) -> Result<&TemplateNode> {
         self.get(name)?.ok_or_else(|| self.at.problem(format!("`{name}` is missing")))
     }
 
     /// Returns the text of an optional field.
     pub(super) fn text_of(&self, name: &str) -> Result<Option<&str>> {
-        self.get(name)?.map(Node::text).transpose()
+        self.get(name)?.map(TemplateNode::text).transpose()
     }
 
     /// Returns the items of an optional field that is a list.
-    pub(super) fn items_of(&self, name: &str) -> Result<&[Node]> {
-        self.get(name)?.map_or(Ok(&[]), Node::list)
+    pub(super) fn items_of(&self, name: &str) -> Result<&[TemplateNode]> {
+        self.get(name)?.map_or(Ok(&[]), TemplateNode::list)
     }
 
     /// Returns the items of an optional field that is a list or a single value.
-    pub(super) fn one_or_many_of(&self, name: &str) -> &[Node] {
-        self.find(&[name]).map_or(&[], Node::one_or_many)
+    pub(super) fn one_or_many_of(&self, name: &str) -> &[TemplateNode] {
+        self.find(&[name]).map_or(&[], TemplateNode::one_or_many)
     }
 
     /// Returns the names and values of an optional field that is a mapping.
-    pub(super) fn entries_of(&self, name: &str) -> Result<impl Iterator<Item = (&String, &Node)> + use<'_>> {
-        Ok(self.get(name)?.map(Node::map).transpose()?.into_iter().flatten())
+    pub(super) fn entries_of(&self, name: &str) -> Result<impl Iterator<Item = (&String, &TemplateNode)> + use<'_>> {
+        Ok(self.get(name)?.map(TemplateNode::map).transpose()?.into_iter().flatten())
     }
 
     /// Returns an optional field that is `true` or `false`.
@@ -255,7 +255,7 @@ impl Node {
 
     /// Follows field names through nested mappings. Unlike `get`, treats a value that is no mapping as having no
     /// fields.
-    pub(super) fn find(&self, path: &[&str]) -> Option<&Node> {
+    pub(super) fn find(&self, path: &[&str]) -> Option<&TemplateNode> {
         path.iter().try_fold(self, |node, name| node.get(name).ok()?)
     }
 
@@ -274,7 +274,7 @@ impl Node {
     }
 
     /// Returns the items of a list, or the values of a mapping.
-    pub(super) fn children(&self) -> impl Iterator<Item = &Node> {
+    pub(super) fn children(&self) -> impl Iterator<Item = &TemplateNode> {
         let (items, fields) = match &self.value {
             Value::List(items) => (&items[..], None),
             Value::Map(fields) => (&[][..], Some(fields)),
@@ -284,15 +284,18 @@ impl Node {
     }
 
     /// Returns another text at this value's line, which counts as derived if this value does.
-    pub(super) fn with_text(&self, text: impl Into<String>) -> Node {
-        Node { derived_from: self.derived_from.clone(), ..self.at.text(text) }
+    pub(super) fn with_text(&self, text: impl Into<String>) -> TemplateNode {
+        TemplateNode { derived_from: self.derived_from.clone(), ..self.at.text(text) }
     }
 
     /// Returns the name of the first missing or derived value at any depth.
     pub(super) fn first_missing_or_derived(&self) -> Option<&str> {
         match &self.value {
             Value::Unknown(problem) => problem.missing.as_ref().map(|missing| missing.name.as_str()),
-            _ => self.derived_from.as_deref().or_else(|| self.children().find_map(Node::first_missing_or_derived)),
+            _ => self
+                .derived_from
+                .as_deref()
+                .or_else(|| self.children().find_map(TemplateNode::first_missing_or_derived)),
         }
     }
 

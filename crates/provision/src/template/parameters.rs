@@ -9,16 +9,16 @@
 //! For a Parameter Store type, such as `AWS::SSM::Parameter::Value<String>`, the parent or the default gives only a
 //! path. A supplied value comes first, and then the one that a loaded stack stores under that path.
 //!
-//! A [`Scope`] is the evaluator of one stack. A [`Node`] is a value in a template, and `at` is the line of the
+//! A [`Scope`] is the evaluator of one stack. A [`TemplateNode`] is a value in a template, and `at` is the line of the
 //! reference.
 
 use super::functions::Scope;
-use super::node::{Node, Result, Value};
+use super::node::{Result, TemplateNode, Value};
 use crate::position::Position;
 
 impl Scope<'_> {
     /// Returns the value of the parameter with this `definition`, which is a text or a list of texts.
-    pub(super) fn parameter(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
+    pub(super) fn parameter(self, name: &str, definition: &TemplateNode, at: &Position) -> Result<TemplateNode> {
         let kind = definition.require("Type")?.text()?;
         let is_stored = kind.starts_with("AWS::SSM::Parameter::Value");
         // This covers `CommaDelimitedList` and `List<...>`, also inside a Parameter Store type.
@@ -32,12 +32,13 @@ impl Scope<'_> {
 
         // Make the value point to the line of the reference, and split a list at its commas. An output can be a list
         // itself, so it is resolved first.
-        let value = self.resolve_dynamic_references(Node { at: at.clone(), ..value })?;
+        let value = self.resolve_dynamic_references(TemplateNode { at: at.clone(), ..value })?;
         let text = value.text()?;
         let items: Vec<_> = if is_list { text.split(',').map(str::trim).collect() } else { vec![text] };
 
         // Check each item against `AllowedValues`. For a Parameter Store type, those restrict the path, not the value.
-        let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text).collect::<Result<Vec<_>>>()?;
+        let allowed =
+            definition.items_of("AllowedValues")?.iter().map(TemplateNode::text).collect::<Result<Vec<_>>>()?;
         // Count the comparisons toward the evaluation's size limit.
         self.charge(at, items.len() * allowed.len())?;
         let is_restricted = !is_stored && !allowed.is_empty();
@@ -54,7 +55,7 @@ impl Scope<'_> {
     }
 
     /// Returns the value of a parameter that does not have a Parameter Store type.
-    fn ordinary_value(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
+    fn ordinary_value(self, name: &str, definition: &TemplateNode, at: &Position) -> Result<TemplateNode> {
         // A supplied value precedes the default, and is taken by the last arm.
         match (self.passed_by_parent(name)?, definition.get("Default")?) {
             (Some(passed), _) => Ok(passed),
@@ -64,7 +65,7 @@ impl Scope<'_> {
     }
 
     /// Returns the value of a parameter that has a Parameter Store type.
-    fn parameter_store_value(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
+    fn parameter_store_value(self, name: &str, definition: &TemplateNode, at: &Position) -> Result<TemplateNode> {
         let passed = self.passed_by_parent(name)?;
         let path = passed.as_ref().or(definition.get("Default")?).and_then(|path| path.text().ok());
 
@@ -74,7 +75,7 @@ impl Scope<'_> {
     }
 
     /// Returns the value that the parent of this nested stack passes for a parameter, if it passes one.
-    fn passed_by_parent(self, name: &str) -> Result<Option<Node>> {
+    fn passed_by_parent(self, name: &str) -> Result<Option<TemplateNode>> {
         let Some((parent, resource)) = self.parent() else {
             return Ok(None);
         };

@@ -1,5 +1,5 @@
 //! Converts the policies of a CloudFormation template to JSON, after their functions have been evaluated, and decides
-//! where a placeholder may replace an unknown value. A [`Node`] here is a value in the template, not a Raft node.
+//! where a placeholder may replace an unknown value. A [`TemplateNode`] here is a value in the template, not a Raft node.
 //!
 //! `keys` and `identities` pass every policy through [`to_document`]. A policy may need a value that is *missing*,
 //! because only a deployment would know it. In `{Action: 's3:*', Resource: !Ref Bucket}`, the user need not supply
@@ -21,7 +21,7 @@ use keyrum_authz::{Policy, PolicyKind};
 use serde_json::Value as Json;
 
 use super::document;
-use super::node::{Needs, Node, Result, Value, is_listed};
+use super::node::{Needs, Result, TemplateNode, Value, is_listed};
 use super::report::Report;
 use crate::position::Position;
 
@@ -40,7 +40,7 @@ pub(super) struct Document {
 }
 
 /// Converts a value to JSON, and fails if any part of it is unknown.
-pub(super) fn to_json(node: &Node) -> Result<Json> {
+pub(super) fn to_json(node: &TemplateNode) -> Result<Json> {
     Ok(match &node.value {
         Value::Null => Json::Null,
         Value::Text(text) => text.as_str().into(),
@@ -57,7 +57,7 @@ pub(super) fn to_json(node: &Node) -> Result<Json> {
 }
 
 /// Validates a policy, which is a mapping or JSON text, and reports the values that it replaces or derives.
-pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) -> Result<Document> {
+pub(super) fn to_document(node: &TemplateNode, kind: PolicyKind, report: &mut Report) -> Result<Document> {
     // Parse a policy that is given as text, and insert the placeholders.
     let mut policy = match &node.value {
         Value::Text(text) => document::parse_value(text, &node.at)?,
@@ -88,13 +88,13 @@ pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) ->
 
     // Locate each statement. Lines within JSON text are not those of the file, so use the text's own line for those.
     let is_text = node.text().is_ok();
-    let line = |statement: &Node| if is_text { node.at.clone() } else { statement.at.clone() };
+    let line = |statement: &TemplateNode| if is_text { node.at.clone() } else { statement.at.clone() };
     Ok(Document { text, statements: policy.one_or_many_of("Statement").iter().map(line).collect() })
 }
 
 /// Adds the missing parts of a value to `needs`, the values that the user must supply. Omits those that a placeholder
 /// would replace.
-pub(super) fn add_needs(node: &Node, needs: &mut Needs) {
+pub(super) fn add_needs(node: &TemplateNode, needs: &mut Needs) {
     if let Value::Unknown(problem) = &node.value {
         needs.add(problem);
     } else if node.find(&["Effect"]).is_some() {
@@ -127,7 +127,7 @@ pub(super) fn may_deny(text: &str) -> bool {
 }
 
 /// Returns the items of a list, or else the value as the only item.
-fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
+fn one_or_many_mut(node: &mut TemplateNode) -> &mut [TemplateNode] {
     // The borrow checker rejects a single `match` that returns either the items or the node.
     if !matches!(node.value, Value::List(_)) {
         return std::slice::from_mut(node);
@@ -140,9 +140,9 @@ fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
 
 /// Replaces a statement's missing and derived values in the places that the module comment lists. Adds their names to
 /// `placeholders`.
-fn insert_placeholders(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
+fn insert_placeholders(statement: &mut TemplateNode, placeholders: &mut BTreeSet<String>) {
     let accepts_any = accepts_any_placeholder(statement);
-    let mut placeholder_for = |node: &Node| {
+    let mut placeholder_for = |node: &TemplateNode| {
         let name = node.first_missing_or_derived().unwrap_or_default();
         placeholders.insert(name.to_owned());
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), ".");
@@ -178,12 +178,12 @@ fn insert_placeholders(statement: &mut Node, placeholders: &mut BTreeSet<String>
 /// Returns whether placeholders may replace a statement's condition and any of its resources. They may if each action
 /// belongs to another service or is [`PASS_ROLE`]. A `NotAction` or an unknown action could cover KMS, so it does not
 /// qualify.
-fn accepts_any_placeholder(statement: &Node) -> bool {
-    let is_exempt = |action: &Node| {
+fn accepts_any_placeholder(statement: &TemplateNode) -> bool {
+    let is_exempt = |action: &TemplateNode| {
         let action = action.text().unwrap_or_default();
         action == PASS_ROLE || is_other_services_action(action)
     };
-    let actions = statement.find(&["Action"]).map(Node::one_or_many);
+    let actions = statement.find(&["Action"]).map(TemplateNode::one_or_many);
     actions.is_some_and(|actions| actions.iter().all(is_exempt))
 }
 
@@ -193,7 +193,7 @@ fn is_other_services_action(action: &str) -> bool {
 }
 
 /// Returns whether a value, or the known start of a missing one, is the ARN of another service's resource.
-fn is_other_services_arn(node: &Node) -> bool {
+fn is_other_services_arn(node: &TemplateNode) -> bool {
     let prefix = match &node.value {
         Value::Unknown(problem) => problem.missing.as_ref().map_or("", |missing| &missing.prefix),
         _ => node.text().unwrap_or_default(),

@@ -18,7 +18,7 @@ use keyrum_state::{Enforcement, State};
 use keyrum_types::AccountId;
 use serde_json::{Value as Json, json};
 
-use super::node::Node;
+use super::node::TemplateNode;
 use super::policy::{json_items, to_document};
 use super::report::Report;
 use super::resource::Evaluated;
@@ -27,7 +27,7 @@ use crate::position::Position;
 
 /// A policy document in a resource's properties.
 struct PolicyProperty<'a> {
-    node: &'a Node,
+    node: &'a TemplateNode,
     kind: PolicyKind,
     /// The rules that IAM applies to the document. A key policy has none.
     iam_rules: Option<IamDocument>,
@@ -36,7 +36,7 @@ struct PolicyProperty<'a> {
 /// Returns all policy documents of a resource.
 fn policies_of<'a>(item: &'a Evaluated<'_>) -> Vec<PolicyProperty<'a>> {
     let mut policies = Vec::new();
-    let mut add = |node: Option<&'a Node>, kind, iam_rules| {
+    let mut add = |node: Option<&'a TemplateNode>, kind, iam_rules| {
         policies.extend(node.map(|node| PolicyProperty { node, kind, iam_rules }));
     };
 

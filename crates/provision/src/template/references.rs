@@ -8,7 +8,7 @@
 //! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
 //!   Otherwise it is *derived* from the table in `derived`, or else it is *missing*.
 //!
-//! A [`Node`] is a value in a template, not a Raft node, and `at` is the line to which a result or error points. A
+//! A [`TemplateNode`] is a value in a template, not a Raft node, and `at` is the line to which a result or error points. A
 //! stack's `target` says where it is deployed: under which name, and in which account and Region.
 
 use std::fmt::Display;
@@ -18,7 +18,7 @@ use keyrum_types::KeyId;
 use super::derived::derive;
 use super::document;
 use super::functions::Scope;
-use super::node::{Node, Problem, Result, Value};
+use super::node::{Problem, Result, TemplateNode, Value};
 use super::stacks::{Resource, SamOwner};
 use crate::catalog::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, USER};
 use crate::position::Position;
@@ -41,7 +41,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Evaluates one property of a resource. Returns `None` if it is absent or `AWS::NoValue`.
-    pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<Node>> {
+    pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<TemplateNode>> {
         let global = self.global(resource, name);
         let Some(node) = resource.node.find(&["Properties", name]).or(global) else {
             return Ok(None);
@@ -52,7 +52,7 @@ impl<'a> Scope<'a> {
 
     /// Returns a property's default from the `Globals` section of SAM, the Serverless Application Model. It applies to
     /// a SAM function, and to the role that SAM generates for it. Such a role's `sam_owner` is its owner's type.
-    pub(super) fn global(self, resource: &Resource, name: &str) -> Option<&'a Node> {
+    pub(super) fn global(self, resource: &Resource, name: &str) -> Option<&'a TemplateNode> {
         let is_function =
             resource.sam_owner == Some(SamOwner::Function) || resource.kind == "AWS::Serverless::Function";
         let ignored = resource.node.one_or_many_of("IgnoreGlobals");
@@ -76,7 +76,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns whether the `Condition` of a resource or output is true, as well as those of all its parent stacks.
-    pub(super) fn is_deployed(self, definition: &Node) -> Result<bool> {
+    pub(super) fn is_deployed(self, definition: &TemplateNode) -> Result<bool> {
         if let Some((parent, resource)) = self.parent()
             && !parent.is_deployed(&resource.node)?
         {
@@ -86,7 +86,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the value of a pseudo parameter, a parameter, `RESOURCE` or `RESOURCE.ATTRIBUTE`.
-    pub(super) fn reference(self, name: &str, at: &Position) -> Result<Node> {
+    pub(super) fn reference(self, name: &str, at: &Position) -> Result<TemplateNode> {
         let target = &self.stack.target;
         let region = &target.region;
         let partition = region.partition();
@@ -110,7 +110,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the value of a name that is not a pseudo parameter.
-    fn parameter_or_resource(self, name: &str, at: &Position) -> Result<Node> {
+    fn parameter_or_resource(self, name: &str, at: &Position) -> Result<TemplateNode> {
         if let Some(definition) = self.stack.template.find(&["Parameters", name]) {
             return self.parameter(name, definition, at);
         }
@@ -126,7 +126,7 @@ impl<'a> Scope<'a> {
             // An API's ID has 10 characters, so keep the top 40 of the hash's 128 bits.
             let api_id = format!("{:010x}", self.stack.target.hash(name) >> 88);
             // `derived_from` marks a value as Keyrum's own derivation, and names the reference that it stands for.
-            return Ok(Node { derived_from: Some(name.into()), ..at.text(api_id) });
+            return Ok(TemplateNode { derived_from: Some(name.into()), ..at.text(api_id) });
         }
 
         // SAM generates further resources, so the name need not be a mistake.
@@ -135,12 +135,12 @@ impl<'a> Scope<'a> {
 
     /// Returns the value of `--seed-parameter NAME`, or else the error that it is missing. `reason` completes a
     /// sentence that starts with the name.
-    pub(super) fn supplied_or_missing(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
+    pub(super) fn supplied_or_missing(self, name: &str, reason: &str, at: &Position) -> Result<TemplateNode> {
         self.supplied(name).map(|text| at.text(text)).ok_or_else(|| at.missing(name, reason))
     }
 
     /// Returns an attribute of a resource, which may be [`REF`]. `name` is the whole reference.
-    fn attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
+    fn attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<TemplateNode> {
         // Keyrum loads the role that SAM generates for a state machine, yet a supplied value wins. Keyrum 1.4 required
         // one, so existing key policies name the supplied role.
         if resource.sam_owner == Some(SamOwner::StateMachine)
@@ -181,7 +181,13 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns an attribute of a resource that Keyrum skips, if it is supplied, comes from a stack, or can be derived.
-    fn skipped_attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<Node> {
+    fn skipped_attribute(
+        self,
+        resource: &Resource,
+        attribute: &str,
+        name: &str,
+        at: &Position,
+    ) -> Result<TemplateNode> {
         if let Some(text) = self.supplied(name) {
             // The AWS CDK's `CfnJson` resource has a mapping as its attribute, which the user supplies as JSON.
             let value = self.resolve_dynamic_references(at.text(text))?;
@@ -210,7 +216,7 @@ impl<'a> Scope<'a> {
         // Derive the value from the resource's properties, or report it as missing.
         let attribute_problem = self.missing_attribute(resource, attribute, name, at);
         match derive(&self.stack.target, resource, attribute, |property| self.text_property(resource, property)) {
-            Ok(Some(text)) => Ok(Node { derived_from: Some(name.into()), ..at.text(text) }),
+            Ok(Some(text)) => Ok(TemplateNode { derived_from: Some(name.into()), ..at.text(text) }),
             // A property is itself missing, as with `QueueName: !Ref Name`. Ask the user for `Name`, as a deployment
             // would, but let the error describe the unknown value as this attribute, `Queue.Arn`.
             Err(mut cause) if cause.missing.is_some() => {

@@ -14,13 +14,13 @@
 //! resource, such as a queue's ARN, and *missing* if only a deployment to AWS would know it. A *placeholder* is a dummy
 //! ARN that replaces such a value where it cannot change whether a KMS request is allowed.
 //!
-//! A [`Node`] is a value in a template, not a Raft node.
+//! A [`TemplateNode`] is a value in a template, not a Raft node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_control::failover::{Gap, Note};
 
-use super::node::Node;
+use super::node::TemplateNode;
 use super::stacks::{Resource, SamOwner, Stack};
 use crate::catalog::{Catalog, LoadedResource, PolicyLines};
 use crate::position::Position;
@@ -88,7 +88,7 @@ impl Report {
     }
 
     /// Reports the derived values at any depth of a policy. The user's tests need them to meet its conditions.
-    pub(super) fn note_derived(&mut self, node: &Node) {
+    pub(super) fn note_derived(&mut self, node: &TemplateNode) {
         if let Some(name) = &node.derived_from
             && let Ok(text) = node.text()
         {

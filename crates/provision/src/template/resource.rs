@@ -4,7 +4,7 @@
 //! `template` makes an [`Evaluated`] of each KMS and IAM resource, which `keys` and `identities` then translate. The
 //! *attributes* of a resource are the fields beside its `Type`, such as `Properties` and `DependsOn`.
 //!
-//! A `Node` is a value of the template with its line, not a Raft node. A `Scope` evaluates the values of one stack. A
+//! A `TemplateNode` is a value of the template with its line, not a Raft node. A `Scope` evaluates the values of one stack. A
 //! value is *unknown* if only a deployment would know it. A resource with a `sam_owner` is a role that SAM generates,
 //! and shares the definition of its function or state machine.
 
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use keyrum_control::failover::{Gap, GapKind};
 
 use super::functions::Scope;
-use super::node::{Node, Result, Value, is_listed};
+use super::node::{Result, TemplateNode, Value, is_listed};
 use super::report::Report;
 use super::stacks::{Resource, SAM_TRANSFORM};
 
@@ -76,7 +76,7 @@ pub(super) struct Evaluated<'a> {
     pub(super) scope: Scope<'a>,
     pub(super) resource: &'a Resource,
     /// The properties, in which each function is replaced by its result. Some may be unknown.
-    pub(super) properties: Node,
+    pub(super) properties: TemplateNode,
 }
 
 impl<'a> Evaluated<'a> {

@@ -7,7 +7,7 @@
 //! Source: AWS SAM Developer Guide, "AWS::Serverless::Function", "AWS::Serverless::StateMachine" and
 //! "AWS SAM policy templates".
 //!
-//! A [`Node`] is a value in a template, not a Raft node. Its `at` is its file and line, and `at.text(..)` or
+//! A [`TemplateNode`] is a value in a template, not a Raft node. Its `at` is its file and line, and `at.text(..)` or
 //! `at.map(..)` builds a new value whose errors point to that line. A [`Scope`] evaluates functions such as `!Ref`
 //! within one stack. A value is *unknown* if only a deployment would know it. It is passed on, and becomes an error
 //! when it is read.
@@ -15,7 +15,7 @@
 use keyrum_state::aws_policies;
 
 use super::functions::Scope;
-use super::node::{Map, Node, Result, Value, is_listed};
+use super::node::{Map, Result, TemplateNode, Value, is_listed};
 use super::report::Report;
 use super::resource::{Evaluated, check_attributes};
 use super::stacks::{Resource, SamOwner};
@@ -43,9 +43,9 @@ const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
 
 /// Returns the tags of a generated role: SAM's own `sam_tag`, those in the template's `Globals` section, and those of
 /// the role's owner. They are in this order because a later tag replaces an earlier one of the same name.
-fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Result<Vec<Node>> {
+fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Result<Vec<TemplateNode>> {
     // SAM writes tags as a mapping, and IAM as a list of `{Key, Value}`.
-    let to_tag = |(name, value): (&String, &Node)| {
+    let to_tag = |(name, value): (&String, &TemplateNode)| {
         value.at.map([("Key", resource.node.at.text(name)), ("Value", value.clone())])
     };
 
@@ -107,13 +107,13 @@ pub(super) fn role<'a>(
 }
 
 /// Returns a generated role's inline policies, and the ARNs of its managed policies.
-fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Node>)> {
+fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<TemplateNode>, Vec<TemplateNode>)> {
     let mut documents = Vec::new();
     let mut attached = Vec::new();
 
     // An entry is a managed policy's ARN, an AWS managed policy's name, a document, or policy templates.
     let entries = scope.property(resource, "Policies")?;
-    for entry in entries.iter().flat_map(Node::one_or_many) {
+    for entry in entries.iter().flat_map(TemplateNode::one_or_many) {
         match &entry.value {
             // The kind of an unknown entry is unknown too. It is kept, so that reading the ARNs reports it as missing.
             Value::Unknown(_) => attached.push(entry.clone()),
@@ -131,7 +131,7 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
     }
 
     // Kafka and MQ event sources may decrypt their secret.
-    let events = resource.node.find(&["Properties", "Events"]).map(Node::map).transpose()?;
+    let events = resource.node.find(&["Properties", "Events"]).map(TemplateNode::map).transpose()?;
     for event in events.into_iter().flat_map(Map::values) {
         if let Some(key) = event.find(&["Properties", "SecretsManagerKmsKeyId"]) {
             documents.push(allow(scope, "Decrypt", &scope.evaluate(key)?)?);
@@ -149,7 +149,7 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
 }
 
 /// Expands the policy templates in one entry of `Policies`.
-fn expand_policy_templates(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
+fn expand_policy_templates(scope: Scope<'_>, entry: &Map) -> Result<Vec<TemplateNode>> {
     let mut documents = Vec::new();
     for (name, parameters) in entry {
         let actions = match name.as_str() {
@@ -173,7 +173,7 @@ fn expand_policy_templates(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
 
 /// Returns a policy that allows KMS `actions`, which are separated by spaces, on a key ID in the stack's account and
 /// Region. If the key ID is unknown, so is the policy.
-fn allow(scope: Scope<'_>, actions: &str, key_id: &Node) -> Result<Node> {
+fn allow(scope: Scope<'_>, actions: &str, key_id: &TemplateNode) -> Result<TemplateNode> {
     if matches!(key_id.value, Value::Unknown(_)) {
         return Ok(key_id.clone());
     }

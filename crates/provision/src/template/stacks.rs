@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::document::{self, Reader};
-use super::node::{Node, Result, Value, is_listed};
+use super::node::{Result, TemplateNode, Value, is_listed};
 use super::overrides::Overrides;
 use crate::catalog::ROLE;
 use crate::position::Position;
@@ -34,7 +34,7 @@ pub(super) struct Stack {
     /// The index of the stack's *seed file*, which is the template or directory that one `--seed-file` names.
     pub(super) seed_file: usize,
     /// All sections except `Resources`.
-    pub(super) template: Node,
+    pub(super) template: TemplateNode,
     /// The resources, by logical ID.
     pub(super) resources: BTreeMap<String, Resource>,
     /// For a nested stack, the index of its parent and its logical ID there.
@@ -50,7 +50,7 @@ pub(super) struct Resource {
     /// The resource type, such as `AWS::KMS::Key`.
     pub(super) kind: String,
     /// The definition, with `Type`, `Condition` and `Properties`.
-    pub(super) node: Rc<Node>,
+    pub(super) node: Rc<TemplateNode>,
     /// The index of the nested stack that the resource creates, if its template is a local file.
     pub(super) child: Option<usize>,
     /// Set for a role that SAM generates for its *owner*, a function or state machine that names no role. For example,
@@ -119,7 +119,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Reads and parses a file. `named_at` is the line that refers to it, where a failure to read it is reported.
-    fn read(&mut self, file: &Path, named_at: &Position) -> Result<Node> {
+    fn read(&mut self, file: &Path, named_at: &Position) -> Result<TemplateNode> {
         self.files_read += 1;
         if self.files_read > FILES_MAX {
             return Err(named_at.problem(format!(
@@ -154,7 +154,7 @@ impl<'a> Loader<'a> {
     /// Adds a stack and its nested stacks, and returns its index. `parent` is as in [`Stack::parent`].
     pub(super) fn add_stack(
         &mut self,
-        mut template: Node,
+        mut template: TemplateNode,
         target: Target,
         parent: Option<(usize, String)>,
     ) -> Result<usize> {
@@ -210,7 +210,7 @@ impl<'a> Loader<'a> {
 }
 
 /// Reads the name, environment and tags of a stack in a manifest.
-fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
+fn target_of(id: &str, artifact: &TemplateNode, defaults: &Target) -> Result<Target> {
     let properties = artifact.require("properties")?;
     let environment = artifact.require("environment")?;
     let mut target = defaults.clone();
@@ -234,7 +234,7 @@ fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
 }
 
 /// Rejects unknown sections and unknown transforms. A transform is a macro, which can rewrite any resource.
-fn check_sections(template: &Node) -> Result<()> {
+fn check_sections(template: &TemplateNode) -> Result<()> {
     template.check_fields(SECTIONS)?;
     for transform in template.one_or_many_of("Transform") {
         let name = transform.text().unwrap_or_default();
@@ -248,14 +248,14 @@ fn check_sections(template: &Node) -> Result<()> {
 }
 
 /// Moves the resources out of the template of the stack with this index, and adds the roles that SAM may generate.
-fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
+fn take_resources(template: &mut TemplateNode, stack: usize) -> Result<BTreeMap<String, Resource>> {
     // Remove the `Resources` section.
     let section = match &mut template.value {
         Value::Map(sections) => sections.remove("Resources").filter(|section| !section.is_null()),
         _ => None,
     };
     let definitions = match section {
-        Some(Node { value: Value::Map(definitions), .. }) => definitions,
+        Some(TemplateNode { value: Value::Map(definitions), .. }) => definitions,
         Some(other) => return Err(other.expected("a mapping")),
         None => BTreeMap::new(),
     };

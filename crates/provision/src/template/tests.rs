@@ -39,9 +39,9 @@ fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
         let days = seed.rotation.map(|rotation| rotation.period.days());
         text += &format!("{} {} {days:?} {:?}\n", seed.spec, seed.usage, seed.settings.tags);
     }
-    for member in contents.members {
-        let is_enabled = member.state == WantedState::Enabled;
-        text += &format!("{} enabled={is_enabled} {}\n", member.region, member.policy.unwrap_or_default());
+    for wanted_key in contents.wanted_keys {
+        let is_enabled = wanted_key.state == WantedState::Enabled;
+        text += &format!("{} enabled={is_enabled} {}\n", wanted_key.region, wanted_key.policy.unwrap_or_default());
     }
     format!("{text}{:?}", contents.identities).replace(['\\', '"'], "")
 }

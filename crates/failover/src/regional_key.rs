@@ -1,10 +1,10 @@
-//! Defines a [`Member`]: one key as one Region has it, with its aliases and *rules*. A rule is a statement of the key
+//! Defines a [`RegionalKey`]: one key as one Region has it, with its aliases and *rules*. A rule is a statement of the key
 //! policy or a grant.
 //!
-//! The failover check builds a member for a key in the Region whose loss it assumes, and one for each replica
-//! elsewhere. A member's rules tell it which principals to check. For example, a key policy that names `role/orders`,
+//! The failover check builds a key for a key in the Region whose loss it assumes, and one for each replica
+//! elsewhere. A key's rules tell it which principals to check. For example, a key policy that names `role/orders`,
 //! and tests `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root
-//! user. `side` then pairs a member with one principal, an [`Actor`].
+//! user. `side` then pairs a key with one principal, an [`Actor`].
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,9 +18,9 @@ use crate::rule::{Body, Layer, Rule};
 use crate::site::{Actor, Policies, Site};
 use crate::values::{OTHER_ACCOUNT, matching_text};
 
-/// A key in one Region: a primary key, a replica or, unlike the glossary's member, a single-Region key.
-pub(crate) struct Member<'s> {
-    /// The state of the member's Region.
+/// A key in one Region: a primary key, a replica or, unlike the glossary's key, a single-Region key.
+pub(crate) struct RegionalKey<'s> {
+    /// The state of the key's Region.
     pub(crate) site: &'s Site<'s>,
     pub(crate) key: &'s Key,
     pub(crate) arn: String,
@@ -33,7 +33,7 @@ pub(crate) struct Member<'s> {
     pub(crate) kind_id: usize,
 }
 
-impl<'s> Member<'s> {
+impl<'s> RegionalKey<'s> {
     /// Collects a key's rules and aliases. The `None` arguments are page markers, and list from the start.
     pub(crate) fn new(site: &'s Site<'s>, key: &'s Key) -> Self {
         let state = site.state;
@@ -59,12 +59,12 @@ impl<'s> Member<'s> {
         self.key.multi_region == Some(MultiRegionRole::Primary)
     }
 
-    /// Returns the member's name in a sentence, such as `the replica in eu-west-1`.
+    /// Returns the key's name in a sentence, such as `the replica in eu-west-1`.
     pub(crate) fn title(&self) -> String {
         format!("the {} in {}", self.noun(), self.region())
     }
 
-    /// Returns the member's type for a sentence. `side` also compares these texts, so they must stay distinct.
+    /// Returns the key's type for a sentence. `side` also compares these texts, so they must stay distinct.
     pub(crate) fn noun(&self) -> &'static str {
         match self.key.multi_region {
             Some(MultiRegionRole::Primary) => "primary key",
@@ -143,7 +143,7 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// Returns how one of this member's rules names a principal: directly, by its role, by its account or not at all. A
+    /// Returns how one of this key's rules names a principal: directly, by its role, by its account or not at all. A
     /// more direct match compares as greater.
     pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
         match &rule.body {
