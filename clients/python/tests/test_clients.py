@@ -284,6 +284,7 @@ def test_late_module_fixture(module, keyrum_cluster): assert names() == {"sessio
 """
 
 
+@pytest.mark.gate
 def test_existing_clients_use_the_cluster_only_in_its_tests(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -338,6 +339,7 @@ def test_a_client_without_a_region_works_only_in_runs_that_use_keyrum(pytester: 
     result.stdout.fnmatch_lines(["*NoRegionError*"])
 
 
+@pytest.mark.gate
 def test_the_keys_of_wider_fixtures_last_for_their_scope(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(conftest=SCOPES, test_a=FIRST_MODULE, test_b=SECOND_MODULE)
     pytester.runpytest_subprocess().assert_outcomes(passed=10)

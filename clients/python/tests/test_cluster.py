@@ -53,6 +53,7 @@ def test_a_region_goes_on_without_its_leader() -> None:
         assert there.describe_key(KeyId=key)["KeyMetadata"]["Arn"].startswith("arn:aws:kms:eu-west-1:")
 
 
+@pytest.mark.gate
 def test_time_passes_when_it_is_told_to() -> None:
     with keyrum.Cluster(regions=["us-east-1"]) as cluster:
         kms = cluster.client()
@@ -63,6 +64,7 @@ def test_time_passes_when_it_is_told_to() -> None:
             kms.describe_key(KeyId=key)
 
 
+@pytest.mark.gate
 def test_an_sdk_retries_what_it_is_told_to() -> None:
     with keyrum.Cluster(regions=["us-east-1"]) as cluster:
         kms = cluster.client()
@@ -76,6 +78,7 @@ def test_an_sdk_retries_what_it_is_told_to() -> None:
             cluster.answer("ThrottlingException", "decrypt")
 
 
+@pytest.mark.gate
 def test_seed_files_are_required_of_the_explorer() -> None:
     """Catches a test that the explorer runs without its roles, and therefore as the root user."""
     program = "import keyrum; keyrum.Cluster(seed_files=['app.yaml']).start()"
@@ -110,6 +113,7 @@ def test_an_unknown_role_is_marked_or_rejected(
         assert [call["undeclared_role"] for call in cluster.calls()] == [role, None]
 
 
+@pytest.mark.gate
 def test_what_cannot_be_done_is_said(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(keyrum.KeyrumError, match="nowhere"):
         keyrum.Cluster(regions=["nowhere"]).start()
@@ -127,6 +131,7 @@ def test_what_cannot_be_done_is_said(capfd: pytest.CaptureFixture[str]) -> None:
     assert "keyrum is ready" in capfd.readouterr().err
 
 
+@pytest.mark.gate
 def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("KEYRUM_BIN")
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -138,6 +143,7 @@ def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: P
         keyrum.find_program()
 
 
+@pytest.mark.gate
 def test_no_cluster_outlives_its_process() -> None:
     code = "import keyrum; print(keyrum.Cluster().start().facts['regions']['us-east-1']['nodes'][0]['pid']); input()"
     with subprocess.Popen([sys.executable, "-uc", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as user:

@@ -25,7 +25,12 @@ def _kinds(cluster: keyrum.Cluster) -> set[str]:
 
 
 @pytest.mark.parametrize(
-    ("mode", "error"), [("unavailable", ClientError), ("refused", ConnectionClosedError), ("hanging", ReadTimeoutError)]
+    ("mode", "error"),
+    [
+        pytest.param("unavailable", ClientError, marks=pytest.mark.gate),
+        ("refused", ConnectionClosedError),
+        ("hanging", ReadTimeoutError),
+    ],
 )
 def test_an_outage_affects_one_region_until_its_block_ends(
     keyrum_cluster: keyrum.Cluster, mode: Literal["unavailable", "refused", "hanging"], error: type[Exception]
@@ -37,6 +42,7 @@ def test_an_outage_affects_one_region_until_its_block_ends(
     _client(keyrum_cluster).list_keys()
 
 
+@pytest.mark.gate
 def test_a_block_clears_only_its_own_fault(keyrum_cluster: keyrum.Cluster) -> None:
     keyrum_cluster.answer("ThrottlingException", "Sign")
     with keyrum_cluster.hold():
@@ -47,6 +53,7 @@ def test_a_block_clears_only_its_own_fault(keyrum_cluster: keyrum.Cluster) -> No
     assert _kinds(keyrum_cluster) == {"answer"}
 
 
+@pytest.mark.gate
 def test_answer_and_cut_last_for_their_blocks(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches an `answer` or a `cut` that is not a context manager, or that outlives its block."""
     with keyrum_cluster.cut("us-east-1"):
@@ -57,6 +64,7 @@ def test_answer_and_cut_last_for_their_blocks(keyrum_cluster: keyrum.Cluster) ->
     assert _kinds(keyrum_cluster) == set()
 
 
+@pytest.mark.gate
 def test_fault_takes_the_words_of_the_command_line(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches words that are split wrongly, and a generic fault that outlives its block."""
     for words in ("answer ThrottlingException 'kms:*'", "outage us-east-1 --kms-only", "kill us-east-1/leader"):
@@ -82,6 +90,7 @@ def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Clu
     assert _kinds(keyrum_cluster) == {"answer"}
 
 
+@pytest.mark.gate
 @pytest.mark.filterwarnings("error")
 def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches a wrong Region or operation with which a test passes although it has checked nothing."""
@@ -139,6 +148,7 @@ def test_a_fault_takes_effect_without_a_block(keyrum_cluster: keyrum.Cluster) ->
         pass
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("clear", ["heal", "reset"])
 def test_a_block_tolerates_a_cleared_fault(keyrum_cluster: keyrum.Cluster, clear: str) -> None:
     with keyrum_cluster.outage("us-east-1"):
@@ -153,6 +163,7 @@ def test_a_stopped_cluster_does_not_hide_the_exception_of_a_block() -> None:
         raise ZeroDivisionError
 
 
+@pytest.mark.gate
 def test_a_lag_hides_new_writes_in_its_region(keyrum_cluster: keyrum.Cluster) -> None:
     us, eu = _client(keyrum_cluster), _client(keyrum_cluster, "eu-west-1")
     with keyrum_cluster.lag("us-east-1"):
@@ -162,6 +173,7 @@ def test_a_lag_hides_new_writes_in_its_region(keyrum_cluster: keyrum.Cluster) ->
     assert len(us.list_keys()["Keys"]) == 1
 
 
+@pytest.mark.gate
 def test_steps_deliver_held_messages(keyrum_cluster: keyrum.Cluster) -> None:
     us, eu = _client(keyrum_cluster), _client(keyrum_cluster, "eu-west-1")
     key = us.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
@@ -177,6 +189,7 @@ def test_steps_deliver_held_messages(keyrum_cluster: keyrum.Cluster) -> None:
         keyrum_cluster.step()
 
 
+@pytest.mark.gate
 def test_calls_are_filtered_and_have_no_secrets(keyrum_cluster: keyrum.Cluster) -> None:
     us = _client(keyrum_cluster)
     key = us.create_key()["KeyMetadata"]["KeyId"]
@@ -191,12 +204,14 @@ def test_calls_are_filtered_and_have_no_secrets(keyrum_cluster: keyrum.Cluster) 
         keyrum_cluster.calls("Encrpyt")
 
 
+@pytest.mark.gate
 def test_an_incomplete_call_log_is_an_error(keyrum_cluster: keyrum.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ControlApi, "request", lambda *_: {"calls": [], "dropped": 3})
     with pytest.raises(keyrum.KeyrumError, match="dropped 3"):
         keyrum_cluster.calls()
 
 
+@pytest.mark.gate
 def test_a_snapshot_is_restored_until_it_is_discarded(keyrum_cluster: keyrum.Cluster) -> None:
     kms = _client(keyrum_cluster)
     key = kms.create_key()["KeyMetadata"]["KeyId"]
@@ -211,6 +226,7 @@ def test_a_snapshot_is_restored_until_it_is_discarded(keyrum_cluster: keyrum.Clu
         keyrum_cluster.restore(saved)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("how", "keys"), [("reset", 0), ("truncate", 1)])
 def test_a_response_is_lost(keyrum_cluster: keyrum.Cluster, how: str, keys: int) -> None:
     kms = _client(keyrum_cluster)
@@ -221,10 +237,12 @@ def test_a_response_is_lost(keyrum_cluster: keyrum.Cluster, how: str, keys: int)
     assert len(kms.list_keys()["Keys"]) == keys
 
 
+@pytest.mark.gate
 def test_kill_returns_the_name_of_the_leader(keyrum_cluster: keyrum.Cluster) -> None:
     assert keyrum_cluster.kill("eu-west-1/leader") == "eu-west-1/1"
 
 
+@pytest.mark.gate
 def test_the_clock_advances_by_a_timedelta(keyrum_cluster: keyrum.Cluster) -> None:
     kms = _client(keyrum_cluster)
     kms.schedule_key_deletion(KeyId=kms.create_key()["KeyMetadata"]["KeyId"], PendingWindowInDays=7)
@@ -247,12 +265,14 @@ def test_the_warning_of_a_long_advance_is_shown(keyrum_cluster: keyrum.Cluster) 
                 keyrum_cluster.advance(by)
 
 
+@pytest.mark.gate
 def test_setup_has_no_effect_without_the_explorer(keyrum_cluster: keyrum.Cluster) -> None:
     keyrum_cluster.answer("ThrottlingException", "ListKeys")
     with keyrum_cluster.setup(), keyrum_cluster.setup(), pytest.raises(ClientError, match="ThrottlingException"):
         _client(keyrum_cluster).list_keys()
 
 
+@pytest.mark.gate
 @pytest.mark.skipif(not shutil.which("openssl"), reason="requires openssl")
 def test_control_works_over_https(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -14,6 +14,7 @@ KEYS = "aws_access_key_id = mine\naws_secret_access_key = secret\n"
 ENDPOINT = "http://127.0.0.1:4599"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("variables", "config", "credentials", "expected"),
     [
@@ -52,6 +53,7 @@ def test_only_missing_settings_are_supplied(
         override.undo()
 
 
+@pytest.mark.gate
 def test_fips_and_dual_stack_are_turned_off(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Catches a setting with which the SDK of a child process rejects the cluster's endpoint."""
     monkeypatch.setenv("AWS_USE_FIPS_ENDPOINT", "true")
@@ -60,6 +62,7 @@ def test_fips_and_dual_stack_are_turned_off(monkeypatch: pytest.MonkeyPatch, tmp
     assert variables["AWS_USE_FIPS_ENDPOINT"] == variables["AWS_USE_DUALSTACK_ENDPOINT"] == "false"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("other", [None, "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM", "profile", "moto"])
 def test_iam_is_redirected_unless_another_emulator_has_it(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, other: str
@@ -77,17 +80,20 @@ def test_iam_is_redirected_unless_another_emulator_has_it(
     assert client_variables(ENDPOINT, "us-east-1").get("AWS_ENDPOINT_URL_IAM") == (None if other else ENDPOINT)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("setting", ["role_arn", "credential_process", "sso_session"])
 def test_a_credential_source_counts_without_being_resolved(tmp_path: Path, setting: str) -> None:
     (tmp_path / "config").write_text(f"[default]\n{setting} = unresolvable\n")
     assert "AWS_ACCESS_KEY_ID" not in client_variables(ENDPOINT, "us-east-1")
 
 
+@pytest.mark.gate
 def test_a_malformed_file_is_left_to_the_sdk(tmp_path: Path) -> None:
     (tmp_path / "config").write_text("not a profile")
     assert client_variables(ENDPOINT, "us-east-1")["AWS_REGION"] == "us-east-1"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("exists", [False, True])
 def test_the_default_session_does_not_keep_test_credentials(monkeypatch: pytest.MonkeyPatch, exists: bool) -> None:
     session = boto3.Session(region_name="eu-west-1") if exists else None

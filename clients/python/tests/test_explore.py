@@ -229,6 +229,7 @@ def test_a_marker_replaces_the_seed_file(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["keyrum explore: *1 without KMS calls*"])
 
 
+@pytest.mark.gate
 def test_seed_flags_keep_their_meaning() -> None:
     """Catches a lost seed file of the same level, and a Python value that a template's condition would misread."""
     closer = ["--seed-file=b", "--seed-file", "c"]
@@ -238,6 +239,7 @@ def test_seed_flags_keep_their_meaning() -> None:
     assert for_seeds([], values) == ["--seed-parameter=A=true", "--seed-parameter=B=x,1"]
 
 
+@pytest.mark.gate
 def test_dev_flags_become_explorer_arguments() -> None:
     flags = "--seed s.yaml --audit=a --audit-required --tls-cert c --tls-key k --account 1 --request-quotas=0.1"
     assert cluster_arguments([*flags.split(), "--seed-file=b=t.yaml"]) == [

@@ -218,6 +218,7 @@ def test_short_pages_and_throttling_change_nothing(
         assert run(capsys)[0] == expected
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("key")
 def test_the_printed_policy_has_exactly_the_calls_of_an_export(
     cluster: keyrum.Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, hook: Hook
@@ -242,6 +243,7 @@ def test_the_printed_policy_has_exactly_the_calls_of_an_export(
     assert all(action.split(":")[1].startswith(("Get", "List", "Describe")) for action in called)
 
 
+@pytest.mark.gate
 def test_denied_keys_and_parts_of_keys_are_recorded(
     cluster: keyrum.Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -285,6 +287,7 @@ def test_a_key_that_is_deleted_meanwhile_is_omitted(
     assert key not in json.dumps(exported)
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("key")
 def test_a_problem_with_credentials_writes_no_export(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, hook: Hook

@@ -109,6 +109,7 @@ def _clusters(pytester: pytest.Pytester) -> tuple[int, int]:
     return len(set(lines[::2])), len(set(lines[1::2]))
 
 
+@pytest.mark.gate
 def test_one_cluster_is_empty_before_each_test(pytester: pytest.Pytester) -> None:
     pytester.makeini("[pytest]\nkeyrum_regions = eu-west-1\n")
     pytester.makepyfile(TESTS)
@@ -133,6 +134,7 @@ def test_a_failure_shows_what_the_cluster_said(pytester: pytest.Pytester) -> Non
     result.stdout.fnmatch_lines(["*keyrum dev*", "*keyrum is ready*"])
 
 
+@pytest.mark.gate
 def test_a_failure_shows_calls_and_faults(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(FAILING)
     result = pytester.runpytest_subprocess("--tb=short")
@@ -153,6 +155,7 @@ def test_a_failure_shows_calls_and_faults(pytester: pytest.Pytester) -> None:
     result.stdout.no_fnmatch_line("fault * on *hold*")
 
 
+@pytest.mark.gate
 def test_the_application_uses_the_cluster_during_the_test(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(ENVIRONMENT)
     pytester.runpytest_subprocess("--strict-markers").assert_outcomes(passed=4)

@@ -103,10 +103,13 @@ def test_the_verdicts_do_not_depend_on_forking(pytester: pytest.Pytester) -> Non
     result.stdout.no_fnmatch_line("Cases ran in new processes*")
 
 
+@pytest.mark.gate
 def test_only_the_first_run_of_a_case_is_forked(pytester: pytest.Pytester) -> None:
-    """Catches a forked baseline or confirmation, and a case that starts a new process."""
+    """Catches a forked baseline or confirmation, a case that starts a new process, and a finding that passes."""
     pytester.makepyfile(PRELUDE + "def test_it(): call('ListKeys')")
-    explore(pytester, "--fault=throttle,outage").stdout.fnmatch_lines(["6 runs (3 forked) in *"])
+    result = explore(pytester, "--fault=throttle,outage")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["6 runs (3 forked) in *"])
     # The two baselines, the trial of forking, `throttle` with its confirmation, and `outage`.
     assert runs(pytester) == ["new", "new", "forked", "forked", "new", "forked"]
 

@@ -118,7 +118,7 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytes
     return pytester
 
 
-@pytest.mark.parametrize("keys", ["", "testing"])
+@pytest.mark.parametrize("keys", ["", pytest.param("testing", marks=pytest.mark.gate)])
 def test_a_role_reaches_every_client(project: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, keys: str) -> None:
     """Catches a client that stays root after a test has selected a role, and a role that outlives its test."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", keys)

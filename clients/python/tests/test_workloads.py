@@ -16,6 +16,7 @@ def policy(*statements: dict[str, object]) -> str:
     return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **each} for each in statements]})
 
 
+@pytest.mark.gate
 def test_a_client_calls_as_a_role_through_a_service_or_as_a_service() -> None:
     with keyrum.Cluster() as cluster:
         trust = policy({"Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"})
