@@ -1,15 +1,10 @@
 //! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user.
 //!
 //! [`Cause::diagnose`] finds the causes that follow from the command's exit and from the keys and grants that it left.
-//! The `verdict` module adds the others, such as a failed check, and discards those that the fault excuses. The
-//! `driver` then puts their text into the report.
+//! The `verdict` module adds the others, such as a failed check, and discards those that the fault excuses.
 //!
 //! For example, the response to CreateAlias is lost, the SDK retries, and the command fails on AlreadyExistsException.
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
-//!
-//! Each run injects one fault at one KMS call. Runs with equal causes are reported as one *finding*.
-//! A run without a `status` has exceeded the timeout. A call's *position* is its index among the calls of the run, and
-//! a run's `errors` are those since the fault, each with the position of the call that received it.
 
 use keyrum_server::ApiAction;
 use keyrum_types::Operation;
@@ -21,62 +16,53 @@ use crate::plan::PlannedCall;
 use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
 
-/// The reason why a run with a fault failed. In each variant, "this operation" is its `ApiAction`, and "this error" is
-/// its `String`, an error name such as `NotFoundException`.
+/// The reason why a run with a fault failed. Runs with equal causes are reported as one finding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A retry of this operation created a second key or grant.
+    /// A retry created a second key or grant.
     Duplicate(ApiAction),
-    /// This operation created a key or grant, but the command never received its ID.
+    /// The command never received the ID of a key or grant that it created.
     Orphan(ApiAction),
-    /// After a fault in this operation, the command created a key that it does not create without faults.
-    ExtraKey(ApiAction),
-    /// The command did not retry the call.
+    /// The command created a key that it does not create without faults.
+    ExtraKeyAfter(ApiAction),
     NoRetry,
-    /// The retry of this operation failed with this error.
-    RetryRejected(ApiAction, String),
-    /// The command failed after it had retried this operation successfully.
-    AfterRetry(ApiAction),
-    /// A call did not see an earlier write made by this operation.
-    Stale(ApiAction),
-    /// The command failed on the transient state that this operation started.
-    Transition(ApiAction),
-    /// The command failed over to another Region, where this operation failed with this error.
-    FailoverRejected(ApiAction, String),
-    /// The command exceeded the timeout after a fault in this operation.
-    Hang(ApiAction),
-    /// A fault that can outlast a correct client's retries, such as an outage, stopped this task, and the command did
-    /// not fail over. The task is an operation's name, or `encryption` for all that encrypt (see [`task`]). The
-    /// `verdict` module keeps this cause only under `--must-fail-over`, so its advice can name that flag.
+    RetryRejected {
+        operation: ApiAction,
+        error: String,
+    },
+    FailedDespiteRetry(ApiAction),
+    UnseenWrite(ApiAction),
+    UnawaitedTransition(ApiAction),
+    FailoverRejected {
+        operation: ApiAction,
+        error: String,
+    },
+    HangAfter(ApiAction),
+    /// A lasting fault stopped this [`task`]. It counts only under `--must-fail-over`, so its advice names that flag.
     NoFailover(&'static str),
-    /// The command failed after KMS legitimately changed its behavior: the fault is `AliasMoved`, `KeyRotated`,
-    /// `PrimaryMoved`, or `ShortPage`, an empty first page of a list after which the command did read on.
-    Change(Fault),
-    /// The user's `--check` command, which looks for harm, failed after a fault in this operation.
-    CheckFailed(ApiAction),
-    /// A test reported that this invariant, a condition that it requires even when KMS fails, does not hold.
-    Violated(String),
-    /// The command reported success, although this operation never succeeded.
-    Ignored(ApiAction),
+    ExpectsFixedAlias,
+    ExpectsFixedMaterial,
+    ExpectsFixedPrimary,
+    /// The command failed although it read on after an empty first page.
+    ExpectsSinglePage,
+    CheckFailedAfter(ApiAction),
+    ViolatedInvariant(String),
+    /// The command reported success, although the operation never succeeded.
+    IgnoredFailure(ApiAction),
     /// The command kept running after the fault had healed, but did not work again.
     NoRecovery,
-    /// The command did not request the next page of this operation.
-    StoppedAtPage(ApiAction),
-    /// The client never stopped waiting for a response.
+    UnreadPage(ApiAction),
     NoTimeout,
-    /// The command kept retrying a call that could not succeed.
     EndlessRetry,
 }
 
 impl Cause {
-    /// Returns the cause of a run's failure, or `None` if the run passed. `fault` was injected at `call`. `baseline`
-    /// counts the keys and grants that the command leaves behind without faults.
-    pub(crate) fn diagnose(run: &CommandRun, call: &PlannedCall, fault: Fault, baseline: Leftovers) -> Option<Self> {
-        // First, look for more orphans than usual: keys or grants whose IDs the command never received. A duplicate
-        // from a retry takes precedence, and always counts. Any other orphan counts only if the command succeeded,
-        // because otherwise its failure is the cause to report.
+    /// Returns the cause of a run's failure, or `None` if the run passed.
+    pub(crate) fn diagnose(run: &CommandRun, call: &PlannedCall, fault: Fault, usual: Leftovers) -> Option<Self> {
+        // A duplicate from a retry takes precedence, and always counts. Any other orphan counts only if the command
+        // succeeded, because otherwise its failure is the cause to report.
         let leftovers = Leftovers::of(run);
-        if leftovers.orphans > baseline.orphans
+        if leftovers.orphans > usual.orphans
             && let Some(orphan) = run.orphans.iter().max_by_key(|orphan| orphan.is_duplicate)
         {
             if orphan.is_duplicate {
@@ -92,65 +78,62 @@ impl Cause {
 
         // The command succeeded. A key that it knows of is extra only if it both created and kept more keys than usual,
         // so one that it cleaned up does not count. In an outage, a new key can be part of a failover.
-        let has_extra_key = leftovers.keys_created > baseline.keys_created && leftovers.keys_kept > baseline.keys_kept;
-        (has_extra_key && !fault.is_outage()).then_some(Self::ExtraKey(call.matcher.identity.operation))
+        let has_extra_key = leftovers.keys_created > usual.keys_created && leftovers.keys_kept > usual.keys_kept;
+        (has_extra_key && !fault.is_outage()).then_some(Self::ExtraKeyAfter(call.operation()))
     }
 
     /// Returns why a command failed or exceeded the timeout. The first cause that fits wins.
     fn of_failure(run: &CommandRun, call: &PlannedCall, fault: Fault) -> Self {
-        // `identity` describes the call that got the fault. It is not an IAM identity.
-        let identity = &call.matcher.identity;
-        let operation = identity.operation;
+        let operation = call.operation();
         let observations = &run.observations;
 
         // These faults inject no error, so the command failed on the change itself.
-        if fault == Fault::ShortPage && observations.has_unread_page {
-            return Self::StoppedAtPage(operation);
-        }
-        if matches!(fault, Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::ShortPage) {
-            return Self::Change(fault);
+        match fault {
+            Fault::ShortPage if observations.has_unread_page => return Self::UnreadPage(operation),
+            Fault::ShortPage => return Self::ExpectsSinglePage,
+            Fault::AliasMoved => return Self::ExpectsFixedAlias,
+            Fault::KeyRotated => return Self::ExpectsFixedMaterial,
+            Fault::PrimaryMoved => return Self::ExpectsFixedPrimary,
+            _ => {}
         }
 
         // A last error in another Region shows a failover. A slow transition can cause such an error without one.
-        if let Some((position, error)) = observations.errors.last() {
-            let failed = &observations.calls[*position].summary;
-            if failed.region != identity.region && fault != Fault::SlowTransition {
-                return Self::FailoverRejected(failed.operation, error.clone());
+        if let Some(error) = observations.errors_since_fault.last() {
+            let failed = &observations.calls[error.position].summary;
+            if failed.region != call.region() && fault != Fault::SlowTransition {
+                return Self::FailoverRejected { operation: failed.operation, error: error.name.clone() };
             }
         }
 
         match fault {
-            // A run without a status exceeded the timeout. In an outage, that is a missing failover and not a hang.
-            _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
+            // In an outage, a timeout is a missing failover and not a hang.
+            _ if run.has_timed_out() && !fault.is_outage() => Self::HangAfter(operation),
             _ if fault.is_lasting() => Self::NoFailover(task(operation)),
-            // `depends_on` is the earlier write that the call needed to see. Only calls that have one get this fault.
-            Fault::StaleRead => Self::Stale(identity.depends_on.unwrap_or(operation)),
-            Fault::SlowTransition => Self::Transition(operation),
-            // Only the single errors are left: `Throttle`, `ErrorBefore`, `ErrorAfter` and `Reset`.
-            _ => Self::of_retry(run, operation),
+            // Only a call that depends on a write gets this fault.
+            Fault::StaleRead => Self::UnseenWrite(call.matcher.identity.depends_on.unwrap_or(operation)),
+            Fault::SlowTransition => Self::UnawaitedTransition(operation),
+            _ => Self::of_single_error(run, operation),
         }
     }
 
-    /// Returns why a command failed after a single error. Its retry is the first later call with the same Region,
-    /// operation, key and alias as the faulted one.
-    fn of_retry(run: &CommandRun, operation: ApiAction) -> Self {
+    fn of_single_error(run: &CommandRun, operation: ApiAction) -> Self {
         let calls = &run.observations.calls;
         let retry_of =
             |faulted: usize| (faulted + 1..calls.len()).find(|&later| calls[faulted].has_target_of(&calls[later]));
         let Some(retry) = run.observations.faulted_call.and_then(retry_of) else {
             return Self::NoRetry;
         };
-        match run.observations.errors.iter().find(|(position, _)| *position == retry) {
-            Some((_, error)) => Self::RetryRejected(operation, error.clone()),
-            None => Self::AfterRetry(operation),
+        match run.observations.error_at(retry) {
+            Some(error) => Self::RetryRejected { operation, error: error.to_owned() },
+            None => Self::FailedDespiteRetry(operation),
         }
     }
 
     /// Returns the verdict on a run for which [`Self::diagnose`] has returned this cause.
     pub(crate) fn verdict(&self, run: &CommandRun) -> Verdict {
         match self {
-            Self::Duplicate(_) | Self::Orphan(_) | Self::ExtraKey(_) => Verdict::Duplicate,
-            _ if run.status.is_none() => Verdict::Hung,
+            Self::Duplicate(_) | Self::Orphan(_) | Self::ExtraKeyAfter(_) => Verdict::Duplicate,
+            _ if run.has_timed_out() => Verdict::Hung,
             _ => Verdict::Failed,
         }
     }
@@ -165,41 +148,40 @@ impl Cause {
                 "a failed {operation} leaves a {} that the command does not know of",
                 created_resource(*operation)
             ),
-            Self::ExtraKey(operation) => {
+            Self::ExtraKeyAfter(operation) => {
                 format!("a fault in {operation} makes the command create a duplicate key")
             }
             Self::NoRetry => "a transient error is not retried".to_owned(),
-            Self::RetryRejected(operation, error) => {
+            Self::RetryRejected { operation, error } => {
                 format!("a retry of {operation} fails with {error}")
             }
-            Self::AfterRetry(operation) => {
+            Self::FailedDespiteRetry(operation) => {
                 format!("the command fails although its retry of {operation} succeeded")
             }
-            Self::Stale(write) => format!("the command expects {write} to be visible at once"),
-            Self::Transition(operation) => {
+            Self::UnseenWrite(write) => format!("the command expects {write} to be visible at once"),
+            Self::UnawaitedTransition(operation) => {
                 format!("the command does not wait for {operation} to finish")
             }
-            Self::FailoverRejected(operation, error) => {
+            Self::FailoverRejected { operation, error } => {
                 format!("after a failover, {operation} fails with {error}")
             }
             Self::NoFailover(task) => format!("{task} does not fail over to another Region"),
-            Self::Change(Fault::AliasMoved) => "the command expects an alias to keep its key".to_owned(),
-            Self::Change(Fault::KeyRotated) => "the command fails after a key rotation".to_owned(),
-            Self::Change(Fault::PrimaryMoved) => "the command expects the primary Region to stay the same".to_owned(),
-            // Only `ShortPage` is left.
-            Self::Change(_) => "the command fails on a list with several pages".to_owned(),
-            Self::CheckFailed(operation) => format!("the check fails after a fault in {operation}"),
-            Self::Violated(invariant) => format!("an invariant does not hold: {invariant}"),
-            Self::Ignored(operation) => {
+            Self::ExpectsFixedAlias => "the command expects an alias to keep its key".to_owned(),
+            Self::ExpectsFixedMaterial => "the command fails after a key rotation".to_owned(),
+            Self::ExpectsFixedPrimary => "the command expects the primary Region to stay the same".to_owned(),
+            Self::ExpectsSinglePage => "the command fails on a list with several pages".to_owned(),
+            Self::CheckFailedAfter(operation) => format!("the check fails after a fault in {operation}"),
+            Self::ViolatedInvariant(invariant) => format!("an invariant does not hold: {invariant}"),
+            Self::IgnoredFailure(operation) => {
                 format!("the command reports success although {operation} never succeeded")
             }
             Self::NoRecovery => "the command does not recover when KMS does".to_owned(),
-            Self::StoppedAtPage(operation) => {
+            Self::UnreadPage(operation) => {
                 format!("the command stops at a truncated page of {operation}")
             }
             Self::NoTimeout => "the client waits for a response without a timeout".to_owned(),
             Self::EndlessRetry => "the command does not give up on a call that keeps failing".to_owned(),
-            Self::Hang(operation) => {
+            Self::HangAfter(operation) => {
                 format!("the command hangs after a transient fault in {operation}")
             }
         }
@@ -211,10 +193,10 @@ impl Cause {
 
         // Name the last error, unless it is the single injected one, which the fault's description already names.
         let is_injected = |position: usize| run.observations.faulted_call == Some(position) && fault.is_single_error();
-        let other_error = run.observations.errors.last().filter(|(position, _)| !is_injected(*position));
-        let last_error = other_error.map(|(position, error)| {
-            let summary = &run.observations.calls[*position].summary;
-            format!(" The last error was {error}, from {} in {}.", summary.operation, summary.region)
+        let other_error = run.observations.errors_since_fault.last().filter(|error| !is_injected(error.position));
+        let last_error = other_error.map(|error| {
+            let summary = &run.observations.calls[error.position].summary;
+            format!(" The last error was {}, from {} in {}.", error.name, summary.operation, summary.region)
         });
 
         let exit_description = match run.status {
@@ -225,7 +207,6 @@ impl Cause {
             None => format!("The command was still running after {:.0} s (--timeout).", run.duration.as_secs_f64()),
         };
 
-        // A call has a `parent` if the command makes it only after an earlier fault, as in a failover.
         let parent = call
             .parent
             .as_ref()
@@ -248,36 +229,36 @@ impl Cause {
                 "CreateKey is not idempotent, and AWS SDKs retry it automatically. Tag the key with a unique value, and \
                  after a failure look for that tag and delete the extra keys."
             }
-            Self::ExtraKey(_) => {
+            Self::ExtraKeyAfter(_) => {
                 "It left more keys than without faults. A failed or stale lookup does not prove that a key is missing, so \
                  retry the lookup before you create a key, or keep the ID of the key that you created."
             }
             Self::NoRetry => "It never repeated the call. Enable the SDK's retries, or retry with backoff.",
             // Only `ErrorAfter` and `Reset` let the first attempt execute, and only a write then changes anything.
-            Self::RetryRejected(operation, _)
+            Self::RetryRejected { operation, .. }
                 if !operation.is_write() || !matches!(fault, Fault::ErrorAfter | Fault::Reset) =>
             {
                 "The first attempt changed nothing, so the retry's error has another cause. Check that the retry sends \
                  the same request, and that it handles the same errors as the first attempt."
             }
-            Self::RetryRejected(..) => {
+            Self::RetryRejected { .. } => {
                 "The first attempt had already taken effect. After this error, check whether the state is the one you wanted."
             }
-            Self::AfterRetry(operation) if !operation.is_write() => {
+            Self::FailedDespiteRetry(operation) if !operation.is_write() => {
                 "Check that the command uses the result of the retry, and forgets the first error."
             }
-            Self::AfterRetry(_) => "Check for code that assumes that each call is executed exactly once.",
-            Self::Stale(write) if *write == Operation::CreateGrant => {
+            Self::FailedDespiteRetry(_) => "Check for code that assumes that each call is executed exactly once.",
+            Self::UnseenWrite(write) if *write == Operation::CreateGrant => {
                 "AWS KMS is eventually consistent. Pass the grant token until the grant has propagated, or retry with backoff."
             }
-            Self::Stale(_) => {
+            Self::UnseenWrite(_) => {
                 "AWS KMS is eventually consistent, and SDKs do not retry these errors. Retry with backoff until the write is \
                  visible. If the write only prepares a test, mark it as set-up or --exclude it."
             }
-            Self::Transition(_) => {
+            Self::UnawaitedTransition(_) => {
                 "On AWS this takes an unknown time. Poll the state until it is final, instead of sleeping."
             }
-            Self::FailoverRejected(_, error) => failover_advice(error),
+            Self::FailoverRejected { error, .. } => failover_advice(error),
             Self::NoFailover(_) if fault == Fault::OutageRefused => {
                 "SDKs report this with another exception type than an error response. Fail over on connection errors too."
             }
@@ -285,29 +266,28 @@ impl Cause {
                 "--must-fail-over selects this call. On each of this finding's faults, continue with a replica key in \
                  another Region. A keyring that encrypts with the keys of several Regions needs all of them."
             }
-            Self::Change(Fault::AliasMoved) => {
+            Self::ExpectsFixedAlias => {
                 "Store the key ARN from the response with the ciphertext or signature, and use that ARN to decrypt or \
                  verify."
             }
-            Self::Change(Fault::KeyRotated) => {
+            Self::ExpectsFixedMaterial => {
                 "KMS keeps the old key material. Do not compare key material IDs, or depend on the current material."
             }
-            Self::Change(Fault::PrimaryMoved) => {
+            Self::ExpectsFixedPrimary => {
                 "When KMS rejects the call, look up the primary Region with DescribeKey, and repeat the call there."
             }
-            // Of the changes, only `ShortPage` is left.
-            Self::Change(_) | Self::StoppedAtPage(_) => {
+            Self::ExpectsSinglePage | Self::UnreadPage(_) => {
                 "A page can have fewer items than the limit, or none. Pass NextMarker as Marker until Truncated is \
                  false, and use the items of all pages. The SDK's paginators do this."
             }
-            Self::Violated(_) => {
+            Self::ViolatedInvariant(_) => {
                 "Look for a handler that discards the error, and at what the code writes before this call has succeeded."
             }
-            Self::CheckFailed(_) => {
+            Self::CheckFailedAfter(_) => {
                 "Then the check failed. Look at what the command writes or deletes before this call has succeeded, and at \
                  what it does after the fault."
             }
-            Self::Ignored(_) => {
+            Self::IgnoredFailure(_) => {
                 "Look for a handler that discards the error, and continues with plaintext or without the data. If the \
                  command handles the failure safely, make it or its test fail, or accept the finding."
             }
@@ -324,7 +304,7 @@ impl Cause {
                 "Limit the number of retries, and do not retry errors such as DisabledException. If the command does \
                  give up later, raise --timeout."
             }
-            Self::Hang(_) => {
+            Self::HangAfter(_) => {
                 "Check for a wait or a retry loop without a limit. If the command is only slow, raise --timeout."
             }
         }
@@ -333,7 +313,7 @@ impl Cause {
 
 /// Returns the sentence that says what a fault did to a call.
 fn describe_fault(call: &PlannedCall, fault: Fault) -> String {
-    let operation = &call.matcher.identity.operation;
+    let operation = call.operation();
     match fault {
         Fault::Throttle => format!("{operation} was throttled once."),
         Fault::ErrorBefore => {
@@ -369,9 +349,9 @@ fn describe_fault(call: &PlannedCall, fault: Fault) -> String {
         Fault::Slow => format!("The response to {operation} took {} s.", SLOW_DELAY.as_secs()),
         Fault::Silence => format!("{operation} got no response."),
         Fault::OutageRefused => {
-            format!("{} reset every connection from {operation} on.", call.matcher.identity.region)
+            format!("{} reset every connection from {operation} on.", call.region())
         }
-        Fault::Outage => format!("{} responded with status 503 from {operation} on.", call.matcher.identity.region),
+        Fault::Outage => format!("{} responded with status 503 from {operation} on.", call.region()),
     }
 }
 
@@ -424,7 +404,8 @@ mod tests {
     #[test]
     fn the_advice_fits_the_error_after_a_failover() {
         for (error, expected) in [("AccessDeniedException", "replica's policy"), ("NotFoundException", "its alias")] {
-            let cause = Cause::FailoverRejected(ApiAction::Kms(Operation::Decrypt), error.to_owned());
+            let cause =
+                Cause::FailoverRejected { operation: ApiAction::Kms(Operation::Decrypt), error: error.to_owned() };
             assert!(cause.advice(Fault::OutageRefused).contains(expected), "{error}");
         }
     }

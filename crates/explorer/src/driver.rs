@@ -39,8 +39,8 @@ use crate::pattern::AcceptRule;
 use crate::plan::{PlannedCall, PlannedCase, Planner};
 use crate::runner::{CaseOutcome, CaseRunner};
 use crate::selectors;
-use crate::session::{CommandRun, ExploreSession, Leftovers, RunSettings, shell};
-use crate::verdict::VerdictRules;
+use crate::session::{CommandRun, ExploreSession, RunSettings, shell};
+use crate::verdict::{VerdictRules, verdict_before_run};
 
 /// The number of output lines shown for a failed run.
 const LINES_SHOWN: usize = 6;
@@ -103,16 +103,9 @@ impl<'o> Explorer<'o> {
             return Ok(());
         }
 
-        // Explore the calls of the baseline. Each case is judged against what the command does without faults: the keys
-        // and grants that it leaves behind, its calls, its tests, and its *tail*, the time after its last call.
+        // Explore the calls of the baseline.
         let runner = CaseRunner {
-            rules: VerdictRules {
-                options,
-                usual_leftovers: Leftovers::max_of(&[&first, &second]),
-                usual_calls: planner.usual_calls(),
-                usual_tail: first.tail().max(second.tail()),
-                usual_tests: &second.observations.tests,
-            },
+            rules: VerdictRules::new(options, [&first, &second], &planner),
             // The runner needs a copy, because `run_cases` borrows all of `self` mutably.
             accepted: &self.accept_rules.clone(),
             usual_duration: first.duration.max(second.duration),
@@ -313,7 +306,7 @@ impl<'o> Explorer<'o> {
     fn add_rows(&mut self, calls: &[Arc<PlannedCall>]) {
         let row = |call: &Arc<PlannedCall>| {
             let case = |fault: &Fault| Case {
-                verdict: if call.is_self_managed { Verdict::Skipped } else { Verdict::NotRun },
+                verdict: verdict_before_run(call),
                 accepted: false,
                 tolerated: false,
                 finding: None,
@@ -324,7 +317,7 @@ impl<'o> Explorer<'o> {
             ExploredCall {
                 id: call.id.clone(),
                 detail: call.detail.clone(),
-                times: call.times,
+                times: call.occurrences,
                 cases: call.faults.iter().map(|fault| (*fault, case(fault))).collect(),
             }
         };
@@ -402,7 +395,7 @@ impl<'o> Explorer<'o> {
     /// Returns the finding that this case alone would make, with the next free number.
     fn candidate_finding(&self, cause: &Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> Finding {
         let check_output = match cause {
-            Cause::CheckFailed(_) => last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN),
+            Cause::CheckFailedAfter(_) => last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN),
             _ => Vec::new(),
         };
         Finding {

@@ -81,8 +81,7 @@ pub(crate) fn calls_around_fault(observations: &RunObservations) -> Vec<String> 
     let faulted = observations.faulted_call.unwrap_or(0);
     let shown = observations.calls.iter().enumerate().skip(faulted.saturating_sub(EARLIER_CALLS));
     let describe = |(position, call): (usize, &ObservedCall)| {
-        let error = observations.errors.iter().find(|(at, _)| *at == position);
-        let outcome = error.map_or(String::new(), |(_, error)| format!(": {error}"));
+        let outcome = observations.error_at(position).map_or(String::new(), |error| format!(": {error}"));
         let mark = if position == faulted { " (the fault)" } else { "" };
         format!("{} in {}{outcome}{mark}", call.summary.operation, call.summary.region)
     };

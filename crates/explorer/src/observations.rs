@@ -65,6 +65,13 @@ pub(crate) enum Action {
     Inject(Fault),
 }
 
+/// The error that one call received, such as `NotFoundException`.
+#[derive(Clone)]
+pub(crate) struct CallError {
+    pub(crate) position: usize,
+    pub(crate) name: String,
+}
+
 /// The calls and the state of the faults in one run, as recorded so far.
 #[derive(Default, Clone)]
 pub(crate) struct RunObservations {
@@ -74,8 +81,7 @@ pub(crate) struct RunObservations {
     pub(crate) faulted_call: Option<usize>,
     /// Whether a call observed the transient state of a slow transition.
     pub(crate) saw_transient_state: bool,
-    /// The errors since the first fault, with their positions.
-    pub(crate) errors: Vec<(usize, String)>,
+    pub(crate) errors_since_fault: Vec<CallError>,
     /// Why the explorer could not inject the fault.
     pub(crate) injection_error: Option<String>,
     /// Why the fault turned out not to apply, for example because the key cannot be rotated.
@@ -167,6 +173,11 @@ impl RunObservations {
         self.faults.first().map(|state| state.case.fault)
     }
 
+    /// Returns the name of a call's error, unless the call preceded the run's first fault.
+    pub(crate) fn error_at(&self, position: usize) -> Option<&str> {
+        self.errors_since_fault.iter().find(|error| error.position == position).map(|error| error.name.as_str())
+    }
+
     /// Returns whether a call since the last reset got a fault.
     pub(crate) fn has_fault_since_reset(&self) -> bool {
         self.faults.iter().filter_map(|state| state.first_hit).any(|position| position >= self.test_start)
@@ -236,7 +247,7 @@ impl RunObservations {
 
         let first_faulted = self.faults.first().and_then(|state| state.first_hit);
         if first_faulted.is_some_and(|first| position >= first) {
-            self.errors.extend(error.map(|error| (position, error)));
+            self.errors_since_fault.extend(error.map(|name| CallError { position, name }));
         }
     }
 
@@ -408,9 +419,9 @@ impl FaultState {
     fn count_occurrence(&mut self, call: &ObservedCall) -> bool {
         let is_occurrence = self.case.call.matcher.matches(call);
         self.occurrences += usize::from(is_occurrence);
-        // The fault is planned for the `nth` occurrence. A stale read waits further, until the lag has begun.
+        // A stale read waits beyond the planned occurrence, until the lag has begun.
         is_occurrence
-            && self.occurrences >= self.case.call.nth
+            && self.occurrences >= self.case.call.faulted_occurrence
             && (self.case.fault != Fault::StaleRead || self.is_lagging)
     }
 
@@ -436,11 +447,10 @@ impl FaultState {
             (Fault::Burst, None) => {
                 let planned = &self.case.call;
                 let now = call.exchange.at;
-                // A new call. Fail at most a third of the `times` that the planned call normally occurs, so that a loop
-                // has calls left with which to recover. Without an SDK's IDs, retries count as calls, so allow the
-                // maximum.
+                // A new call. Fail at most a third of the usual occurrences, so that a loop has calls left with which
+                // to recover. Without an SDK's IDs, retries count as calls, so allow the maximum.
                 let calls_max = match call.exchange.invocation {
-                    Some(_) => BURST_CALLS_MAX.min(planned.times / 3),
+                    Some(_) => BURST_CALLS_MAX.min(planned.occurrences / 3),
                     None => BURST_CALLS_MAX,
                 };
                 // `interval` is the usual time between two of these calls. A clearly longer pause ends the burst.

@@ -46,13 +46,13 @@ pub(crate) struct PlannedCall {
     /// The number of similar calls that this one stands for, and that get no faults themselves.
     pub(crate) merged: usize,
     /// The occurrence at which to inject the faults, counted from 1.
-    pub(crate) nth: usize,
+    pub(crate) faulted_occurrence: usize,
     /// How often the call occurred in the first run that made it.
-    pub(crate) times: usize,
+    pub(crate) occurrences: usize,
     /// The time from the call's first occurrence in that run to its last.
-    pub(crate) span: Duration,
+    pub(crate) loop_duration: Duration,
     /// Whether the call succeeded in that run.
-    pub(crate) succeeded: bool,
+    pub(crate) usually_succeeds: bool,
     /// Whether the call is *self-managed*: the command counts it, or injects its own fault into it. Its cases are
     /// skipped.
     pub(crate) is_self_managed: bool,
@@ -64,10 +64,18 @@ pub(crate) struct PlannedCall {
 }
 
 impl PlannedCall {
+    pub(crate) fn operation(&self) -> ApiAction {
+        self.matcher.identity.operation
+    }
+
+    pub(crate) fn region(&self) -> &str {
+        &self.matcher.identity.region
+    }
+
     /// Returns the mean time between two occurrences.
     pub(crate) fn interval(&self) -> Duration {
-        // There is one gap fewer than occurrences. A single occurrence has a `span` of zero, which is divided by 1.
-        self.span / u32::try_from(self.times.max(2) - 1).unwrap_or(u32::MAX)
+        // There is one gap fewer than occurrences. A single occurrence has a duration of zero, which is divided by 1.
+        self.loop_duration / u32::try_from(self.occurrences.max(2) - 1).unwrap_or(u32::MAX)
     }
 }
 
@@ -108,7 +116,7 @@ impl<'r> Planner<'r> {
     }
 
     /// Returns the shape of each baseline call, with its number of successes in the run that has fewer.
-    pub(crate) fn usual_calls(&self) -> BTreeMap<CallShape, usize> {
+    pub(crate) fn usual_successes(&self) -> BTreeMap<CallShape, usize> {
         let mut successes: BTreeMap<CallShape, [usize; 2]> = BTreeMap::new();
         for (index, run) in self.baselines.iter().enumerate() {
             for call in *run {
@@ -283,10 +291,10 @@ impl<'r> Planner<'r> {
             detail: call.detail.clone(),
             matcher: call.matcher.clone(),
             merged: 0,
-            nth: index + 1,
-            times: call.positions.len(),
-            span: time_of(call.positions.len() - 1).saturating_sub(time_of(0)),
-            succeeded: observed.exchange.succeeded,
+            faulted_occurrence: index + 1,
+            occurrences: call.positions.len(),
+            loop_duration: time_of(call.positions.len() - 1).saturating_sub(time_of(0)),
+            usually_succeeds: observed.exchange.succeeded,
             is_self_managed: observed.exchange.is_self_managed,
             hidden_write: hidden_write.map(|write| self.stable_values.identify(write)),
             parent: None,

@@ -131,9 +131,8 @@ impl CaseRunner<'_> {
         if second.is_service_down {
             return Ok(first.with_service_down());
         }
-        // The harm of the first run can keep a service from making the call again.
-        let is_still_harmed = self.rules.options.has_service() && second.run.failed_check.is_some();
-        if has_failed(&second) || is_still_harmed {
+        let confirmed = self.rules.confirm(first.verdict, second.verdict, &second.run);
+        if confirmed != Verdict::Flaky {
             // Describe a finding by a new process, as its replay is one.
             return Ok(if first.run.is_forked { second } else { first });
         }
@@ -150,8 +149,7 @@ impl CaseRunner<'_> {
             }
         }
 
-        // The failure could not be repeated.
-        first.verdict = Verdict::Flaky;
+        first.verdict = confirmed;
         Ok(first)
     }
 

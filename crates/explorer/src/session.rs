@@ -91,6 +91,7 @@ pub(crate) fn shell(script: &str) -> [OsString; 3] {
 }
 
 /// The result of one run of the command.
+#[derive(Default)]
 pub(crate) struct CommandRun {
     /// The exit status, or `None` if the command exceeded the timeout.
     pub(crate) status: Option<ExitStatus>,
@@ -158,7 +159,7 @@ impl CommandRun {
 
     /// Returns how long the command ran after its last call. If the command is a test suite that reports its tests to
     /// the explorer, the time ends with the test that made that call.
-    pub(crate) fn tail(&self) -> Duration {
+    pub(crate) fn time_after_last_call(&self) -> Duration {
         let RunObservations { calls, tests, .. } = &self.observations;
         let last_call = calls.last().map(|call| call.exchange.at);
         let test = tests.test_of(calls.len().saturating_sub(1));
@@ -206,12 +207,8 @@ impl ActiveRun {
         CommandRun {
             status,
             duration: self.interceptor.started_at.elapsed(),
-            is_forked: false,
-            output: Vec::new(),
-            failed_check: None,
             observations: lock(&self.interceptor.observations).clone(),
-            orphans: Vec::new(),
-            history: Vec::new(),
+            ..CommandRun::default()
         }
     }
 }

@@ -1,6 +1,4 @@
-//! Decides whether a run with a fault passed, failed safely or did harm. `keyrum lab explore` runs the user's
-//! *command*, a program that calls KMS, many times, and injects a fault into one call of each *run*. The `runner` then
-//! calls [`VerdictRules::verdict`].
+//! Decides whether a run with a fault passed, failed safely or did harm. `verdict/runs.txt` has a run for each rule.
 //!
 //! For example, an operator disables the key before an Encrypt call. A command that then exits with an error has failed
 //! safely. One that reports success without ever having encrypted has ignored the failure, which is harm.
@@ -10,15 +8,11 @@
 //!
 //! Some runs are neither. If the application catches the KMS error and an assertion then fails, the test may have found
 //! lost data, or may merely expect success. No rule can tell which, so the verdict is `Unclear`.
-//!
-//! A *case* is one fault at one call, and `faulted` is always that call's *position*, its index in the run. If the
-//! command makes the call only because of an earlier fault, such as a cleanup after an error, that fault's case is the
-//! *parent*, and the run has both faults.
-//!
-//! A *test package* is one of Keyrum's client libraries, with which a test suite reports its tests to the explorer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use keyrum_lab::experiment::Status;
 
 use crate::ExploreOptions;
 use crate::assertions::{self, PrintedAssertion};
@@ -27,7 +21,7 @@ use crate::exploration::Verdict;
 use crate::fault::Fault;
 use crate::identity::{CallShape, ObservedCall, StableValues};
 use crate::pattern::any_matches;
-use crate::plan::{PlannedCall, PlannedCase};
+use crate::plan::{PlannedCall, PlannedCase, Planner};
 use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
 use crate::test_reports::TestReports;
@@ -35,56 +29,61 @@ use crate::test_reports::TestReports;
 /// A command that repeats one request this often before the timeout has no limit on its retries, and no backoff.
 const ENDLESS_ATTEMPTS: usize = 40;
 
-/// A failed command *kept running* if it took this much longer than without faults to exit after its last call.
-const KEPT_RUNNING: Duration = Duration::from_secs(1);
+/// A command has not recovered if it abandons a loop, and lingers this much longer than usual after its last call.
+const LINGERING_AFTER_LOOP: Duration = Duration::from_secs(1);
 
-/// A failed command *stayed down* if it took this much longer than without faults to exit after its last call. This
-/// exceeds [`KEPT_RUNNING`] because it also applies outside loops, where the command may have had no more calls to
-/// make.
-const STAYED_DOWN: Duration = Duration::from_secs(5);
+/// The limit outside loops. It is longer, because the command may have had no more calls to make.
+const LINGERING_AFTER_ANY_CALL: Duration = Duration::from_secs(5);
 
-/// How much an unclear run weighs. A run can give several reasons for doubt, and the greatest counts.
+/// What an unclear run means for the exploration. A run can give several reasons for doubt, and the greatest counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Doubt {
-    /// The run makes the exploration inconclusive only with `--strict`.
-    Minor,
-    /// The run makes the exploration inconclusive, because nothing has looked for harm.
-    Major,
+    ToleratedUnlessStrict,
+    /// Nothing has looked for harm.
+    Inconclusive,
 }
 
-/// Decides the verdict of a run by comparing it with the runs without faults, which the `usual_` fields describe.
+/// Decides the verdict of a run by comparing it with the runs without faults.
 pub(crate) struct VerdictRules<'o> {
     pub(crate) options: &'o ExploreOptions,
-    /// The keys and grants that the command leaves behind without faults.
-    pub(crate) usual_leftovers: Leftovers,
-    /// The fewest successes of each call *shape* in a run without faults. Calls have the same shape if their Region,
-    /// operation and client agree, as well as the parameters that are the same in every run (the `StableValues`).
-    pub(crate) usual_calls: BTreeMap<CallShape, usize>,
-    /// The command's *tail* without faults: the time from its last call to its end.
-    pub(crate) usual_tail: Duration,
-    /// The tests of a run without faults, if the command uses a test package.
-    pub(crate) usual_tests: &'o TestReports,
+    usual_leftovers: Leftovers,
+    usual_successes: BTreeMap<CallShape, usize>,
+    usual_time_after_last_call: Duration,
+    usual_tests: &'o TestReports,
 }
 
-impl VerdictRules<'_> {
-    /// Returns the verdict on a run and, if the run is a finding, its *causes*: the things that the command did wrong.
-    /// The first cause determines the verdict.
+/// Returns the verdict that a call's cases have until they are run.
+pub(crate) fn verdict_before_run(call: &PlannedCall) -> Verdict {
+    if call.is_self_managed { Verdict::Skipped } else { Verdict::NotRun }
+}
+
+impl<'o> VerdictRules<'o> {
+    pub(crate) fn new(options: &'o ExploreOptions, baselines: [&'o CommandRun; 2], planner: &Planner<'_>) -> Self {
+        let [first, second] = baselines;
+        Self {
+            options,
+            usual_leftovers: Leftovers::max_of(&baselines),
+            usual_successes: planner.usual_successes(),
+            usual_time_after_last_call: first.time_after_last_call().max(second.time_after_last_call()),
+            usual_tests: &second.observations.tests,
+        }
+    }
+
+    /// Returns the verdict on a run and, if the run is a finding, its causes. The first one determines the verdict.
     pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
         // There is nothing to judge if the fault was not injected, or did not apply, as with a key that cannot rotate.
         let observations = &run.observations;
-        let (Some(faulted), None) = (observations.faulted_call, &observations.injection_error) else {
+        let (Some(fault_position), None) = (observations.faulted_call, &observations.injection_error) else {
             return (Verdict::NotReached, Vec::new());
         };
         if observations.inapplicable.is_some() {
             return (Verdict::NoEffect, Vec::new());
         }
 
-        let causes = self.causes(run, case, faulted);
-        // Without a cause, the run is no finding. `Unclear` means that a failed test may or may not show harm, and
-        // `NoFailover` that the command failed in an outage which it need not survive.
+        let causes = self.causes(run, case, fault_position);
         let verdict = match causes.first() {
             Some((verdict, _)) => *verdict,
-            None if self.doubt(run, case, faulted).is_some() => Verdict::Unclear,
+            None if self.doubt(run, case, fault_position).is_some() => Verdict::Unclear,
             None if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
             None if !run.succeeded() => Verdict::FailedSafely,
             // A transient state that no call has seen has tested nothing.
@@ -94,52 +93,59 @@ impl VerdictRules<'_> {
         (verdict, causes.into_iter().map(|(_, cause)| cause).collect())
     }
 
+    /// Returns the verdict on a failed case, given the second run that should confirm it.
+    pub(crate) fn confirm(&self, first: Verdict, second: Verdict, second_run: &CommandRun) -> Verdict {
+        // The harm of the first run can keep a service from making the call again.
+        let is_still_harmed = self.options.has_service() && second_run.failed_check.is_some();
+        if second.status() == Status::Failed || is_still_harmed { first } else { Verdict::Flaky }
+    }
+
     /// Returns whether a run whose verdict is `Unclear` lets the exploration pass.
     pub(crate) fn tolerates_unclear(&self, run: &CommandRun, case: &PlannedCase) -> bool {
-        let doubt = run.observations.faulted_call.and_then(|faulted| self.doubt(run, case, faulted));
-        doubt == Some(Doubt::Minor) && !self.options.strict
+        let doubt = run.observations.faulted_call.and_then(|fault_position| self.doubt(run, case, fault_position));
+        doubt == Some(Doubt::ToleratedUnlessStrict) && !self.options.strict
     }
 
     /// Returns the causes from every source of evidence, each with the verdict that it implies. Evidence only adds up,
     /// so an exploration with more checks has all findings of one with fewer.
-    fn causes(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Vec<(Verdict, Cause)> {
+    fn causes(&self, run: &CommandRun, case: &PlannedCase, fault_position: usize) -> Vec<(Verdict, Cause)> {
         let harm = |cause| (Verdict::Harm, cause);
         let mut causes = Vec::new();
 
-        // The harm that the user has defined: a failed `--check` command, or a violated *invariant*, which is a test's
-        // condition that must hold even when KMS fails. A failed check is attributed to the parent's call if there is
-        // one, so that a second fault does not turn the same harm into a new finding.
+        // The harm that the user has defined. A failed check is attributed to the parent's call if there is one, so
+        // that a second fault does not turn the same harm into a new finding.
         if run.failed_check.is_some() {
             let first_case = case.call.parent.as_ref().unwrap_or(case);
-            causes.push(harm(Cause::CheckFailed(first_case.call.matcher.identity.operation)));
+            causes.push(harm(Cause::CheckFailedAfter(first_case.call.operation())));
         }
-        causes.extend(run.observations.tests.violations().map(Cause::Violated).map(harm));
+        causes.extend(run.observations.tests.violations().map(Cause::ViolatedInvariant).map(harm));
 
         // The command's own failure, or an extra key or grant. If the calls show an endless wait, report that instead
-        // of the less specific `Hang`.
-        let endless_wait = if run.has_timed_out() { self.endless_wait(run, case.fault, faulted) } else { None };
+        // of the less specific `HangAfter`.
+        let endless_wait = if run.has_timed_out() { self.endless_wait(run, case.fault, fault_position) } else { None };
         let failure = Cause::diagnose(run, &case.call, case.fault, self.usual_leftovers).filter(|cause| {
-            let is_explained = matches!(cause, Cause::Hang(_)) && endless_wait.is_some();
+            let is_explained = matches!(cause, Cause::HangAfter(_)) && endless_wait.is_some();
             !is_explained && self.is_finding(cause, run, case)
         });
         causes.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
         causes.extend(failure.map(|cause| (cause.verdict(run), cause)));
 
-        // The harm that the calls themselves show.
-        causes.extend(self.visible_harm(run, case, faulted).map(harm));
+        causes.extend(self.harm_shown_by_calls(run, case, fault_position).map(harm));
         causes
     }
 
     /// Returns the doubt about a run in which a test may have failed because the application swallowed the KMS error.
     /// Returns `None` for any other run.
-    fn doubt(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Option<Doubt> {
+    fn doubt(&self, run: &CommandRun, case: &PlannedCase, fault_position: usize) -> Option<Doubt> {
         let observations = &run.observations;
-        if observations.errors.is_empty() {
+        if observations.errors_since_fault.is_empty() {
             return None;
         }
         let tests = &observations.tests;
         let has_check = self.options.check.is_some();
-        let weigh = |has_invariant: bool| if has_invariant || has_check { Doubt::Minor } else { Doubt::Major };
+        let weigh = |has_invariant: bool| {
+            if has_invariant || has_check { Doubt::ToleratedUnlessStrict } else { Doubt::Inconclusive }
+        };
 
         // The failures that a test package has reported. An invariant speaks only for its own test.
         let unclear_tests = tests.unclear_tests(self.usual_tests, has_check);
@@ -149,26 +155,26 @@ impl VerdictRules<'_> {
         }
 
         // A failure that arose only after the code had got past the faulted call.
-        if let Some(test) = tests.test_of(faulted) {
-            let has_continued = test.has_continued_after(observations.calls[faulted].exchange.at);
-            if has_continued && self.lacks_needed_work(run, &case.call, faulted) {
+        if let Some(test) = tests.test_of(fault_position) {
+            let has_continued = test.has_continued_after(observations.calls[fault_position].exchange.at);
+            if has_continued && self.lacks_needed_work(run, &case.call, fault_position) {
                 doubts.push(weigh(test.invariants > 0));
             }
         } else {
-            doubts.extend(self.doubt_from_output(run, &case.call, faulted));
+            doubts.extend(self.doubt_from_output(run, &case.call, fault_position));
         }
         doubts.into_iter().max()
     }
 
     /// Returns the doubt that a failed assertion in the output raises. This is the only evidence if no test package has
     /// reported the test that made the faulted call.
-    fn doubt_from_output(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> Option<Doubt> {
-        if run.succeeded() || !self.is_left_undone(run, call, faulted) {
+    fn doubt_from_output(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> Option<Doubt> {
+        if run.succeeded() || !self.is_left_undone(run, call, fault_position) {
             return None;
         }
         let observations = &run.observations;
         let lines: Vec<&str> = run.output.iter().map(|printed| printed.line.as_str()).collect();
-        let errors: Vec<&str> = observations.errors.iter().map(|(_, error)| error.as_str()).collect();
+        let errors: Vec<&str> = observations.errors_since_fault.iter().map(|error| error.name.as_str()).collect();
         // An old test package marks its set-up calls, but does not report when its tests start and end.
         let has_old_package = observations.has_marked_setup && !observations.tests.has_tests();
         let assertion = assertions::find(&lines, &errors, has_old_package)?;
@@ -178,17 +184,17 @@ impl VerdictRules<'_> {
         // have detected harm, and `Weak` or `Strong` is the strength of that evidence.
         match assertion {
             PrintedAssertion::ErrorStatus if has_looked_for_harm => None,
-            PrintedAssertion::Weak => Some(Doubt::Minor),
+            PrintedAssertion::Weak => Some(Doubt::ToleratedUnlessStrict),
             PrintedAssertion::ErrorStatus | PrintedAssertion::Strong => {
-                let may_hide_harm = !has_looked_for_harm && is_needed(run, call, faulted);
-                Some(if may_hide_harm { Doubt::Major } else { Doubt::Minor })
+                let may_hide_harm = !has_looked_for_harm && is_needed(run, call, fault_position);
+                Some(if may_hide_harm { Doubt::Inconclusive } else { Doubt::ToleratedUnlessStrict })
             }
         }
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
-    fn endless_wait(&self, run: &CommandRun, fault: Fault, faulted: usize) -> Option<Cause> {
-        let calls = &run.observations.calls[faulted..];
+    fn endless_wait(&self, run: &CommandRun, fault: Fault, fault_position: usize) -> Option<Cause> {
+        let calls = &run.observations.calls[fault_position..];
         let faulted_call = &calls[0];
         let is_repetition = |call: &&ObservedCall| call.has_parameters_of(faulted_call);
         match fault {
@@ -227,7 +233,7 @@ impl VerdictRules<'_> {
             // except in an outage.
             (Some(parent), _) => must_fail_over(parent) || (run.succeeded() && !is_in_outage(case)),
             // One fault from here on. A burst (throttling until the SDK gives up) excuses a failure, but no extra key.
-            (None, Fault::Burst) if matches!(cause, Cause::ExtraKey(_)) => true,
+            (None, Fault::Burst) if matches!(cause, Cause::ExtraKeyAfter(_)) => true,
             // The cause is an extra key or grant, which the `error-after` case already reports for a lost response.
             (None, Fault::Slow | Fault::Silence | Fault::KeyDisabled) if run.succeeded() => false,
             (None, fault) if fault.is_lasting() => must_fail_over(case),
@@ -236,49 +242,45 @@ impl VerdictRules<'_> {
         }
     }
 
-    /// Returns the harm that the calls of a run reveal: an unread page, an ignored failure, or a lack of recovery.
-    fn visible_harm(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Option<Cause> {
+    fn harm_shown_by_calls(&self, run: &CommandRun, case: &PlannedCase, fault_position: usize) -> Option<Cause> {
         let call = &case.call;
         let calls = &run.observations.calls;
-        let operation = call.matcher.identity.operation;
+        let operation = call.operation();
 
-        // The command got an empty, truncated first page of a list, and never asked for the rest.
         if case.fault == Fault::ShortPage && run.observations.has_unread_page {
-            return Some(Cause::StoppedAtPage(operation));
+            return Some(Cause::UnreadPage(operation));
         }
 
-        let claims_false_success = run.reports_success() && self.lacks_needed_work(run, call, faulted);
+        let claims_false_success = run.reports_success() && self.lacks_needed_work(run, call, fault_position);
         // A burst throttles only for a while, so some later call should have succeeded.
         let has_not_recovered =
-            case.fault == Fault::Burst && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
+            case.fault == Fault::Burst && calls[fault_position..].iter().all(|call| !call.exchange.succeeded);
+        let occurrences_left = call.occurrences.saturating_sub(call.faulted_occurrence);
+        let has_abandoned_loop = has_not_recovered && occurrences_left >= 2;
 
-        // The command has abandoned a loop. Without faults, the call occurs `times` times within `span`. The fault
-        // began at its `nth` occurrence, so at least two more were due.
-        let has_stopped = has_not_recovered && call.times > call.nth + 1;
-        // A long tail shows that the process lived on without calling KMS again, instead of exiting with the error. For
-        // a loop, it must have lived on for at least half of the loop's usual duration.
-        let stayed_down = has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
-        let kept_running = call.span >= KEPT_RUNNING && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);
-        if stayed_down || (has_stopped && (claims_false_success || kept_running)) {
+        // A process that lingers has lived on without calling KMS again, instead of exiting with the error.
+        let lingering = run.time_after_last_call().saturating_sub(self.usual_time_after_last_call);
+        let stayed_down = has_not_recovered && !run.succeeded() && lingering >= LINGERING_AFTER_ANY_CALL;
+        let kept_running =
+            call.loop_duration >= LINGERING_AFTER_LOOP && lingering >= LINGERING_AFTER_LOOP.max(call.loop_duration / 2);
+        if stayed_down || (has_abandoned_loop && (claims_false_success || kept_running)) {
             Some(Cause::NoRecovery)
         } else {
-            claims_false_success.then_some(Cause::Ignored(operation))
+            claims_false_success.then_some(Cause::IgnoredFailure(operation))
         }
     }
 
     /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
-    fn lacks_needed_work(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
-        self.is_left_undone(run, call, faulted) && is_needed(run, call, faulted)
+    fn lacks_needed_work(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
+        self.is_left_undone(run, call, fault_position) && is_needed(run, call, fault_position)
     }
 
     /// Returns whether the fault has failed the call, and neither a retry nor a substitute has done its work.
-    fn is_left_undone(&self, run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
+    fn is_left_undone(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
         let stable_values = &call.matcher.stable_values;
-        // `call.succeeded` describes the earlier run from which the case was planned. A call that failed there too is
-        // expected to fail.
-        call.succeeded
-            && self.has_lost_call(run, stable_values, faulted)
-            && !self.has_substitute(run, stable_values, faulted)
+        call.usually_succeeds
+            && self.has_lost_call(run, stable_values, fault_position)
+            && !self.has_substitute(run, stable_values, fault_position)
     }
 
     /// Returns whether the faulted call, or a later one of its shape, failed and was never made up for.
@@ -286,9 +288,9 @@ impl VerdictRules<'_> {
     /// The calls of a loop have one shape, so the success of one says nothing about another. A failed call is lost if
     /// it was never repeated successfully. A repetition can have other data, such as a new nonce, so the command must
     /// also have fewer successes than without faults.
-    fn has_lost_call(&self, run: &CommandRun, stable_values: &StableValues, faulted: usize) -> bool {
+    fn has_lost_call(&self, run: &CommandRun, stable_values: &StableValues, fault_position: usize) -> bool {
         let calls = &run.observations.calls;
-        let own_shape = stable_values.shape(&calls[faulted]);
+        let own_shape = stable_values.shape(&calls[fault_position]);
         let has_own_shape = |other: &ObservedCall| stable_values.shape(other) == own_shape;
 
         // Look for a failed call of that shape that no later call repeats successfully.
@@ -300,28 +302,28 @@ impl VerdictRules<'_> {
                 calls[position..end].iter().any(|other| other.exchange.succeeded && other.repeats(failed));
             !is_repeated && has_own_shape(failed)
         };
-        if !(faulted..calls.len()).any(|position| !calls[position].exchange.succeeded && is_lost(position)) {
+        if !(fault_position..calls.len()).any(|position| !calls[position].exchange.succeeded && is_lost(position)) {
             return false;
         }
 
         // Compare the successes. A call that only a parent's fault leads to has no usual count, and must succeed once.
         let successes = calls.iter().filter(|other| other.exchange.succeeded && has_own_shape(other)).count();
-        let usual_successes = self.usual_calls.get(&own_shape).copied().unwrap_or(0).max(1);
+        let usual_successes = self.usual_successes.get(&own_shape).copied().unwrap_or(0).max(1);
         successes < usual_successes
     }
 
     /// Returns whether another call has done the work of the faulted one, in another Region or as a fallback.
-    fn has_substitute(&self, run: &CommandRun, stable_values: &StableValues, faulted: usize) -> bool {
+    fn has_substitute(&self, run: &CommandRun, stable_values: &StableValues, fault_position: usize) -> bool {
         let calls = &run.observations.calls;
-        let own = &calls[faulted];
+        let own = &calls[fault_position];
         calls.iter().enumerate().filter(|(_, other)| other.exchange.succeeded).any(|(position, other)| {
             // A call is new if the command does not make it without faults.
-            let is_new = !self.usual_calls.contains_key(&stable_values.shape(other));
+            let is_new = !self.usual_successes.contains_key(&stable_values.shape(other));
             // A call that the command always makes in another Region is a redundant copy only if it has the same data.
             let is_elsewhere = other.summary.operation == own.summary.operation
                 && other.summary.region != own.summary.region
                 && (is_new || other.exchange.data_hash == own.exchange.data_hash);
-            let is_fallback = position > faulted && is_new && can_replace(other, own);
+            let is_fallback = position > fault_position && is_new && can_replace(other, own);
             is_elsewhere || is_fallback
         })
     }
@@ -342,9 +344,9 @@ fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
 }
 
 /// Returns whether the command cannot do its work without the faulted call.
-fn is_needed(run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
+fn is_needed(run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
     let calls = &run.observations.calls;
-    let kind = properties(calls[faulted].summary.operation);
+    let kind = properties(calls[fault_position].summary.operation);
     if kind.uses_key() {
         return true;
     }
@@ -362,7 +364,7 @@ fn is_needed(run: &CommandRun, call: &PlannedCall, faulted: usize) -> bool {
 
     // Any other call, such as a lookup, is optional if the command reports the failure, or goes on to use a key.
     let is_key_use = |call: &ObservedCall| call.exchange.succeeded && properties(call.summary.operation).uses_key();
-    !mentions_failure(run) && !calls[faulted..].iter().any(is_key_use)
+    !mentions_failure(run) && !calls[fault_position..].iter().any(is_key_use)
 }
 
 /// Returns whether a case's fault or its parent's is an outage.
@@ -377,3 +379,6 @@ fn mentions_failure(run: &CommandRun) -> bool {
     let mut lines = run.output.iter().map(|printed| printed.line.to_lowercase());
     lines.any(|line| WORDS.iter().any(|word| line.contains(word)))
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,317 @@
+//! Checks the table in `runs.txt`, whose header describes its format. The real planner, observations and rules judge
+//! each row, and [`ScriptedRun`] replaces the command, the interceptor and the cluster.
+
+use std::collections::BTreeSet;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::sync::Arc;
+
+use keyrum_lab::experiment::OutputLine;
+use keyrum_server::ApiAction;
+use keyrum_types::Operation;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::identity::RunTracker;
+use crate::observations::{Action, RunObservations};
+use crate::session::Orphan;
+use crate::test_reports::TestEvent;
+
+const FIRST_REGION: &str = "us-east-1";
+
+/// One row of the table, with the headings above it.
+#[derive(Clone, Copy, Default)]
+struct Row<'t> {
+    baseline: &'t str,
+    case: &'t str,
+    second_fault: Option<SecondFault<'t>>,
+    runs: &'t str,
+    expected: &'t str,
+}
+
+#[derive(Clone, Copy)]
+struct SecondFault<'t> {
+    case: &'t str,
+    parent_run: &'t str,
+}
+
+struct Judgment {
+    verdict: Verdict,
+    causes: Vec<Cause>,
+    is_tolerated: bool,
+}
+
+/// Returns the table with its continuation lines joined. It is read at run time, so that a new row needs no build.
+fn read_table() -> String {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/verdict/runs.txt");
+    std::fs::read_to_string(path).unwrap().replace("\n      ", " ")
+}
+
+fn rows(table: &str) -> Vec<Row<'_>> {
+    let mut rows = Vec::new();
+    let mut row = Row::default();
+    for line in table.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match line.split_once(": ") {
+            Some(("baseline", baseline)) => row = Row { baseline, ..Row::default() },
+            Some(("case", case)) => row = Row { case, second_fault: None, ..row },
+            Some(("then", case)) => {
+                let parent_run = row.second_fault.map_or(row.runs, |earlier| earlier.parent_run);
+                row.second_fault = Some(SecondFault { case, parent_run });
+            }
+            _ => {
+                (row.runs, row.expected) = line.split_once(" => ").expect(line);
+                rows.push(row);
+            }
+        }
+    }
+    rows
+}
+
+impl Row<'_> {
+    fn judge(&self) -> Judgment {
+        let options = parse_flags(self.case);
+        let baseline = ScriptedRun::play(&format!("{}, exit 0", self.baseline), None);
+        let mut planner = Planner::new([&baseline.observations.calls[..]; 2], &options);
+        let rules = VerdictRules::new(&options, [&baseline; 2], &planner);
+
+        let mut case = find_case(self.case, planner.baseline_calls());
+        if let Some(second) = self.second_fault {
+            let parent_run = ScriptedRun::play(second.parent_run, Some(&case));
+            case = find_case(second.case, planner.calls_after(&case, &parent_run.observations.calls));
+        }
+        if self.runs == "no run" {
+            return Judgment { verdict: verdict_before_run(&case.call), causes: Vec::new(), is_tolerated: false };
+        }
+
+        let mut runs = self.runs.split("; ").map(|script| ScriptedRun::play(script, Some(&case)));
+        let first = runs.next().unwrap();
+        let (mut verdict, causes) = rules.verdict(&first, &case);
+        if let Some(second) = runs.next() {
+            verdict = rules.confirm(verdict, rules.verdict(&second, &case).0, &second);
+        }
+        let is_tolerated = verdict == Verdict::Unclear && rules.tolerates_unclear(&first, &case);
+        Judgment { verdict, causes, is_tolerated }
+    }
+}
+
+fn parse_flags(case: &str) -> ExploreOptions {
+    let mut options = ExploreOptions { repeats: 1, ..ExploreOptions::default() };
+    for flag in case.split(" --").skip(1) {
+        match flag.split_once('=').unwrap_or((flag, "*")) {
+            ("check", _) => options.check = Some("check".to_owned()),
+            ("strict", _) => options.strict = true,
+            ("port", port) => options.port = Some(port.parse().unwrap()),
+            ("must-fail-over", pattern) => options.must_fail_over.push(pattern.parse().unwrap()),
+            _ => panic!("unknown flag in `{case}`"),
+        }
+    }
+    options
+}
+
+fn find_case(case: &str, calls: Vec<Arc<PlannedCall>>) -> PlannedCase {
+    let [fault, "at", pattern, ..] = case.split(' ').collect::<Vec<_>>()[..] else { panic!("invalid case `{case}`") };
+    let fault = fault.parse().unwrap();
+    let patterns = [pattern.parse().unwrap()];
+    let call = calls.into_iter().find(|call| any_matches(&patterns, &call.id) && call.faults.contains(&fault));
+    PlannedCase { call: call.unwrap_or_else(|| panic!("the plan has no case `{case}`")), fault }
+}
+
+fn parse_operation(name: &str) -> ApiAction {
+    ApiAction::all().find(|action| action.name() == name).unwrap_or_else(|| panic!("unknown operation `{name}`"))
+}
+
+/// Builds a run from the steps of a script. The run's duration so far is the current time.
+struct ScriptedRun<'t> {
+    script: &'t str,
+    run: CommandRun,
+}
+
+impl<'t> ScriptedRun<'t> {
+    fn play(script: &'t str, case: Option<&PlannedCase>) -> CommandRun {
+        let mut tracker = RunTracker::default();
+        let alias = json!({ "AliasName": "alias/app", "TargetKeyId": "mrk-1" });
+        let creation = tracker.observe(FIRST_REGION, ApiAction::Kms(Operation::CreateAlias), "test", &alias);
+        tracker.record_success(None, &creation, &Value::Null);
+
+        let mut scripted = Self { script, run: CommandRun::default() };
+        scripted.run.observations = RunObservations::new(tracker, case);
+        for step in script.split(", ") {
+            scripted.step(&Vec::from_iter(step.split_whitespace()));
+        }
+        scripted.run
+    }
+
+    fn step(&mut self, words: &[&str]) {
+        let run = &mut self.run;
+        let observations = &mut run.observations;
+        match *words {
+            [times, "x", ref step @ ..] => (0..times.parse::<usize>().unwrap()).for_each(|_| self.step(step)),
+
+            ["exit", code] => run.status = Some(ExitStatus::from_raw(code.parse::<i32>().unwrap() << 8)),
+            ["timeout"] => run.status = None,
+            ["sleep", seconds] => run.duration += Duration::from_secs(seconds.parse().unwrap()),
+            ["print", ref text @ ..] => {
+                let line = text.join(" ").replace("(pytest) ", "E   ");
+                run.output.push(OutputLine { at_us: 0, error: false, line });
+            }
+
+            ["start", "test"] => self.test_event(TestEvent::Start),
+            ["end", "test"] => self.step(&["end", "test", "with", "0", "invariants"]),
+            ["end", "test", "with", count, "invariant" | "invariants"] => {
+                self.test_event(TestEvent::End { name: "test".to_owned(), invariants: count.parse().unwrap() });
+            }
+            ["report", "violation", name] => self.report(json!({ "kind": "violation", "invariant": name })),
+            ["report", "child-failed", started_ms] => {
+                self.report(json!({ "kind": "child-failed", "started_ms": started_ms.parse::<u64>().unwrap() }));
+            }
+            ["report", kind] => self.report(json!({ "kind": kind })),
+            ["run", "invariant"] => observations.record_invariant(),
+            ["mark", "set-up"] => observations.mark_setup(false),
+            ["count", "calls"] => observations.mark_counted(),
+            ["reset", "cluster"] => observations.reset(),
+
+            ["check", "fails"] => run.failed_check = Some(Vec::new()),
+            ["injection", "fails"] => observations.injection_error = Some("failed".to_owned()),
+            ["fault", "is", "inapplicable"] => observations.inapplicable = Some("inapplicable".to_owned()),
+            ["see", "transient", "state"] => observations.saw_transient_state = true,
+            [kind @ ("orphan" | "duplicate"), "of", operation] => {
+                run.orphans.push(Orphan { operation: parse_operation(operation), is_duplicate: kind == "duplicate" });
+            }
+
+            [call] => self.call(call, Response::Success),
+            [call, "fails"] => self.call(call, Response::InjectedError),
+            [call, "gets", error] => self.call(call, Response::Error(error)),
+            [call, "waits"] => self.call(call, Response::Pending),
+            _ => panic!("unknown step {words:?} in `{}`", self.script),
+        }
+    }
+
+    fn test_event(&mut self, event: TestEvent) {
+        let observations = &mut self.run.observations;
+        observations.tests.record(event, observations.calls.len(), self.run.duration);
+    }
+
+    fn report(&mut self, body: Value) {
+        self.run.observations.tests.record_failure(serde_json::from_value(body).unwrap());
+    }
+
+    /// Describes a call that is written as `[REGION/]OPERATION[(DATA)]`. Every fault can apply to it: a role session
+    /// makes it, with the alias of a multi-Region key.
+    fn observe(&self, text: &str) -> ObservedCall {
+        let (region, request) = text.split_once('/').unwrap_or((FIRST_REGION, text));
+        let (operation, data) = request.trim_end_matches(')').split_once('(').unwrap_or((request, ""));
+        let mut input = json!({ "KeyId": "alias/app" });
+        if data == "next" {
+            input["Marker"] = json!(data);
+        }
+
+        let mut call = self.run.observations.tracker.observe(region, parse_operation(operation), "ASIA", &input);
+        call.exchange.at = self.run.duration;
+        call.exchange.body_hash = data.into();
+        call.exchange.data_hash = Some(data.into());
+        call.exchange.can_shorten_page = operation.starts_with("List");
+        call
+    }
+
+    fn call(&mut self, text: &str, response: Response<'_>) {
+        let call = self.observe(text);
+        let operation = call.summary.operation;
+        let observations = &mut self.run.observations;
+        let position = observations.calls.len();
+        observations.advance_transient(&call);
+        let action = observations.record_and_decide(call.clone());
+
+        // Reject a script that could not happen under its fault.
+        let error = match (response, injected_error(action)) {
+            (Response::Pending, _) => return,
+            (Response::Success, None) => None,
+            (Response::Error(name), None) | (Response::InjectedError, Some(name)) => Some(name.to_owned()),
+            (_, injected) => panic!("the fault gives call {position} the error {injected:?} in `{}`", self.script),
+        };
+
+        let is_executed =
+            error.is_none() || matches!(action, Action::Inject(Fault::ErrorAfter | Fault::Reset | Fault::Slow));
+        if is_executed {
+            observations.tracker.record_success(Some(position), &call, &Value::Null);
+            observations.calls[position].exchange.succeeded = operation.is_write();
+            observations.keys_discarded += usize::from(operation == Operation::ScheduleKeyDeletion);
+            observations.has_unread_page &= !text.ends_with("(next)");
+        }
+        observations.has_unread_page |= action == Action::Inject(Fault::ShortPage);
+        observations.keys_created += usize::from(operation == Operation::CreateKey && error.is_none());
+        observations.end_call(position, error, self.run.duration);
+    }
+}
+
+enum Response<'t> {
+    Success,
+    InjectedError,
+    Error(&'t str),
+    Pending,
+}
+
+fn injected_error(action: Action) -> Option<&'static str> {
+    let Action::Inject(fault) = action else { return None };
+    match fault {
+        Fault::Throttle | Fault::Burst => Some("ThrottlingException"),
+        Fault::ErrorBefore | Fault::ErrorAfter => Some("KMSInternalException"),
+        Fault::KeyDisabled => Some("DisabledException"),
+        Fault::SessionExpired => Some("ExpiredTokenException"),
+        Fault::StaleRead => Some("NotFoundException"),
+        Fault::Outage => Some("ServiceUnavailable"),
+        Fault::Reset | Fault::OutageRefused | Fault::Silence => Some("no response"),
+        Fault::SlowTransition
+        | Fault::ShortPage
+        | Fault::AliasMoved
+        | Fault::KeyRotated
+        | Fault::PrimaryMoved
+        | Fault::Slow => None,
+    }
+}
+
+/// Catches missed harm, a finding in a command that fails safely, and a wrong cause.
+#[test]
+fn each_run_gets_its_verdict() {
+    let mut mismatches = Vec::new();
+    for row in rows(&read_table()) {
+        let Judgment { verdict, causes, is_tolerated } = row.judge();
+        let mut details: Vec<String> = causes.iter().map(Cause::title).collect();
+        details.extend(is_tolerated.then(|| "tolerated".to_owned()));
+        let separator = if details.is_empty() { "" } else { ": " };
+        let actual = format!("{verdict:?}{separator}{}", details.join("; "));
+
+        if actual != row.expected {
+            mismatches.push(format!("{}: {}\n  expected {}\n  but got  {actual}", row.case, row.runs, row.expected));
+        }
+    }
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+/// Asserts that each variant occurs among the values. It compiles only if the list of variants is complete.
+macro_rules! assert_all_occur {
+    ($values:expr, $type:ident: $($variant:ident)+) => {
+        let mut missing = BTreeSet::from([$(stringify!($variant)),+]);
+        for value in $values {
+            missing.remove(match value { $($type::$variant { .. } => stringify!($variant)),+ });
+        }
+        assert!(missing.is_empty(), "runs.txt has no row with the {} {missing:?}", stringify!($type));
+    };
+}
+
+/// Catches a verdict or a cause that no row of the table yields.
+#[test]
+fn every_verdict_and_cause_has_a_row() {
+    let judgments: Vec<Judgment> = rows(&read_table()).iter().map(Row::judge).collect();
+    assert_all_occur!(
+        judgments.iter().map(|judgment| judgment.verdict),
+        Verdict: Passed Failed Hung Duplicate Harm FailedSafely NoFailover Flaky Unclear NotReached NoEffect Skipped
+            NotRun
+    );
+    assert_all_occur!(
+        judgments.iter().flat_map(|judgment| &judgment.causes),
+        Cause: Duplicate Orphan ExtraKeyAfter NoRetry RetryRejected FailedDespiteRetry UnseenWrite UnawaitedTransition
+            FailoverRejected HangAfter NoFailover ExpectsFixedAlias ExpectsFixedMaterial ExpectsFixedPrimary
+            ExpectsSinglePage CheckFailedAfter ViolatedInvariant IgnoredFailure NoRecovery UnreadPage NoTimeout
+            EndlessRetry
+    );
+}
