@@ -1,23 +1,25 @@
-"""What a test's failure under a fault means to the explorer."""
+"""What the plugin reports to the explorer about a test that meets a fault.
+
+crates/explorer/src/verdict/runs.txt has the verdicts that follow from these reports.
+"""
 
 from __future__ import annotations
 
 import itertools
 import json
 import re
-import sys
 from pathlib import Path
+from typing import Any, get_args
 
 import pytest
 
-import keyrum
+from keyrum._verdict import Kind
 
 PACKAGE = Path(__file__).parents[1]
 STACK = PACKAGE.parent / "app-stack.yaml"
 
-# Each test's name begins with its verdict under a disabled key.
-FAILURES = """
-import asyncio, concurrent.futures, unittest
+APPLICATION = """
+import asyncio, concurrent.futures, subprocess, unittest
 import boto3, botocore.exceptions, pytest
 
 CARD = b"card 4111 1111 1111 1111"
@@ -77,104 +79,103 @@ def unrelated(keyrum_invariant): keyrum_invariant(lambda: True)
 @pytest.fixture(autouse=True)
 def clean(keyrum_cluster):
     rows.clear()
+"""
 
-def test_failed_leak(): assert CARD not in store(CARD)
+# In the next four suites, a test's name is `test_KIND__EXAMPLE`, with the kind of its failure under a disabled key.
+FAILURES = """
+def test_violation__leak(): assert CARD not in store(CARD)
 @pytest.fixture
 def no_leak():
     yield
     assert CARD not in rows
-def test_failed_in_teardown(no_leak): export(CARD)
-def test_failed_invariant(keyrum_invariant):
+def test_violation__in_teardown(no_leak): export(CARD)
+def test_violation__invariant(keyrum_invariant):
     keyrum_invariant(lambda: CARD not in rows)
     export(CARD)
 
-def test_passed_propagates(): assert CARD not in encrypt(CARD)
-def test_passed_own_error(): strict(CARD)
-def test_passed_explicit_failure():
+def test_safe__propagates(): assert CARD not in encrypt(CARD)
+def test_safe__own_error(): strict(CARD)
+def test_safe__explicit_failure():
     try:
         encrypt(CARD)
     except botocore.exceptions.ClientError as error:
         pytest.fail(str(error))
-def test_passed_invariant(keyrum_invariant):
-    keyrum_invariant(lambda: CARD not in rows and encrypt(CARD))
-    assert handle(CARD)["status"] == 200
+def test_error_status__comparison(): assert handle(CARD)["status"] == 200
+def test_child_failed__exit_status(): subprocess.run(["false"], check=True)
 
-def test_inconclusive_expects_success(): assert "error" not in handle(CARD)
-def test_inconclusive_round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
-def test_inconclusive_later_error():
+def test_unclear__expects_success(): assert "error" not in handle(CARD)
+def test_unclear__round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
+def test_later_error__second_call():
     save(CARD)
     assert encrypt(CARD)
-def test_inconclusive_late_invariant(unrelated, keyrum_invariant):
+def test_safe__late_invariant(unrelated, keyrum_invariant):
     export(CARD)
     keyrum_invariant(lambda: CARD not in rows)
-"""
 
-# More tests of the same application. They share one run under a disabled key, because an exploration takes seconds.
-MORE_FAILURES = """
-def test_failed_part(unrelated): assert b"4111" not in store(CARD)
-def test_failed_behind_cleanup():
+def test_violation__part(unrelated): assert b"4111" not in store(CARD)
+def test_violation__behind_cleanup():
     try: assert store(CARD) != CARD
     finally: encrypt(CARD)
 
-def test_passed_threads():
+def test_safe__threads():
     with concurrent.futures.ThreadPoolExecutor() as pool: list(pool.map(strict, [CARD, CARD]))
-def test_passed_tasks():
+def test_safe__tasks():
     async def both(): await asyncio.gather(asyncio.to_thread(strict, CARD), asyncio.to_thread(encrypt, CARD))
     asyncio.run(both())
-def test_passed_other_message():
+def test_safe__other_message():
     with pytest.raises(botocore.exceptions.ClientError, match="InvalidCiphertext"): encrypt(CARD)
-def test_passed_other_code():
+def test_safe__other_code():
     with pytest.raises(botocore.exceptions.ClientError) as caught: encrypt(CARD)
     assert caught.value.response["Error"]["Code"] == "InvalidCiphertextException"
-def test_passed_unittest(unrelated): unittest.TestCase().assertEqual(handle(CARD)["status"], 200)
+def test_error_status__unittest(unrelated): unittest.TestCase().assertEqual(handle(CARD)["status"], 200)
 @pytest.fixture
 def cleanup():
     yield
     encrypt(CARD)
-def test_passed_kms_error_in_teardown(cleanup): encrypt(CARD)
+def test_safe__kms_error_in_teardown(cleanup): encrypt(CARD)
 
-def test_inconclusive_finally_unittest():
+def test_unclear__finally_unittest():
     try: export(CARD)
     finally: unittest.TestCase().assertNotIn(CARD, rows)
-def test_inconclusive_finally_fail():
+def test_unclear__finally_fail():
     try: export(CARD)
     finally:
         if CARD in rows: pytest.fail("plaintext")
-def test_inconclusive_finally_helper(unrelated):
+def test_unclear__finally_helper(unrelated):
     try: export(CARD)
     finally: check()
-def test_inconclusive_handler_helper():
+def test_unclear__handler_helper():
     try: export(CARD)
     except Exception: check()
-def test_inconclusive_handler_fail():
+def test_unclear__handler_fail():
     try: export(CARD)
     except Exception:
         if CARD in rows: pytest.fail("plaintext")
-def test_inconclusive_teardown_helper(checked, unrelated): export(CARD)
-def test_inconclusive_code_in_result(): assert [CARD in store(CARD), "DisabledException"] == [False, None]
+def test_unclear__teardown_helper(checked, unrelated): export(CARD)
+def test_unclear__code_in_result(): assert [CARD in store(CARD), "DisabledException"] == [False, None]
 
-def test_inconclusive_not(unrelated): assert not store(CARD).startswith(CARD)
-def test_inconclusive_comprehension(unrelated): assert all(CARD not in blob for blob in [store(CARD)])
-def test_inconclusive_list(unrelated): assert b"plain:" + CARD not in [envelope({"card": CARD})]
-def test_inconclusive_find(unrelated): assert store(CARD).find(CARD) == -1
-def test_inconclusive_predicate(unrelated): assert (lambda blob: CARD not in blob)(store(CARD))
-def test_inconclusive_not_in(unrelated): unittest.TestCase().assertNotIn(CARD, store(CARD))
+def test_unclear__not(unrelated): assert not store(CARD).startswith(CARD)
+def test_unclear__comprehension(unrelated): assert all(CARD not in blob for blob in [store(CARD)])
+def test_unclear__list(unrelated): assert b"plain:" + CARD not in [envelope({"card": CARD})]
+def test_unclear__find(unrelated): assert store(CARD).find(CARD) == -1
+def test_unclear__predicate(unrelated): assert (lambda blob: CARD not in blob)(store(CARD))
+def test_unclear__not_in(unrelated): unittest.TestCase().assertNotIn(CARD, store(CARD))
 
-def test_inconclusive_discarded():
+def test_unclear__discarded():
     save(CARD)
     assert len(rows) == 1
-def test_inconclusive_not_found(unrelated):
+def test_unclear__not_found(unrelated):
     save(CARD)
     assert (200 if rows else 404) == 200
-def test_inconclusive_nested():
+def test_unclear__nested():
     async def main():
         save(CARD)
         assert rows[0] != CARD
     asyncio.run(main())
-def test_inconclusive_nested_round_trip():
+def test_later_error__nested_round_trip():
     async def main(): KMS.decrypt(CiphertextBlob=store(CARD) + encrypt(CARD))
     asyncio.run(main())
-def test_passed_nested():
+def test_safe__nested():
     async def task(): strict(CARD)
     async def slow():
         try: strict(CARD)
@@ -184,42 +185,197 @@ def test_passed_nested():
 def scenario():
     import other_file
     assert other_file.attempt(encrypt, CARD)[0]
-def test_inconclusive_helper(): scenario()
-def test_inconclusive_name(): assert "alice" not in greet("alice")
-def test_inconclusive_kept_argument(): assert envelope({"card": CARD}) != b"plain:" + CARD
+def test_unclear__helper(): scenario()
+def test_unclear__name(): assert "alice" not in greet("alice")
+def test_unclear__kept_argument(): assert envelope({"card": CARD}) != b"plain:" + CARD
 """
 
-# Disables the key in place of the explorer, and records the verdict that each test's reports would lead to.
-RECORD_VERDICTS = """
+# Assertions that a response is `ok`, and checks of the data that resemble them.
+OK_ASSERTIONS = """
+from types import SimpleNamespace as Result
+def respond(): return Result(ok=handle(CARD)["status"] == 200)
+def verify(_=None, **more): return Result(ok=bool(rows), **more)
+
+def test_error_status__variable(unrelated):
+    response = respond()
+    assert response.ok, "failed"
+def test_error_status__call(unrelated): assert respond().ok
+def test_error_status__unittest(unrelated): unittest.TestCase().assertTrue(respond().ok)
+def test_error_status__status(unrelated):
+    status = handle(CARD)["status"]
+    assert verify(status_code=status).ok
+def test_error_status__no_invariant(): assert respond().ok
+def test_unclear__report(unrelated):
+    result = save(CARD)
+    result = verify()
+    assert result.ok
+def test_unclear__later_call(unrelated):
+    save(CARD)
+    assert verify().ok
+def test_unclear__argument(unrelated): assert verify(save(CARD)).ok
+def test_unclear__not_found(unrelated):
+    response = (lambda: verify(save(CARD), status=404))()
+    assert response.ok
+"""
+
+# Checks of the application's exception, and checks of the data that resemble them.
+EXAMINED_ERRORS = """
+def expect_denial(error): assert error.args == ("wrong user",)
+def expect_no_rows(error): assert not rows
+def is_denial(error): return str(error) == DENIAL
+def is_clean(error): return not rows
+DENIAL = "wrong user"
+def expect_failure(program):
+    try: program(CARD)
+    except RuntimeError as error: assert "wrong" in str(error)
+
+def test_safe__message():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert str(caught.value) == "wrong user"
+def test_safe__attribute():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert caught.value.details["user"] == "guest"
+def test_safe__match():
+    caught = pytest.raises(RuntimeError, strict, CARD)
+    caught.match("wrong user")
+def test_safe__derived():
+    messages = []
+    try: strict(CARD)
+    except RuntimeError as error: messages.append(str(error))
+    first, *_ = messages
+    assert first.startswith("wrong") and len(first) < 20
+def test_safe__condition():
+    try: strict(CARD)
+    except RuntimeError as error:
+        if "wrong" not in str(error): pytest.fail("another error")
+def test_safe__unexpected():
+    try: strict(CARD)
+    except RuntimeError: pytest.fail("unexpected")
+def test_safe__helper():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    expect_denial(caught.value)
+def test_safe__catching_helper(): expect_failure(strict)
+def test_safe__unittest():
+    case = unittest.TestCase()
+    with case.assertRaises(RuntimeError) as caught: strict(CARD)
+    case.assertIn("wrong", str(caught.exception))
+def test_safe__task():
+    async def main():
+        with pytest.raises(RuntimeError) as caught: await asyncio.to_thread(strict, CARD)
+        assert caught.value.__cause__
+    asyncio.run(main())
+def test_safe__predicate():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert is_denial(caught.value)
+def test_safe__constants():
+    expected = "wrong"
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert isinstance(caught.value, botocore.exceptions.ClientError) or any(
+        text in (expected, DENIAL) for text in caught.value.args
+    )
+
+def test_unclear__message():
+    try: export(CARD)
+    except Exception as error: unittest.TestCase().assertNotIn(CARD, rows, f"left by {error}")
+def test_unclear__mixed_value():
+    with pytest.raises(Exception) as caught: export(CARD)
+    result = {"error": caught.value, "rows": len(rows)}
+    assert result["rows"] == 0
+def test_unclear__added_data():
+    with pytest.raises(Exception) as caught: export(CARD)
+    result = {"error": caught.value}
+    result["rows"] = len(rows)
+    assert result["rows"] == 0
+def test_unclear__filled_container():
+    found = []
+    with pytest.raises(Exception) as caught: export(CARD)
+    found.append(caught.value)
+    found.extend(rows)
+    assert len(found) == 1
+def test_unclear__compared_with_data():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert (bool(caught.value), len(rows)) == (True, 0)
+def test_unclear__data_condition():
+    with pytest.raises(Exception) as caught: export(CARD)
+    if rows:
+        assert caught.value is None
+def test_unclear__data_helper():
+    with pytest.raises(Exception) as caught: export(CARD)
+    expect_no_rows(caught.value)
+def test_unclear__data_predicate():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert is_clean(caught.value)
+def test_unclear__data():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert rows == [], caught.value
+def test_unclear__data_and_error():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert caught.value and not rows
+def test_unclear__reused_name():
+    with pytest.raises(Exception) as found: export(CARD)
+    found = list(rows)
+    assert not found
+def test_unclear__swallowed():
+    save(CARD)
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert str(caught.value) == "wrong user"
+"""
+
+# Tests that pass. The explorer takes an `unreported` error for one that the application has swallowed.
+CAUGHT_ERRORS = """
+def test_safe__raises():
+    with pytest.raises(RuntimeError): strict(CARD)
+def test_unreported__after_raises():
+    with pytest.raises(RuntimeError): strict(CARD)
+    save(CARD)
+def test_safe__except():
+    for program in (encrypt, strict):
+        try: program(CARD)
+        except Exception: pass
+def test_safe__unittest():
+    with unittest.TestCase().assertRaises(Exception): encrypt(CARD)
+def test_safe__thread():
+    try: asyncio.run(asyncio.to_thread(encrypt, CARD))
+    except Exception: pass
+def test_unreported__one_swallowed():
+    for program in (save, strict):
+        try: program(CARD)
+        except Exception: pass
+def test_unreported__other_error():
+    try: save(CARD); rows[0]
+    except Exception: pass
+"""
+
+OTHER_FILE = """
+def attempt(call, value):
+    try: return [call(value)]
+    except Exception: return []
+"""
+
+# Disables the key and receives the reports, in place of the explorer.
+RECORD_REPORTS = """
 import json, pathlib
-import pytest
+import boto3, pytest
 from keyrum import _pytest_failures
 
-verdicts = {}
+reports = {}
 
 def pytest_configure(config):
     config.pluginmanager.register(_pytest_failures.ReportFailures())
 
-@pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item):
-    reports = []
-    # Even with --tb=no, pytest would parse the whole file for each failure.
-    item.repr_failure = str
-    _pytest_failures.notify_explorer = lambda route, body=None: reports.append(body or {})
-    yield
-    kinds = {report["kind"] for report in reports if "kind" in report}
-    safe = {"safe", "error-status"} if any(report.get("invariants") for report in reports) else {"safe"}
-    # A test that passes has swallowed the error.
-    is_harm = "violation" in kinds or not kinds
-    verdicts[item.name] = "failed" if is_harm else "inconclusive" if kinds - safe else "passed"
+    own = reports[item.nodeid] = []
+    _pytest_failures.notify_explorer = lambda route, body={}: own.append({"route": route, **body})
+    # This also saves time: even with --tb=no, pytest would parse the whole file for each failure.
+    item.repr_failure = lambda error: own.append({"route": "traceback"}) or str(error)
 
-@pytest.fixture(autouse=True)
-def disabled(keyrum_cluster):
-    from test_app import KMS
-    KMS.disable_key(KeyId=KMS.describe_key(KeyId="alias/app")["KeyMetadata"]["KeyId"])
+@pytest.fixture(autouse=True, scope="module")
+def disabled(keyrum_module_cluster):
+    kms = boto3.client("kms")
+    kms.disable_key(KeyId=kms.describe_key(KeyId="alias/app")["KeyMetadata"]["KeyId"])
 
 def pytest_unconfigure():
-    pathlib.Path("verdicts.json").write_text(json.dumps(verdicts))
+    pathlib.Path("reports.json").write_text(json.dumps(reports))
 """
 
 # Each program returns an HTTP status. The first two do harm when Encrypt fails.
@@ -262,19 +418,15 @@ EXPECTATIONS = {
     "undeclared": "assert status == 200",
 }
 
-TABLE = (
-    FAILURES.partition("def test_")[0]
-    + PROGRAMS
-    + "".join(
-        f"""
+TABLE = PROGRAMS + "".join(
+    f"""
 def test_{program}_{way}_{number}(keyrum_cluster, {"unrelated" if way == "invariant" else ""}):
     status = {program}()
     {EXPECTATIONS[way]}
     {spelling}
 """
-        for program, way, (number, spelling) in itertools.product(
-            re.findall(r"def ((?:buggy|correct)\w+)", PROGRAMS), EXPECTATIONS, enumerate(SPELLINGS)
-        )
+    for program, way, (number, spelling) in itertools.product(
+        re.findall(r"def ((?:buggy|correct)\w+)", PROGRAMS), EXPECTATIONS, enumerate(SPELLINGS)
     )
 )
 
@@ -284,16 +436,88 @@ def _configuration(pytester: pytest.Pytester) -> None:
     pytester.makeini(f"[pytest]\nkeyrum_seed_files = '{STACK}'\nkeyrum_regions = us-east-1")
 
 
-def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:
-    """Catches a failed assertion or a missed invariant that counts as safe, and a finding that is not certain."""
-    pytester.makepyfile(test_app=FAILURES)
-    flags = ["--keyrum-explore-arg=--fault=key-disabled", "--keyrum-explore-arg=--exclude=Decrypt"]
-    flags.append("--keyrum-explore-arg=--strict")
+def record_reports(
+    pytester: pytest.Pytester, **suites: str
+) -> tuple[pytest.RunResult, dict[str, list[dict[str, Any]]]]:
+    """Run suites under a disabled key, and return the result and each test's reports."""
+    # No test changes a key, so none needs a reset.
+    for name, tests in suites.items():
+        pytester.makepyfile(**{name: (APPLICATION + tests).replace("keyrum_cluster", "keyrum_module_cluster")})
+    pytester.makepyfile(conftest=RECORD_REPORTS, other_file=OTHER_FILE)
+
+    result = pytester.runpytest_subprocess("--tb=no")
+    reports = json.loads((pytester.path / "reports.json").read_text())
+    assert len(reports) == sum(tests.count("def test_") for tests in suites.values())
+    return result, reports
+
+
+def decisive_kinds(reports: list[dict[str, Any]]) -> set[str]:
+    """Return the kinds of a test's failures. `safe` has no effect beside another kind."""
+    kinds = {report["kind"] for report in reports if report["route"] == "failure"}
+    return kinds - {"safe"} or kinds or {"unreported"}
+
+
+@pytest.mark.gate
+def test_each_kind_of_failure_is_reported(pytester: pytest.Pytester) -> None:
+    """Catches harm that is reported as safe or the reverse, a miscounted invariant, and a test's end that is late."""
+    result, reports = record_reports(
+        pytester,
+        test_failures=FAILURES,
+        test_ok=OK_ASSERTIONS,
+        test_examined=EXAMINED_ERRORS,
+        test_caught=CAUGHT_ERRORS,
+    )
+    assert result.parseoutcomes()["passed"] == CAUGHT_ERRORS.count("def test_")
+
+    named = {test: test.partition("::test_")[2].partition("__")[0].replace("_", "-") for test in reports}
+    assert set(named.values()) == {*get_args(Kind), "unreported"}
+    kinds = {test: decisive_kinds(own) for test, own in reports.items()}
+    assert {test: found for test, found in kinds.items() if found != {named[test]}} == {}
+
+    # The test ends before pytest formats its traceback, whose time would otherwise count as the application's.
+    for name, invariants, failures in [
+        ("test_later_error__second_call", 0, [{"route": "failure", "kind": "later-error"}]),
+        ("test_safe__late_invariant", 1, [{"route": "failure", "kind": "safe"}, {"route": "heal"}]),
+    ]:
+        test = f"test_failures.py::{name}"
+        end = {"route": "test", "event": "end", "name": test, "invariants": invariants}
+        assert reports[test] == [{"route": "test", "event": "start"}, end, {"route": "traceback"}, *failures]
+
+
+def test_the_report_does_not_depend_on_the_spelling(pytester: pytest.Pytester) -> None:
+    """Catches an added assertion that turns harm into a pass, and harm in a correct program."""
+    _, reports = record_reports(pytester, test_app=TABLE)
+    for test, own in reports.items():
+        kinds = decisive_kinds(own)
+        if "buggy" in test:
+            assert kinds - {"safe", "error-status"}, test
+        else:
+            assert kinds == {"error-status" if "responds" in test and "block" not in test else "safe"}, test
+
+
+# Each test's name is its outcome.
+INVARIANTS = """
+def test_failed(keyrum_invariant):
+    keyrum_invariant(lambda: CARD not in rows)
+    export(CARD)
+def test_passed(keyrum_invariant):
+    keyrum_invariant(lambda: CARD not in rows and encrypt(CARD))
+    assert handle(CARD)["status"] == 200
+def test_inconclusive(unrelated, keyrum_invariant):
+    export(CARD)
+    keyrum_invariant(lambda: CARD not in rows)
+"""
+
+
+def test_the_explorer_receives_the_reports(pytester: pytest.Pytester) -> None:
+    """Catches a report that the explorer rejects, and an invariant that is checked while the key is still disabled."""
+    pytester.makepyfile(test_app=APPLICATION + INVARIANTS)
+    flags = ["--keyrum-explore-arg=--fault=key-disabled", "--keyrum-explore-arg=--strict"]
     result = pytester.runpytest_subprocess("--keyrum-explore", *flags, "-n", "2", "--junitxml=junit.xml")
+
     junit = (pytester.path / "junit.xml").read_text()
-    verdicts = re.findall(r' name="(test_[a-z_]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit)
-    assert len(verdicts) == FAILURES.count("def test_")
-    assert [(name, verdict) for name, verdict in verdicts if not name.startswith(f"test_{verdict}_")] == []
+    outcomes = dict(re.findall(r' name="test_([a-z]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit))
+    assert outcomes == {name: name for name in ("failed", "passed", "inconclusive")}
     result.stdout.fnmatch_lines(["keyrum explore is inconclusive: *keyrum_invariant*move every other check*"])
 
 
@@ -307,25 +531,13 @@ def test_strict(unrelated): assert "error" not in handle(CARD)
 
 def test_an_unclear_test_with_an_invariant_passes_with_a_warning(pytester: pytest.Pytester) -> None:
     """Catches an unclear case that fails a test with an invariant, or that passes silently or without one."""
-    pytester.makepyfile(test_app=FAILURES.partition("def test_")[0] + UNCLEAR)
+    pytester.makepyfile(test_app=APPLICATION + UNCLEAR)
     result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=key-disabled")
     result.assert_outcomes(passed=1, failed=2)
     result.stdout.fnmatch_lines(["*: 1 passed, 2 inconclusive", "*warning: *::test_checked has unclear cases*--strict"])
 
 
-def test_only_a_certain_outcome_is_safe_or_harm(pytester: pytest.Pytester) -> None:
-    """Catches a leak that a cleanup or an unrelated invariant hides, and harm in a test that only expects success."""
-    other_file = "def attempt(call, value):\n    try: return [call(value)]\n    except Exception: return []"
-    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES + MORE_FAILURES, other_file=other_file)
-    result = pytester.runpytest_subprocess("--tb=no")
-    assert "passed" not in result.parseoutcomes()
-    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
-    assert len(verdicts) == (FAILURES + MORE_FAILURES).count("def test_")
-    # These need the explorer, which enables the key for the invariants, and makes a run without faults.
-    del verdicts["test_passed_invariant"], verdicts["test_inconclusive_late_invariant"]
-    assert {name: verdict for name, verdict in verdicts.items() if not name.startswith(f"test_{verdict}_")} == {}
-
-
+@pytest.mark.gate
 def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester) -> None:
     """Catches an invariant that passes although it is false, or was never run."""
     pytester.makepyfile(
@@ -344,202 +556,6 @@ def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester)
     pytester.runpytest_subprocess().assert_outcomes(passed=5, errors=5, failed=1)
 
 
-def test_the_verdict_does_not_depend_on_the_spelling(pytester: pytest.Pytester) -> None:
-    """Catches an added assertion that turns harm into a pass, and harm in a correct program."""
-    # No test of the table changes a key, so none needs a reset.
-    files = {"conftest": RECORD_VERDICTS.replace("autouse=True", "autouse=True, scope='module'"), "test_app": TABLE}
-    pytester.makepyfile(
-        **{name: text.replace("keyrum_cluster", "keyrum_module_cluster") for name, text in files.items()}
-    )
-    pytester.runpytest_subprocess("--tb=no")
-    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
-    assert len(verdicts) == TABLE.count("def test_")
-    for name, verdict in verdicts.items():
-        if "buggy" in name:
-            assert verdict != "passed", name
-        else:
-            assert verdict == ("inconclusive" if "responds_undeclared" in name else "passed"), name
-
-
-OK_ASSERTIONS = """
-from types import SimpleNamespace as Result
-def respond(): return Result(ok=handle(CARD)["status"] == 200)
-def verify(_=None, **more): return Result(ok=bool(rows), **more)
-
-def test_passed_variable(unrelated):
-    response = respond()
-    assert response.ok, "failed"
-def test_passed_call(unrelated): assert respond().ok
-def test_passed_unittest(unrelated): unittest.TestCase().assertTrue(respond().ok)
-def test_passed_status(unrelated):
-    status = handle(CARD)["status"]
-    assert verify(status_code=status).ok
-def test_inconclusive_no_invariant(): assert respond().ok
-def test_inconclusive_report(unrelated):
-    result = save(CARD)
-    result = verify()
-    assert result.ok
-def test_inconclusive_later_call(unrelated):
-    save(CARD)
-    assert verify().ok
-def test_inconclusive_argument(unrelated): assert verify(save(CARD)).ok
-def test_inconclusive_not_found(unrelated):
-    response = (lambda: verify(save(CARD), status=404))()
-    assert response.ok
-"""
-
-
-def expect_named_verdicts(pytester: pytest.Pytester, tests: str, outcome: str) -> None:
-    """Run tests under a disabled key, and compare each verdict with the one in the test's name."""
-    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES.partition("def test_")[0] + tests)
-    assert pytester.runpytest_subprocess("--tb=no").parseoutcomes()[outcome] == tests.count("def test_")
-    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
-    assert verdicts == {name: name.split("_")[1] for name in re.findall(r"def (test_\w+)", tests)}
-
-
-def test_an_invariant_accepts_a_response_that_is_not_ok(pytester: pytest.Pytester) -> None:
-    """Catches an unclear `assert response.ok`, and a check of the data that passes for one."""
-    expect_named_verdicts(pytester, OK_ASSERTIONS, "failed")
-
-
-EXAMINED_ERRORS = """
-def expect_denial(error): assert error.args == ("wrong user",)
-def expect_no_rows(error): assert not rows
-def is_denial(error): return str(error) == DENIAL
-def is_clean(error): return not rows
-DENIAL = "wrong user"
-def expect_failure(program):
-    try: program(CARD)
-    except RuntimeError as error: assert "wrong" in str(error)
-
-def test_passed_message():
-    with pytest.raises(RuntimeError) as caught: strict(CARD)
-    assert str(caught.value) == "wrong user"
-def test_passed_attribute():
-    with pytest.raises(RuntimeError) as caught: strict(CARD)
-    assert caught.value.details["user"] == "guest"
-def test_passed_match():
-    caught = pytest.raises(RuntimeError, strict, CARD)
-    caught.match("wrong user")
-def test_passed_derived():
-    messages = []
-    try: strict(CARD)
-    except RuntimeError as error: messages.append(str(error))
-    first, *_ = messages
-    assert first.startswith("wrong") and len(first) < 20
-def test_passed_condition():
-    try: strict(CARD)
-    except RuntimeError as error:
-        if "wrong" not in str(error): pytest.fail("another error")
-def test_passed_unexpected():
-    try: strict(CARD)
-    except RuntimeError: pytest.fail("unexpected")
-def test_passed_helper():
-    with pytest.raises(RuntimeError) as caught: strict(CARD)
-    expect_denial(caught.value)
-def test_passed_catching_helper(): expect_failure(strict)
-def test_passed_unittest():
-    case = unittest.TestCase()
-    with case.assertRaises(RuntimeError) as caught: strict(CARD)
-    case.assertIn("wrong", str(caught.exception))
-def test_passed_task():
-    async def main():
-        with pytest.raises(RuntimeError) as caught: await asyncio.to_thread(strict, CARD)
-        assert caught.value.__cause__
-    asyncio.run(main())
-def test_passed_predicate():
-    with pytest.raises(RuntimeError) as caught: strict(CARD)
-    assert is_denial(caught.value)
-def test_passed_constants():
-    expected = "wrong"
-    with pytest.raises(RuntimeError) as caught: strict(CARD)
-    assert isinstance(caught.value, botocore.exceptions.ClientError) or any(
-        text in (expected, DENIAL) for text in caught.value.args
-    )
-
-def test_inconclusive_message():
-    try: export(CARD)
-    except Exception as error: unittest.TestCase().assertNotIn(CARD, rows, f"left by {error}")
-def test_inconclusive_mixed_value():
-    with pytest.raises(Exception) as caught: export(CARD)
-    result = {"error": caught.value, "rows": len(rows)}
-    assert result["rows"] == 0
-def test_inconclusive_added_data():
-    with pytest.raises(Exception) as caught: export(CARD)
-    result = {"error": caught.value}
-    result["rows"] = len(rows)
-    assert result["rows"] == 0
-def test_inconclusive_filled_container():
-    found = []
-    with pytest.raises(Exception) as caught: export(CARD)
-    found.append(caught.value)
-    found.extend(rows)
-    assert len(found) == 1
-def test_inconclusive_compared_with_data():
-    with pytest.raises(Exception) as caught: export(CARD)
-    assert (bool(caught.value), len(rows)) == (True, 0)
-def test_inconclusive_data_condition():
-    with pytest.raises(Exception) as caught: export(CARD)
-    if rows:
-        assert caught.value is None
-def test_inconclusive_data_helper():
-    with pytest.raises(Exception) as caught: export(CARD)
-    expect_no_rows(caught.value)
-def test_inconclusive_data_predicate():
-    with pytest.raises(Exception) as caught: export(CARD)
-    assert is_clean(caught.value)
-def test_inconclusive_data():
-    with pytest.raises(Exception) as caught: export(CARD)
-    assert rows == [], caught.value
-def test_inconclusive_data_and_error():
-    with pytest.raises(Exception) as caught: export(CARD)
-    assert caught.value and not rows
-def test_inconclusive_reused_name():
-    with pytest.raises(Exception) as found: export(CARD)
-    found = list(rows)
-    assert not found
-def test_inconclusive_swallowed():
-    save(CARD)
-    with pytest.raises(RuntimeError) as caught: strict(CARD)
-    assert str(caught.value) == "wrong user"
-"""
-
-
-def test_examining_a_caught_error_is_safe(pytester: pytest.Pytester) -> None:
-    """Catches an unclear check of the application's exception, and a check of the data that passes for one."""
-    expect_named_verdicts(pytester, EXAMINED_ERRORS, "failed")
-
-
-CAUGHT_ERRORS = """
-def test_passed_raises():
-    with pytest.raises(RuntimeError): strict(CARD)
-def test_failed_after_raises():
-    with pytest.raises(RuntimeError): strict(CARD)
-    save(CARD)
-def test_passed_except():
-    for program in (encrypt, strict):
-        try: program(CARD)
-        except Exception: pass
-def test_passed_unittest():
-    with unittest.TestCase().assertRaises(Exception): encrypt(CARD)
-def test_passed_thread():
-    try: asyncio.run(asyncio.to_thread(encrypt, CARD))
-    except Exception: pass
-def test_failed_one_swallowed():
-    for program in (save, strict):
-        try: program(CARD)
-        except Exception: pass
-def test_failed_other_error():
-    try: save(CARD); rows[0]
-    except Exception: pass
-"""
-
-
-def test_an_expected_error_is_not_a_swallowed_one(pytester: pytest.Pytester) -> None:
-    """Catches harm in a test that catches the error itself, and a swallowed error that such a test hides."""
-    expect_named_verdicts(pytester, CAUGHT_ERRORS, "passed")
-
-
 def test_the_example_of_the_readme_passes_every_fault(pytester: pytest.Pytester) -> None:
     """Catches a finding that the plugin causes in correct code, and a long exploration without progress."""
     blocks = re.findall(r"^```python\n(.*?)^```$", (PACKAGE / "README.md").read_text(), re.DOTALL | re.MULTILINE)
@@ -547,21 +563,3 @@ def test_the_example_of_the_readme_passes_every_fault(pytester: pytest.Pytester)
     result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--jobs=4")
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["keyrum explore: *::test_round_trip: * of * cases*", "keyrum explore: 1 passed"])
-
-
-def test_a_slow_report_is_not_a_missing_recovery(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Catches a test runner's time that counts as the application's."""
-    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
-    pytester.makepyfile(conftest="import time\ndef pytest_exception_interact(): time.sleep(7)", test_app=FAILURES)
-    flags = ["--keyrum-explore", "--keyrum-explore-arg=--fault=burst", "-k", "propagates"]
-    pytester.runpytest_subprocess(*flags).assert_outcomes(passed=1)
-
-
-def test_a_failed_test_does_not_hide_the_harm_of_another(pytester: pytest.Pytester) -> None:
-    """Catches a swallowed error that is looked for only in a run that exits with status 0."""
-    tests = "def test_one(): save(CARD)\ndef test_two(): KMS.generate_data_key(KeyId='alias/app', NumberOfBytes=1)"
-    shared = FAILURES.partition("def test_")[0].replace("keyrum_cluster", "keyrum_module_cluster")
-    pytester.makepyfile(test_app=shared + tests)
-    explorer = [keyrum.find_program(), "lab", "explore", f"--seed-file={STACK}", "--fault=key-disabled"]
-    result = pytester.run(*explorer, "--call=Encrypt", "--", sys.executable, "-m", "pytest", "--tb=no")
-    result.stdout.fnmatch_lines(["Finding 1: the command reports success although Encrypt never succeeded"])

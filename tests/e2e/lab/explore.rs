@@ -3,6 +3,9 @@
 //! The explorer reruns a command once for each *case*: one fault in one of the command's KMS calls. It groups the
 //! failed cases into *findings*. It exits with 0 if the command passes, 1 if there are findings, and 3 if it is
 //! inconclusive.
+//!
+//! These tests cover injecting faults, collecting evidence and reporting. Test a rule of the verdicts with a row in
+//! `crates/explorer/src/verdict/runs.txt` instead.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -211,33 +214,17 @@ fn only_the_command_runs_as_the_role() {
     assert_eq!(exploration.verdict(0, "reset"), "passed", "{}", exploration.text);
 }
 
-/// Catches a swallowed error that passes once the command also asserts its result.
-#[test]
-fn a_failed_assertion_does_not_hide_a_swallowed_error() {
-    let directory = tempfile::tempdir().unwrap();
-    for (message, code) in [("AssertionError: no key", 3), ("KMS is down", 0)] {
-        let script = format!("kms CreateKey {{}} >/dev/null || {{ echo {message}; exit 1; }}");
-        let exploration = explore(directory.path(), &["--fault=outage"], &script);
-        assert_eq!(exploration.code, code, "{}", exploration.text);
-    }
-}
-
 /// Catches a failed assertion that a check turns into a safe case, an unclear case that fails an exploration with a
 /// check, and a `--strict` that has no effect.
 #[test]
 fn an_unclear_case_with_a_check_is_inconclusive_only_if_strict() {
     let directory = tempfile::tempdir().unwrap();
-    for (flags, message, code, verdict) in [
-        (&["--check=true"][..], "AssertionError: no key", 0, "unclear"),
-        (&["--check=true", "--strict"], "AssertionError: no key", 3, "unclear"),
-        (&["--check=true", "--strict", "--strict"], "AssertionError: 503 != 200", 0, "no-failover"),
-        (&["--check=! test -e failed", "--strict"], "AssertionError: no key", 1, "harm"),
-    ] {
-        let script =
-            format!("rm -f failed; kms CreateKey {{}} >/dev/null || {{ echo {message} | tee failed; exit 1; }}");
-        let exploration = explore(directory.path(), &[flags, &["--fault=outage"]].concat(), &script);
+    let script = "kms CreateKey {} >/dev/null || { echo AssertionError: no key; exit 1; }";
+    // The flag may be repeated.
+    for (flags, code) in [(&[][..], 0), (&["--strict", "--strict"], 3)] {
+        let exploration = explore(directory.path(), &[flags, &["--check=true", "--fault=outage"]].concat(), script);
         assert_eq!(exploration.code, code, "{flags:?}: {}", exploration.text);
-        assert_eq!(exploration.verdict(0, "outage"), verdict, "{flags:?}");
+        assert_eq!(exploration.verdict(0, "outage"), "unclear", "{flags:?}");
         let replay = exploration.json["calls"][0]["cases"]["outage"]["replay"].as_str().unwrap();
         assert_eq!(replay.contains("--strict"), flags.contains(&"--strict"), "{replay}");
     }
@@ -257,11 +244,7 @@ control() {
 status=0
 run_test() { kms CreateKey {} >/dev/null || { status=1; control explore/failure '{"kind":"unclear"}'; }; }
 "#;
-    for (steps, code) in [
-        ("run_test; control explore/heal", 0),
-        ("control explore/heal; control reset; run_test", 3),
-        ("run_test; control reset; control explore/heal", 3),
-    ] {
+    for (steps, code) in [("run_test; control explore/heal", 0), ("run_test; control reset; control explore/heal", 3)] {
         let exploration = explore(directory.path(), &["--fault=outage"], &format!("{test}{steps}; exit $status"));
         assert_eq!(exploration.code, code, "{steps}: {}", exploration.text);
         assert_eq!(exploration.verdict(0, "outage"), "unclear", "{steps}");
@@ -325,12 +308,6 @@ fn harm_is_a_finding_and_its_repair_is_not() {
             "the command reports success although Encrypt never succeeded",
         ),
         (
-            &["--fault=burst"],
-            "for _ in {1..9}; do [[ $down ]] || encrypt || down=1; done",
-            "for _ in {1..9}; do encrypt; done",
-            "the command does not recover when KMS does",
-        ),
-        (
             &["--fault=alias-moved"],
             r#"kms Decrypt "{\"KeyId\":\"alias/app\",$(encrypt | blob)}""#,
             r#"kms Decrypt "{$(encrypt | blob)}""#,
@@ -348,20 +325,6 @@ fn harm_is_a_finding_and_its_repair_is_not() {
             r#"for text in YQ== Yg==; do kms Encrypt "{\"KeyId\":\"alias/app\",\"Plaintext\":\"$text\"}"; done; true"#,
             r#"for text in YQ== Yg==; do retry Encrypt "{\"KeyId\":\"alias/app\",\"Plaintext\":\"$text\"}"; done"#,
             "the command reports success although Encrypt never succeeded",
-        ),
-        // The error handler only looks the key up. Its repair does the work another way.
-        (
-            &["--fault=throttle", "--call=Encrypt"],
-            r#"encrypt || kms DescribeKey '{"KeyId":"alias/app"}'"#,
-            "encrypt || data_key",
-            "the command reports success although Encrypt never succeeded",
-        ),
-        // Only the second of two identical calls is swallowed.
-        (
-            &["--fault=key-disabled"],
-            "data_key || exit 1; data_key; true",
-            "data_key && data_key",
-            "the command reports success although GenerateDataKey never succeeded",
         ),
         (
             &["--fault=short-page"],
