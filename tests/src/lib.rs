@@ -29,3 +29,9 @@ pub use cluster::{Cluster, ClusterSpec, NodeReport};
 pub use dev::{Dev, shared_dev};
 pub use ready_file::{Node, ReadyFile};
 pub use softhsm::SoftHsm;
+
+/// Returns Cargo's target directory. A test binary is not in it if Cargo has a separate build directory, as in CI.
+pub fn target_dir() -> std::path::PathBuf {
+    let configured = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(configured)
+}

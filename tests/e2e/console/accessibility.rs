@@ -8,8 +8,8 @@ use serde_json::json;
 use super::client::Client;
 use super::{Page, REGION, cluster_with_identities, key_address, small_cluster};
 
-/// The path at which `make browser` installs axe-core.
-const AXE_PATH: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../axe-core/node_modules/axe-core/axe.min.js");
+/// The path below the target directory at which `make browser` installs axe-core.
+const AXE_PATH: &str = "axe-core/node_modules/axe-core/axe.min.js";
 
 /// A JavaScript expression that returns each serious or critical axe-core violation, with the affected elements.
 const SERIOUS_VIOLATIONS: &str = "axe.run({ resultTypes: ['violations'] }).then(({ violations }) => violations
@@ -48,7 +48,7 @@ async fn every_view_fits_its_window_and_passes_axe() {
     let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
-    let axe = std::fs::read_to_string(AXE_PATH);
+    let axe = std::fs::read_to_string(keyrum_tests::target_dir().join(AXE_PATH));
     let has_axe = Prerequisite::Axe.check(axe.is_ok());
     page.evaluate(&format!("{}; 1", axe.unwrap_or_default()));
     // Give every view something to show: a replicated key with an alias and a grant, a denied call, a key store that

@@ -49,9 +49,8 @@ fn assert_only_repaired_versions_pass(program: impl Fn(&'static str) -> Vec<Stri
 /// Catches a scenario that fails to expose the bugs of the Rust examples, and a repair that does not work.
 #[test]
 fn mistakes_in_rust_are_caught_and_repairs_are_not() {
-    let test_binary = std::env::current_exe().unwrap();
     // The Rust examples are one binary, `silent`, whose first argument selects the example.
-    let example_binary = test_binary.ancestors().nth(2).unwrap().join("examples/silent");
+    let example_binary = keyrum_tests::target_dir().join("debug/examples/silent");
     // `cargo test` has already built the example, unless only this test binary was selected.
     if !example_binary.exists() {
         let mut build = Command::new(env!("CARGO"));
