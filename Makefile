@@ -43,9 +43,10 @@ dist: tools
 test: tools
 	CARGO=$(CARGO) xtask/run.sh quick $(PROFILE)
 
-# Also runs the extended tier: real processes, the AWS SDK, the browser and the client packages.
+# Also runs the slow tests: real processes, the AWS SDK, the browser and the client packages.
 test-all: tools
-	CARGO=$(CARGO) MAKEFLAGS= xtask/run.sh all
+	CARGO=$(CARGO) MAKEFLAGS= xtask/run.sh quick dev
+	CARGO=$(CARGO) MAKEFLAGS= xtask/run.sh slow all
 
 # Runs the checks that are too slow for CI. The tests on real processes mostly wait, so
 # the simulations and builds run beside them at a low priority.
@@ -65,7 +66,7 @@ long-lane-processes:
 long-lane-packages:
 	nice -n 10 $(LANE) long-packages
 long-lane-simulations:
-	nice -n 19 $(LANE) long-simulations SEEDS=$(SEEDS)
+	nice -n 19 $(LANE) --keep-going verify-model long-simulations SEEDS=$(SEEDS)
 
 # Compares each fault in a simulation and on real processes.
 long-parity:
@@ -90,7 +91,7 @@ long-releases:
 
 # Fixed seeds of the mixed run, and then five times SEEDS new swarm seeds.
 long-simulations:
-	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
+	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep planted::only_its_own_fault_finds_it
 	$(TARGET)/debug/keyrum lab sim --seed 1 --seeds 40 --minutes 1
 	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $$((5 * $(SEEDS)))
 
@@ -113,7 +114,7 @@ model-drift:
 	PYTHONPATH=$(TARGET)/botocore python3 xtask/model_drift.py
 
 # Checks formatting, runs clippy with warnings denied, and runs the repository checks in xtask/tidy. Modifies no files.
-# `--all-targets` leaves out the tests of the extended tier.
+# `--all-targets` leaves out the end-to-end tests.
 verify: tools
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features keyrum-fuzz/targets -- -D warnings

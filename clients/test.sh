@@ -2,7 +2,10 @@
 # Lints, type-checks and tests the Python and Node.js packages against the binary in KEYRUM_BIN. Also lints and
 # type-checks the console's JavaScript.
 #
-# With a number N, runs only the suites that combine all test controls, in the orders of seeds 1 to N.
+#     clients/test.sh [all]    everything
+#     clients/test.sh gate     the lints, the types, and the tests that CI's gate runs
+#     clients/test.sh others   the other tests
+#     clients/test.sh N        only the suites that combine all test controls, in the orders of seeds 1 to N
 #
 # A package whose tools are absent is skipped and recorded, as tests/support/prerequisites does.
 set -euo pipefail
@@ -10,7 +13,21 @@ cd "$(dirname "$0")"
 
 tools=${CARGO_TARGET_DIR:-$PWD/../target}/clients
 
-orders=${1:-}
+# The gate runs these files of node/test, and the Python tests that have the marker `gate`.
+gate_files=(cluster control environment explore failover workloads)
+
+scope=${1:-all}
+case $scope in
+all) orders=1 markers= ;;
+gate) orders=0 markers=gate ;;
+others) orders=1 markers='not gate' ;;
+*[!0-9]*)
+  echo "$0: expected 'all', 'gate', 'others' or a number, but got '$scope'" >&2
+  exit 2
+  ;;
+*) orders=$scope scope=orders ;;
+esac
+
 mkdir -p "$tools"
 cp app-stack.yaml controls-seed.yaml failover-stack.yaml "$tools"
 
@@ -50,13 +67,13 @@ install_node() {
 in_each_order() {
   local package=$1 seed
   shift
-  for seed in $(seq "${orders:-1}"); do
+  for ((seed = 1; seed <= orders; seed++)); do
     (cd "$tools/$package" && "${@:1:$#-1}" "${!#}$seed") ||
       { echo "the $package suite of all controls failed in the order of seed $seed" >&2; exit 1; }
   done
 }
 
-test_python() {
+lint_python() {
   (
     packages=$PWD/../packages tests=$PWD/../tests xtask=$PWD/../xtask benches=$PWD/../benches
     cd "$tools/python"
@@ -68,11 +85,15 @@ test_python() {
     done
     mypy
     mypy "$packages/train.py" "$xtask/managed_policies.py" "$tests/released/clients.py" "$benches/explore_pytest.py"
-    pytest --quiet
   )
 }
 
-test_node() {
+test_python() (
+  cd "$tools/python"
+  PATH=$PWD/.venv/bin:$PATH pytest --quiet -m "$markers"
+)
+
+lint_node() {
   (
     source=$PWD/node
     page=$PWD/../crates/console/page
@@ -88,16 +109,31 @@ test_node() {
     for types in *.d.ts *.d.mts; do
       diff "$source/$types" "$types" || { echo 'the type declarations are stale: regenerate them with: npm run types' >&2; exit 1; }
     done
-    node --test --test-reporter=dot test/*.test.js
   )
 }
+
+test_node() (
+  cd "$tools/node"
+  local name file files=()
+  if [[ $scope != others ]]; then
+    for name in "${gate_files[@]}"; do
+      [[ -e test/$name.test.js ]] || { echo "$0: the gate lists $name.test.js, which does not exist" >&2; exit 1; }
+      files+=("test/$name.test.js")
+    done
+  fi
+  for file in test/*.test.js; do
+    [[ $scope == gate || " ${gate_files[*]} " == *" $(basename "$file" .test.js) "* ]] || files+=("$file")
+  done
+  PATH=$PWD/node_modules/.bin:$PATH node --test --test-reporter=dot "${files[@]}"
+)
 
 if ! python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' 2>/dev/null; then
   skip python Python 'install Python 3.9 or newer'
 elif ! prepare python pyproject.toml "$tools/python/.venv" install_python; then
   skip python-packages Python 'apt-get install python3-venv, and check access to PyPI'
 else
-  [ -n "$orders" ] || test_python
+  [[ $scope == others || $scope == orders ]] || lint_python
+  [[ $scope == orders ]] || test_python
   in_each_order python .venv/bin/pytest --quiet -n 2 -o 'keyrum_flags=--seed ../controls-seed.yaml' tests/controls.py \
     --shuffle=
 fi
@@ -106,7 +142,8 @@ if ! node -e 'process.exitCode = Number(parseInt(process.versions.node) < 20)' 2
 elif ! prepare node package.json "$tools/node/node_modules" install_node; then
   skip npm-packages npm 'check access to the npm registry'
 else
-  [ -n "$orders" ] || test_node
+  [[ $scope == others || $scope == orders ]] || lint_node
+  [[ $scope == orders ]] || test_node
   in_each_order node node_modules/.bin/vitest run --reporter=dot test/controls.mjs --sequence.shuffle.tests \
     --sequence.seed=
 fi

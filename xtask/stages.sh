@@ -1,6 +1,7 @@
 # Runs the stages of xtask/run.sh and .ci/run, one after another or side by side, and reports their times.
 #
 # A stage's CPU time includes every process that it waited for. A failed stage sets `status`, and the script goes on.
+# `budget=SECONDS stage ...` prints a budget beside the elapsed time. Exceeding it fails nothing.
 
 status=0
 scratch=$(mktemp -d)
@@ -10,7 +11,7 @@ lanes=
 
 # Runs a command in a subshell, and records its times and result. Arguments: NAME COMMAND...
 stage() {
-  local name=$1 began=$SECONDS result times_file
+  local name=$1 began=$SECONDS limit=${budget-} result times_file
   shift
   times_file=$(mktemp "$scratch/times.XXXXXX")
   printf '\n== %s (after %d s)\n' "$name" "$SECONDS"
@@ -19,6 +20,7 @@ stage() {
   set +e
   (
     set -e
+    budget=
     trap 'times >"$times_file"' EXIT
     "$@"
   )
@@ -29,7 +31,8 @@ stage() {
     name+=' (FAILED)'
     status=$result
   fi
-  printf '%7d s %7s s  %s\n' $((SECONDS - began)) "$(cpu_seconds "$times_file")" "$name" >>"$scratch/stages"
+  printf '%7d s %9s %7s s  %s\n' $((SECONDS - began)) "${limit:+$limit s}" "$(cpu_seconds "$times_file")" "$name" \
+    >>"$scratch/stages"
 }
 
 # Starts a stage in a *lane*: it runs beside the following stages, until `join_lanes`. Arguments: NAME COMMAND...
@@ -79,9 +82,9 @@ finish() {
   done
 
   times >"$scratch/times"
-  printf '\n%9s %9s  %s\n' Elapsed CPU Stage
+  printf '\n%9s %9s %9s  %s\n' Elapsed "${total_budget:+Budget}" CPU Stage
   cat "$scratch/stages"
-  printf '%7d s %7s s  in total\n' "$SECONDS" "$(cpu_seconds "$scratch/times")"
+  printf '%7d s %9s %7s s  in total\n' "$SECONDS" "${total_budget:+$total_budget s}" "$(cpu_seconds "$scratch/times")"
   rm -rf "$scratch"
 }
 trap finish EXIT

@@ -2,7 +2,7 @@
 """Runs the README examples of the last three releases' Python, npm and Rust packages against the binary in KEYRUM_BIN.
 
     clients/test.sh              # installs boto3, pytest, the AWS SDK and Vitest, which this script reuses
-    tests/released/clients.py
+    tests/released/clients.py [latest|earlier]
 
 A user can keep an older package while `KEYRUM_BIN` or the `PATH` supplies a newer binary. Each release's packages come
 from Git, so a shallow clone skips them, and says so.
@@ -233,8 +233,13 @@ def main() -> int:
         if not needed.exists():
             sys.exit(f"{needed} does not exist; {advice}")
 
+    releases = list(RELEASES.items())
+    selected = {"": releases, "latest": releases[:1], "earlier": releases[1:]}.get(" ".join(sys.argv[1:]))
+    if selected is None:
+        sys.exit("expected no argument, `latest` or `earlier`")
+
     results = []
-    for version, commit in RELEASES.items():
+    for version, commit in selected:
         with tempfile.TemporaryDirectory() as scratch:
             results.append(check_release(version, commit, str(binary), Path(scratch).resolve()))
     return 0 if all(results) else 1

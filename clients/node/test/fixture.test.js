@@ -1,4 +1,4 @@
-/** The fixture in each test framework, and under the explorer. */
+/** The fixture in each test framework. */
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -6,7 +6,6 @@ const fs = require('node:fs');
 const path = require('node:path');
 const { test } = require('node:test');
 
-const { findProgram } = require('../index.js');
 const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 const { FRAMEWORKS, run } = require('./runners.js');
 
@@ -94,17 +93,4 @@ test('subtests are reset on request', async () => {
     const { output } = await run(process.execPath, ['test/frameworks/subtests.js', options], { KEYRUM_RESET_SUBTESTS });
     assert.ok(output.includes(expected), output);
   }
-});
-
-test('the explorer sees the calls of a test, except its set-up calls', async (context) => {
-  const file = path.join(temporaryDirectory(context), 'result.json');
-  const command = [process.execPath, 'test/frameworks/explored.js'];
-  const explore = ['lab', 'explore', '--fault', 'throttle', '--json', file, '--'];
-  const explored = await run(findProgram(), [...explore, ...command]);
-  assert.equal(explored.status, 1, explored.output);
-  /** @type {{ findings: { cases: unknown }[] }} */
-  const { findings } = JSON.parse(fs.readFileSync(file, 'utf8'));
-  const cases = JSON.stringify(findings.map((finding) => finding.cases));
-  assert.match(cases, /ListKeys/);
-  assert.doesNotMatch(cases, /CreateKey/);
 });

@@ -30,7 +30,7 @@ fn extended_the_runbook_recovers_from_each_disaster() {
 /// Catches a simulation that would miss replicas with different key material, or a key that stays in the state
 /// Updating. The planted bug makes the recovery only resend messages, without reconciling the keys.
 #[test]
-#[ignore = "a search over up to 40 seeds; the planted bug's own scenario runs in the extended tier"]
+#[ignore = "a search over up to 40 seeds; the planted bug's own scenario runs in the full tier"]
 fn many_seeds_show_that_resending_does_not_repair_a_log_loss() {
     let mut unseen_symptoms = vec!["key material", "is still in state Updating"];
     for seed in 1..=40 {

@@ -105,7 +105,16 @@ fn all_faults_except(excluded: &[&str]) -> NamedTempFile {
     file
 }
 
-/// The bugs are divided among three tests, so that none comes close to the time limit on a busy machine.
+/// The bugs that CI's gate plants: one each for the checks of clients' histories, of votes and of messages between Regions.
+const SAMPLE: [&str; 3] = ["leader-restored", "forgetful-node", "claimed-delivery"];
+
+/// Catches a lab that no longer finds bugs.
+#[test]
+fn extended_a_sample_of_the_planted_bugs_is_found() {
+    find_each(SAMPLE.into_iter().map(|name| PlantedBug::from_name(name).unwrap()));
+}
+
+/// The other bugs are divided among three tests, so that none comes close to the time limit on a busy machine.
 mod extended_every_planted_bug_is_found {
     /// Catches a check that overlooks a bug, for the first third of the bugs.
     #[test]
@@ -126,12 +135,16 @@ mod extended_every_planted_bug_is_found {
     }
 }
 
-/// Tests every third bug, starting at index `first`. The bug's scenario must fail through the expected check with the
-/// bug, and pass without it. For bugs that clients can see, an independent checker must agree.
 fn find_every_third(first: usize) {
+    find_each(PlantedBug::all().filter(|bug| !SAMPLE.contains(&bug.name())).skip(first).step_by(3));
+}
+
+/// Each bug's scenario must fail through the expected check with the bug, and pass without it. For bugs that clients can
+/// see, an independent checker must agree.
+fn find_each(bugs: impl Iterator<Item = PlantedBug>) {
     let mut missed = Vec::new();
     let bug_filter = std::env::var(BUG_FILTER_VARIABLE).ok();
-    for bug in PlantedBug::all().skip(first).step_by(3) {
+    for bug in bugs {
         let name = bug.name();
         if bug_filter.as_ref().is_some_and(|bug_filter| bug_filter != name) {
             continue;
