@@ -264,7 +264,7 @@ impl Supervisor {
     /// Returns the state of a node's process, or `None` if the node has been removed.
     async fn process_state(&self, node: &NodeName) -> Option<ProcessState> {
         let mut slot = self.slot(node).ok()?.lock_owned().await;
-        slot.poll_exit();
+        slot.refresh();
         Some(slot.state.clone())
     }
 

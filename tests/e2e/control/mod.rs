@@ -11,3 +11,4 @@ mod discovery;
 mod gitignore;
 mod http;
 mod overload;
+mod supervisor;

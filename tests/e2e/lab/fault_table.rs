@@ -148,7 +148,11 @@ async fn send_traffic(cluster: &Cluster, kind: FaultKind, (sealed, hsm): &(Value
         FaultKind::Store(StoreFault::Rotates) => call("Decrypt", sealed.clone()).await,
         FaultKind::Store(_) => call("Encrypt", json!({ "KeyId": sealed["KeyId"], "Plaintext": "aGk=" })).await,
         FaultKind::Lag => call("ListKeys", json!({})).await,
-        FaultKind::ReadFails => return drop(cluster.run_keyrum("log", &["verify"]).await),
+        FaultKind::ReadFails => {
+            cluster.run_keyrum("log", &["verify"]).await;
+            // A new cluster has nothing on disk to verify until it has some entries.
+            call("CreateKey", json!({})).await
+        }
         _ => {
             let key = call("CreateKey", json!({ "MultiRegion": true })).await;
             call("ReplicateKey", json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" })).await
@@ -186,45 +190,132 @@ async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
     cluster.command(&["add", &format!("us-east-1/{new_id}")]).await;
 }
 
-/// Catches words that `keyrum fault` accepts but ignores, or rejects without naming another mode.
+/// Longer than an idle thread of the runtime lives.
+const IDLE_THREADS_GONE: Duration = Duration::from_millis(2500);
+
+/// Returns the number of effects of all active faults.
+fn effect_count(report: &Value) -> u64 {
+    report["faults"].as_array().unwrap().iter().filter_map(|fault| fault["effect_count"].as_u64()).sum()
+}
+
+/// Returns whether a node does not serve on its own port, whatever the supervisor reports about it.
+async fn has_silent_node(cluster: &Cluster) -> bool {
+    for node in cluster.status().await {
+        let health = RawRequest::keyrum_route("GET", "health");
+        let response = tokio::time::timeout(Duration::from_secs(1), health.send(&node.api)).await;
+        if !matches!(response, Ok(Ok(response)) if response.status == 200) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Injects a fault, waits for an effect after the idle threads have ended, and heals the fault.
+async fn observe(cluster: &Cluster, (words, kind): (&str, FaultKind), stores: &(Value, Value)) {
+    inject(cluster, words).await;
+    tokio::time::sleep(IDLE_THREADS_GONE).await;
+
+    // A hung disk counts each operation only when it begins to wait.
+    let earlier_effects = if kind == FaultKind::HungDisk { 0 } else { effect_count(&fault_report(cluster).await) };
+    let may_stop_node = matches!(kind.component(), Component::Process | Component::Disk);
+    wait::until_true(words, wait::LONG, async || {
+        send_traffic(cluster, kind, stores).await;
+        let report = fault_report(cluster).await;
+        effect_count(&report) > earlier_effects
+            || may_stop_node && has_stopped_node(&report) && has_silent_node(cluster).await
+    })
+    .await;
+
+    // A node that is just stopping because of its disk can fail the first attempt.
+    wait::until_true("a healed cluster", wait::LONG, async || {
+        let healed = cluster.run_keyrum("fault", &["heal"]).await;
+        combined_output(&healed).contains("no faults to clear")
+    })
+    .await;
+}
+
+async fn wait_until_settled(cluster: &Cluster) {
+    wait::until_true("a settled cluster", wait::LONG, async || {
+        // After a full disk, a node restarts on its own, some time after the heal.
+        cluster.try_command(&["status", "--check"]).await.status.success()
+            && cluster.run_keyrum("test", &["settle"]).await.status.success()
+    })
+    .await;
+}
+
+async fn start_cluster() -> Cluster {
+    let regions = vec![("us-east-1", 4), ("eu-west-1", 1)];
+    Cluster::up(&ClusterSpec { regions, snapshot_entries: 20, ..ClusterSpec::one_region(4) }).await
+}
+
+/// Catches words that `keyrum fault` accepts but ignores, or rejects without naming another mode, and a fault that ends
+/// before it is healed.
 #[tokio::test]
 async fn extended_the_column_of_a_running_cluster_is_true() {
-    let spec = ClusterSpec {
-        regions: vec![("us-east-1", 4), ("eu-west-1", 1)],
-        snapshot_entries: 20,
-        ..ClusterSpec::one_region(4)
-    };
-    let cluster = Cluster::up(&spec).await;
+    let cluster = start_cluster().await;
     let stores = create_key_stores(&cluster).await;
     for (nth, row) in rows().iter().enumerate() {
         if let Some(reason) = &row.cluster_error {
             assert_rejected(&cluster.run_keyrum("fault", &[row.words]).await, reason);
             continue;
         }
-        wait::until_true("a settled cluster", wait::LONG, async || {
-            // After a full disk, a node restarts on its own, some time after the heal.
-            cluster.try_command(&["status", "--check"]).await.status.success()
-                && cluster.run_keyrum("test", &["settle"]).await.status.success()
-        })
-        .await;
-        if matches!(row.kind, FaultKind::BitFlip | FaultKind::Tear) {
-            observe_corruption(&cluster, row.words, 5 + nth).await;
+
+        wait_until_settled(&cluster).await;
+        match row.kind {
+            FaultKind::BitFlip | FaultKind::Tear => observe_corruption(&cluster, row.words, 5 + nth).await,
+            _ => observe(&cluster, (row.words, row.kind), &stores).await,
+        }
+    }
+}
+
+/// Observes each lasting fault of a single node on a process that `respawn` has just started, and whose name it returns.
+async fn observe_on_new_processes(mut respawn: impl AsyncFnMut(&Cluster) -> String) {
+    let cluster = start_cluster().await;
+    let no_stores = (Value::Null, Value::Null);
+    for row in rows() {
+        let is_corruption = matches!(row.kind, FaultKind::BitFlip | FaultKind::Tear);
+        let targets = Vec::from_iter(row.words.split(' ').filter(|word| word.starts_with("us-east-1/")));
+        if row.cluster_error.is_some() || is_corruption || targets.len() != 1 {
             continue;
         }
-        inject(&cluster, row.words).await;
-        let may_stop_node = matches!(row.kind.component(), Component::Process | Component::Disk);
-        wait::until_true(row.words, wait::LONG, async || {
-            send_traffic(&cluster, row.kind, &stores).await;
-            let report = fault_report(&cluster).await;
-            report["faults"].as_array().unwrap().iter().any(|fault| fault["effect_count"].as_u64() > Some(0))
-                || may_stop_node && has_stopped_node(&report)
-        })
-        .await;
-        // A node that is just stopping because of its disk can fail the first attempt.
-        wait::until_true("a healed cluster", wait::LONG, async || {
-            let healed = cluster.run_keyrum("fault", &["heal"]).await;
-            combined_output(&healed).contains("no faults to clear")
-        })
-        .await;
+
+        wait_until_settled(&cluster).await;
+        let words = row.words.replace(targets[0], &respawn(&cluster).await);
+        observe(&cluster, (&words, row.kind), &no_stores).await;
     }
+}
+
+/// Catches a fault that ends with the thread that restarted its node.
+#[tokio::test]
+async fn faults_last_on_a_restarted_node() {
+    observe_on_new_processes(async |cluster| {
+        cluster.command(&["restart", "us-east-1/4"]).await;
+        "us-east-1/4".to_owned()
+    })
+    .await;
+}
+
+/// Catches a fault that ends with the thread that added its node.
+#[tokio::test]
+async fn faults_last_on_an_added_node() {
+    let mut newest = 4;
+    observe_on_new_processes(async |cluster| {
+        cluster.command(&["remove", &format!("us-east-1/{newest}")]).await;
+        newest += 1;
+        let node = format!("us-east-1/{newest}");
+        cluster.command(&["add", &node]).await;
+        node
+    })
+    .await;
+}
+
+/// Catches a fault that ends with the thread that reset the cluster.
+#[tokio::test]
+async fn faults_last_after_a_reset() {
+    observe_on_new_processes(async |cluster| {
+        let reset = cluster.run_keyrum("test", &["reset"]).await;
+        assert!(reset.status.success(), "{reset:?}");
+        "us-east-1/4".to_owned()
+    })
+    .await;
 }

@@ -8,7 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, PipeWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
 use keyrum_crypto::Unlock;
@@ -20,6 +20,7 @@ use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::power_loss::PowerSwitch;
@@ -171,10 +172,9 @@ impl HostedNode for ChildNode {
     /// call returns.
     fn pause(&mut self) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async {
-            let pid = self.signal(Signal::STOP)?;
-            let stopped = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+            self.signal(Signal::STOP)?;
             let deadline = Instant::now() + PAUSE_TIMEOUT;
-            while waitid(WaitId::Pid(pid), stopped)?.is_none() {
+            while !self.is_paused()? {
                 if Instant::now() > deadline {
                     let limit = PAUSE_TIMEOUT.as_secs();
                     return Err(io::Error::other(format!("the node's process had not paused {limit} s after SIGSTOP")));
@@ -186,7 +186,7 @@ impl HostedNode for ChildNode {
     }
 
     fn resume(&self) -> io::Result<()> {
-        self.signal(Signal::CONT).map(drop)
+        self.signal(Signal::CONT)
     }
 
     fn pid(&self) -> Option<u32> {
@@ -246,13 +246,21 @@ impl ChildNode {
         Ok(self.last_pid.and_then(|pid| power.undone_changes(pid)).unwrap_or(0))
     }
 
-    fn signal(&self, signal: Signal) -> io::Result<Pid> {
+    /// Returns whether a signal has stopped the process.
+    pub(crate) fn is_paused(&self) -> io::Result<bool> {
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        Ok(waitid(WaitId::Pid(self.live_pid()?), stopped)?.is_some())
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(self.live_pid()?, signal)?)
+    }
+
+    fn live_pid(&self) -> io::Result<Pid> {
         let no_process = || io::Error::other("the node is not running");
         // tokio returns an ID only until the process has been reaped, so the ID cannot belong to another process.
         let pid = self.pid().and_then(|pid| i32::try_from(pid).ok()).ok_or_else(no_process)?;
-        let pid = Pid::from_raw(pid).ok_or_else(no_process)?;
-        kill_process(pid, signal)?;
-        Ok(pid)
+        Pid::from_raw(pid).ok_or_else(no_process)
     }
 }
 
@@ -280,7 +288,7 @@ fn spawn(launch: &LaunchConfig) -> io::Result<(Child, PipeWriter)> {
         command.envs(power.turn_on()?);
     }
 
-    let child = command
+    command
         .arg("node")
         .arg("--config")
         .arg(&launch.config)
@@ -294,9 +302,32 @@ fn spawn(launch: &LaunchConfig) -> io::Result<(Child, PipeWriter)> {
         .stderr(output)
         // Use a separate process group, so that Ctrl-C reaches only the supervisor, which then stops its nodes.
         .process_group(0)
-        .kill_on_drop(true)
-        .spawn();
-    Ok((child.map_err(with_path(&launch.program))?, stdin_pipe))
+        .kill_on_drop(true);
+    let child = spawn_from_lasting_thread(command).map_err(with_path(&launch.program))?;
+    Ok((child, stdin_pipe))
+}
+
+/// Spawns a process from a thread that never exits.
+///
+/// A node requests SIGCONT at its parent's death. For Linux, that parent is the spawning *thread* (prctl(2),
+/// PR_SET_PDEATHSIG), so an idle thread of the runtime would resume a paused node when it exits.
+fn spawn_from_lasting_thread(mut command: Command) -> io::Result<Child> {
+    type Job = Box<dyn FnOnce() + Send>;
+    static JOBS: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
+        let (sender, jobs) = mpsc::channel::<Job>();
+        #[expect(clippy::disallowed_methods, reason = "the threads of a pool exit when they are idle")]
+        std::thread::spawn(|| jobs.into_iter().for_each(|job| job()));
+        sender
+    });
+
+    let runtime = Handle::current();
+    let (sender, spawned) = mpsc::channel();
+    let job = move || {
+        let _context = runtime.enter();
+        drop(sender.send(command.spawn()));
+    };
+    JOBS.send(Box::new(job)).expect("the thread never exits");
+    spawned.recv().expect("the thread runs every job")
 }
 
 pub(crate) fn power_loss_unavailable() -> io::Error {
@@ -325,4 +356,24 @@ fn last_line(path: &Path) -> Option<String> {
     file.read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    /// Catches a node whose parent is the calling thread, and which therefore resumes when that thread exits.
+    #[tokio::test]
+    async fn the_calling_thread_is_not_the_parent() {
+        let mut command = Command::new("sleep");
+        command.arg("600").kill_on_drop(true);
+        let child = spawn_from_lasting_thread(command).unwrap();
+        let pid = Pid::from_raw(child.id().unwrap().cast_signed()).unwrap();
+
+        // __WNOTHREAD limits a wait to the children of the calling thread. Source: wait(2).
+        let this_thread_only = WaitIdOptions::from_bits_retain(0x2000_0000);
+        let poll = |scope| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG | scope).err();
+        assert_eq!(poll(WaitIdOptions::empty()), None);
+        assert_eq!(poll(this_thread_only), Some(rustix::io::Errno::CHILD));
+    }
 }

@@ -58,7 +58,7 @@ impl Supervisor {
         let started = Instant::now();
         let mut paused = PausedNodes(Vec::new());
         for (node, mut slot) in locked {
-            slot.poll_exit();
+            slot.refresh();
             let is_running = slot.state == ProcessState::Running;
             // Give the slot to the guard before pausing, so that the node is resumed even if the pause fails.
             paused.0.push(slot);

@@ -81,7 +81,7 @@ impl Supervisor {
         // Keep the node's slot (the supervisor's entry for it) locked, so that the node cannot be started in the
         // meantime.
         let mut slot = self.slot(node)?.lock_owned().await;
-        slot.poll_exit();
+        slot.refresh();
         if slot.state.is_up() {
             return Err(SupervisorError::NodeStillUp { node: node.clone(), condition: slot.state.clone() });
         }

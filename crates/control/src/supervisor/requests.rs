@@ -59,7 +59,7 @@ impl Supervisor {
         loop {
             for slot in self.all_slots() {
                 let mut slot = slot.lock().await;
-                if let Some(status) = slot.poll_exit() {
+                if let Some(status) = slot.refresh() {
                     let node = &slot.name;
                     let message = slot.exit_message();
                     output::print_stderr(&format!("keyrum: node {node} exited unexpectedly ({status}){message}"));
@@ -287,7 +287,7 @@ impl Supervisor {
         let mut started = Vec::new();
         for slot in self.all_slots() {
             let mut slot = slot.lock().await;
-            slot.poll_exit();
+            slot.refresh();
             let previous = match slot.state.clone() {
                 ProcessState::Running if slot.node.has_failed() => ProcessState::Stopped,
                 state => state,

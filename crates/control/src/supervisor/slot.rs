@@ -39,9 +39,12 @@ impl NodeSlot {
         Self { name, node, state: ProcessState::Stopped, kills: 0, pauses: 0, generation: 0, dir, awaits_space: false }
     }
 
-    /// Returns the exit status if the node has exited on its own, and updates the state. Each exit is returned only
-    /// once.
-    pub(super) fn poll_exit(&mut self) -> Option<ExitStatus> {
+    /// Updates the state to that of the real process. Returns the exit status, once, if the node has exited on its own.
+    pub(super) fn refresh(&mut self) -> Option<ExitStatus> {
+        if let Some(Ok(is_paused)) = self.node.as_child().map(|child| child.is_paused()) {
+            self.state = if is_paused { ProcessState::Paused } else { ProcessState::Running };
+        }
+
         let status = self.node.poll_exit()?;
         self.state = ProcessState::Exited(status.to_string());
         // The node's own message is no evidence, because it cannot be written to a full disk.
@@ -51,7 +54,7 @@ impl NodeSlot {
 
     /// Makes a node that is down start once its disk has free space, whatever the cause of its failure.
     pub(super) fn await_space_if_down(&mut self) {
-        self.poll_exit();
+        self.refresh();
         self.awaits_space = !self.state.is_up();
     }
 
@@ -74,7 +77,7 @@ impl NodeSlot {
     }
 
     pub(super) fn process_info(&mut self) -> ProcessInfo {
-        self.poll_exit();
+        self.refresh();
         ProcessInfo {
             node: self.name.clone(),
             pid: self.node.pid(),
@@ -109,7 +112,7 @@ impl NodeSlot {
 
     pub(super) async fn kill(&mut self) -> io::Result<()> {
         self.generation += 1;
-        self.poll_exit();
+        self.refresh();
         self.awaits_space = false;
         self.node.kill().await?;
         self.kills += u64::from(self.state.is_up());
@@ -137,7 +140,7 @@ impl NodeSlot {
     }
 
     fn check_up(&mut self) -> Result<(), SupervisorError> {
-        self.poll_exit();
+        self.refresh();
         if self.state.is_up() {
             Ok(())
         } else {

@@ -464,7 +464,7 @@ impl Supervisor {
     /// Fails unless a node is running or paused.
     pub(super) async fn check_process(&self, node: &NodeName) -> Result<(), SupervisorError> {
         let mut slot = self.slot(node)?.lock_owned().await;
-        slot.poll_exit();
+        slot.refresh();
         let node = node.clone();
         match slot.state.clone() {
             ProcessState::Running | ProcessState::Paused => Ok(()),
