@@ -11,11 +11,12 @@ use hyper::{Method, Request, StatusCode, header};
 use keyrum_consensus::readiness::PROBE_TIMEOUT;
 use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, NodeStatus, Role};
 use keyrum_endpoint::MutualTls;
-use keyrum_node::data::{MembershipGossip, SecretFilesRequest, WrappedFiles};
+use keyrum_node::data::{FileId, MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{CertRequest, CertResponse};
 use keyrum_peers::faults::{ActiveNodeFault, NodeFaultRequest};
 use keyrum_peers::{OperatorConnector, TlsStatus};
 use keyrum_runtime::World;
+use keyrum_server::admin::DIRECTORY_HEADER;
 use keyrum_server::admin::bodies::{
     AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse, FaultsResponse,
     MemberRequest, RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
@@ -411,13 +412,15 @@ impl AdminClient {
 
     /// Connects, authenticates and sends one request. Returns the response's status and body.
     async fn send(&self, method: Method, path: &str, body: Option<Value>) -> Result<(StatusCode, Bytes), AdminError> {
-        let token = match &self.auth {
-            AdminAuth::Certificate(_) => None,
-            AdminAuth::Token(token) => Some(token.clone()),
-            AdminAuth::TokenFile(file) => {
-                let read = self.world.blocking.in_place(|| std::fs::read_to_string(file));
-                Some(read.map_err(|cause| AdminError::TokenUnreadable { file: file.clone(), cause })?)
-            }
+        let (token, directory) = match &self.auth {
+            AdminAuth::Certificate(_) => (None, None),
+            AdminAuth::Token(token) => (Some(token.clone()), None),
+            AdminAuth::TokenFile(file) => self.world.blocking.in_place(|| {
+                let token = std::fs::read_to_string(file)
+                    .map_err(|cause| AdminError::TokenUnreadable { file: file.clone(), cause })?;
+                // The file is REGION/node-ID/admin.token in the data directory.
+                Ok((Some(token), file.ancestors().nth(3).and_then(FileId::of)))
+            })?,
         };
 
         let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
@@ -428,6 +431,9 @@ impl AdminClient {
             .header(header::HOST, "localhost");
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
+        }
+        if let Some(directory) = directory {
+            request = request.header(DIRECTORY_HEADER, directory.to_string());
         }
         let request = request.body(body).map_err(|error| self.no_response(error.to_string()))?;
 

@@ -271,6 +271,7 @@ impl RunningNode {
             .with_fault_rules(rule_follower.map(|follower| follower.into_route(service.clone())))
             .with_feed(request_feed.clone())
             .with_process_id(blueprint.process_id)
+            .with_directory(blueprint.admin_directory.map(|id| id.to_string()))
             .with_audit(served.audit.clone());
         // In a multi-host cluster, the admin API requires an operator certificate instead of the token.
         if let Some(host_routes) = blueprint.host_routes {

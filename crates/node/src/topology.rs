@@ -125,6 +125,9 @@ pub struct Topology {
     /// Whether CreateKey tags can set a key's id and material. Only `keyrum dev` enables this.
     #[serde(skip)]
     pub custom_tags: bool,
+    /// Whether `keyrum dev` or `keyrum cluster up` runs the nodes.
+    #[serde(skip)]
+    pub is_supervised: bool,
     /// Throttles each account at the default request quotas of AWS KMS.
     #[serde(default)]
     pub request_quotas: bool,
@@ -365,6 +368,7 @@ impl Topology {
             key_stores: KeyStoresPlan::default(),
             console: None,
             custom_tags: false,
+            is_supervised: true,
             request_quotas: false,
             request_quota_factor: default_request_quota_factor(),
             audit: None,

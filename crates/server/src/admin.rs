@@ -84,11 +84,15 @@ use crate::request_feed::RequestFeed;
 /// How long `POST /snapshot` waits for the snapshot to finish.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The header in which a command identifies the data directory from which it has read the admin token.
+pub const DIRECTORY_HEADER: &str = "x-keyrum-directory";
+
 /// The HTTP handler for the admin API of one node.
 pub struct Admin {
     service: Service,
     /// The admin token. `None` if the listener authenticates operators by their certificates.
     token: Option<AdminToken>,
+    directory: Option<String>,
     faults: Option<Arc<Faults>>,
     fault_rules: Option<HostRouteHandler>,
     audit: Option<Arc<dyn Auditor>>,
@@ -136,6 +140,7 @@ impl Admin {
         Self {
             service,
             token: Some(AdminToken::new(token.as_ref())),
+            directory: None,
             faults: None,
             fault_rules: None,
             audit: None,
@@ -148,6 +153,13 @@ impl Admin {
     /// Enables the routes of a multi-host cluster. Without this call, they return status 404.
     pub fn with_host_routes(mut self, host_routes: HostRoutes) -> Self {
         self.host_routes = Some(host_routes);
+        self
+    }
+
+    /// Rejects requests whose [`DIRECTORY_HEADER`] has another value. A copy of the data directory has the same
+    /// addresses and tokens, so its commands arrive here too.
+    pub fn with_directory(mut self, directory: Option<String>) -> Self {
+        self.directory = directory;
         self
     }
 
@@ -252,6 +264,21 @@ impl Admin {
         }
     }
 
+    fn authenticate(&self, parts: &Parts) -> Result<(), AdminError> {
+        if self.token.as_ref().is_some_and(|token| !token.authenticates(parts)) {
+            let message = "the Authorization header must be Bearer followed by the node's admin token";
+            return Err(AdminError(401, message.to_owned()));
+        }
+
+        if let (Some(own), Some(claimed)) = (&self.directory, parts.headers.get(DIRECTORY_HEADER))
+            && claimed != own
+        {
+            let message = "this node runs on another copy of the data directory; select that one with --data";
+            return Err(AdminError(403, message.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the node's status, completed with the fields that only this layer knows.
     fn status(&self, request: &IncomingRequest) -> NodeStatus {
         NodeStatus {
@@ -335,14 +362,9 @@ impl Admin {
 impl Handler for Admin {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
-            let authenticates = |token: &AdminToken| token.authenticates(&request.parts);
-            let result = if self.token.as_ref().is_none_or(authenticates) {
-                self.dispatch(&request).await
-            } else {
-                Err(AdminError(
-                    401,
-                    "the Authorization header must be Bearer followed by the node's admin token".to_owned(),
-                ))
+            let result = match self.authenticate(&request.parts) {
+                Ok(()) => self.dispatch(&request).await,
+                Err(error) => Err(error),
             };
             let (status, value) = match result {
                 Ok(value) => (200, value),

@@ -1,10 +1,31 @@
 //! Tests the supervisor when signals and file commands act behind its back.
 
-use keyrum_tests::{Cluster, ClusterSpec, wait};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use keyrum_tests::{Cluster, ClusterSpec, Dev, combined_output, keyrum, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn signal(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
+}
+
+fn shell(directory: &Path, line: &str) {
+    assert!(Command::new("sh").args(["-c", line]).current_dir(directory).status().unwrap().success(), "{line}");
+}
+
+fn run(words: &str, data: &Path) -> Output {
+    Command::new(keyrum()).args(words.split(' ')).arg("--data").arg(data).output().unwrap()
+}
+
+#[track_caller]
+fn assert_fails(words: &str, data: &Path, cause: &str) {
+    let output = run(words, data);
+    assert!(!output.status.success() && combined_output(&output).contains(cause), "{words}: {output:?}");
+}
+
+async fn start_dev(data: &Path) -> Dev {
+    Dev::start(&["--regions", "us-east-1", "--nodes", "1", "--data", data.to_str().unwrap()]).await
 }
 
 /// Catches a status that reports the last request instead of the state of the process.
@@ -18,4 +39,25 @@ async fn status_reports_the_real_state_of_a_process() {
         signal(node, sent);
         wait::until_true(state, wait::LONG, async || cluster.status().await[0].process == state).await;
     }
+}
+
+/// Catches a command in a copy that reaches the original's nodes, and one that is rejected under another path of the original.
+#[tokio::test]
+async fn a_command_in_a_copy_does_not_reach_the_original() {
+    let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let project = cluster.dir().to_owned();
+    let check_copies = || {
+        shell(&project, "rm -rf copy link && cp -a data copy && ln -s data link");
+        assert_fails("clock advance 8d", &project.join("copy"), "no cluster is running");
+        // A copy of a stopped cluster has no run file.
+        shell(&project, "rm copy/run.json");
+        assert_fails("clock advance 8d", &project.join("copy"), "no cluster is running");
+        assert!(run("clock advance 1s", &project.join("link")).status.success());
+    };
+
+    check_copies();
+    assert_eq!(cluster.status().await[0].number("clock_offset_ms"), 1000);
+    cluster.stop().await;
+    let _dev = start_dev(&cluster.data()).await;
+    check_copies();
 }

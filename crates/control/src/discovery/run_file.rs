@@ -6,13 +6,13 @@
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fmt, io};
 
 use keyrum_endpoint::MutualTls;
-use keyrum_node::data::{self, DataDir};
+use keyrum_node::data::{self, DataDir, FileId};
 use keyrum_node::files;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
@@ -296,11 +296,10 @@ impl RunFile {
 
     /// Returns whether the file's paths lead to another cluster's directory, as they do in a copy of that directory.
     fn describes_another_directory(&self, data_dir: &Path) -> bool {
-        let identity = |root: &Path| root.join("lock").metadata().ok().map(|lock| (lock.dev(), lock.ino()));
         // A node's directory is REGION/node-ID in the data directory.
         let mut nodes = self.regions.iter().flat_map(|(_, region)| &region.nodes);
-        let recorded = nodes.next().and_then(|node| identity(node.data.ancestors().nth(2)?));
-        recorded.is_some() && recorded != identity(data_dir)
+        let recorded = nodes.next().and_then(|node| node.data.ancestors().nth(2));
+        recorded.is_some_and(|recorded| DataDir::has_record(recorded) && FileId::of(recorded) != FileId::of(data_dir))
     }
 
     /// Reads the `run.json` of a data directory. Fails if the supervisor that wrote it has exited.

@@ -101,6 +101,7 @@ impl NodeSetup {
         let supervisor_keys = if args.supervised { Some(unlock::read_supervisor_keys()?) } else { None };
 
         let mut topology = Topology::load(&args.config)?;
+        topology.is_supervised = args.supervised;
         let (data_dir, name) = find_node(args, &topology)?;
         let own_address = data_dir.node(&name).map(|record| record.address);
         if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)

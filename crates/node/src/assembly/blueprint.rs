@@ -68,6 +68,8 @@ pub struct Blueprint {
     pub admin: (SocketAddr, Options),
     /// The token that the admin API requires on a single-host cluster.
     pub admin_token: String,
+    /// The only data directory whose commands the admin API accepts. Standalone nodes accept those of any copy.
+    pub admin_directory: Option<crate::data::FileId>,
     /// On a multi-host cluster, the admin API routes that act on the whole host instead of one node.
     pub host_routes: Option<HostRoutes>,
     /// Ports that a previous process of the node may still hold.

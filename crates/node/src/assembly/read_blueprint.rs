@@ -72,6 +72,7 @@ pub(super) fn read(
         api: (record.listen_address(record.api), api),
         admin: (record.listen_address(record.admin), admin),
         admin_token: files.admin_token,
+        admin_directory: crate::data::FileId::of(data_dir.root()).filter(|_| topology.is_supervised),
         host_routes: credentials.map(|credentials| data_dir.host_handlers(world, name, credentials)),
         ports: record.listeners().into_iter().collect(),
     })

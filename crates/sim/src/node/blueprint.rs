@@ -104,6 +104,7 @@ impl Machine {
             ),
             admin: (listen_on(ADMIN_PORT), Options::default()),
             admin_token: ADMIN_TOKEN.to_owned(),
+            admin_directory: None,
             host_routes: None,
             // There are no ports to wait for, because a crash closes the previous process's sockets at once.
             ports: Vec::new(),
