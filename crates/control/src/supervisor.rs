@@ -10,6 +10,7 @@
 //! This file holds the supervisor's state. Each submodule implements one group of operations.
 
 mod copy;
+mod directory;
 pub(crate) mod error;
 mod fault_rules;
 mod file_faults;
@@ -36,7 +37,7 @@ use std::time::Duration;
 
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::{MutualTls, RegionGate};
-use keyrum_node::data::{DataDir, DataSnapshot};
+use keyrum_node::data::{Claim, DataDir, DataSnapshot, Presence};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::{NodeName, OperatorConnector};
 use keyrum_runtime::{World, lock};
@@ -100,6 +101,8 @@ pub struct Supervisor {
     /// The gate that starts Regions on first use, under `keyrum dev`.
     region_gate: OnceLock<Weak<dyn RegionGate>>,
     data_dir: Mutex<DataDir>,
+    claim: Claim,
+    has_rewritten_record: AtomicBool,
     slots: Mutex<BTreeMap<NodeName, SharedSlot>>,
     /// False while the cluster starts or is being reset.
     ready: AtomicBool,
@@ -142,6 +145,8 @@ impl Supervisor {
             settings,
             listeners: OnceLock::new(),
             region_gate: OnceLock::new(),
+            claim: Claim::of(&data_dir),
+            has_rewritten_record: AtomicBool::new(false),
             data_dir: Mutex::new(data_dir),
             slots: Mutex::default(),
             ready: AtomicBool::new(false),
@@ -204,6 +209,10 @@ impl Supervisor {
         };
         let data_dir = self.data_dir();
         let addresses = ClusterAddresses::from_data_dir(&data_dir, listeners.endpoint.clone(), listeners.scheme, pid);
+
+        if self.claim.presence(&data_dir) != Presence::Present {
+            return Ok(addresses);
+        }
 
         let socket = listeners.socket.as_deref();
         addresses

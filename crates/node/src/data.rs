@@ -67,7 +67,7 @@ pub use backup::verification::{KeyProof, Requirements, Verification};
 pub use error::DataError;
 pub use file_list::FileList;
 pub use gitignore::{hide_from_git, hide_xks_proxy_from_git, is_empty_directory};
-pub use identity::FileId;
+pub use identity::{Claim, FileId, Presence};
 pub use multi_host::bundle::{Bundle, BundleError, TOPOLOGY};
 pub use multi_host::gossip::{MembershipGossip, NodePlacement};
 pub use record::{ClusterRecord, NodeRecord, RegionRecord, UnlistedRegions};

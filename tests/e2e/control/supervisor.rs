@@ -61,3 +61,42 @@ async fn a_command_in_a_copy_does_not_reach_the_original() {
     let _dev = start_dev(&cluster.data()).await;
     check_copies();
 }
+
+/// Catches a supervisor that keeps its port after its cluster is gone, or leaves a file that blocks the next start.
+#[tokio::test]
+async fn the_supervisor_exits_once_its_directory_is_gone() {
+    let slow_removal =
+        "rm data/cluster.json; until test -e data/cluster.json; do sleep 0.1; done; rm -rf data/lock data/*/";
+    for removal in ["rm -rf data/*", "rm -rf moved; mv data moved", slow_removal] {
+        let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+        shell(cluster.dir(), removal);
+        assert_eq!(cluster.wait_for_exit(wait::LONG).await.code(), Some(1), "{removal}");
+        assert!(cluster.output().contains("Raft logs are no longer in"), "{}", cluster.output());
+
+        let mut dev = start_dev(&cluster.data()).await;
+        shell(cluster.dir(), removal);
+        wait::until(removal, wait::LONG, async || dev.child().try_wait().unwrap()).await;
+        start_dev(&cluster.data()).await;
+    }
+}
+
+/// Catches a supervisor that abandons a paused node, or changes the files of the next cluster at its path.
+#[tokio::test]
+async fn a_paused_node_keeps_the_supervisor_running_beside_its_successor() {
+    let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let node = cluster.node_pids()[0];
+    cluster.command(&["pause", "us-east-1/1"]).await;
+    shell(cluster.dir(), "mv data moved");
+    let _successor = start_dev(&cluster.data()).await;
+    let record = || std::fs::read_to_string(cluster.data().join("cluster.json")).unwrap();
+    let successors_record = record();
+
+    wait::until_true("a check", wait::LONG, async || cluster.output().contains("cannot rewrite cluster.json")).await;
+    cluster.signal(Signal::INT);
+    wait::until_true("a warning", wait::LONG, async || cluster.output().contains("nothing was stopped")).await;
+    assert_eq!(record(), successors_record);
+
+    signal(node, Signal::CONT);
+    cluster.wait_for_exit(wait::LONG).await;
+    cluster.command(&["stop"]).await;
+}

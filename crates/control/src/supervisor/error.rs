@@ -35,6 +35,13 @@ pub enum SupervisorError {
          Keyrum, or run fewer nodes (`--nodes 1`) or Regions", .0.open, .0.limit
     )]
     TooFewDescriptors(keyrum_runtime::descriptors::Shortage),
+    #[error("the data directory {} was emptied, moved or replaced; put it back, or stop this cluster", .0.display())]
+    DirectoryLost(std::path::PathBuf),
+    #[error(
+        "stopped, because the cluster's Raft logs are no longer in {}, and every node has stopped. Start Keyrum again \
+         where the data is now, or on an empty directory for a new cluster", .0.display()
+    )]
+    ClusterLost(std::path::PathBuf),
     #[error("{node} could not be started: {error}")]
     StartFailed { node: NodeName, error: Failure },
     #[error(

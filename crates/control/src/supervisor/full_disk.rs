@@ -36,7 +36,9 @@ impl Supervisor {
         loop {
             self.world.sleep_aligned(RETRY_INTERVAL).await;
             match self.resume_after_full_disk().await {
-                Ok(()) | Err(SupervisorError::ResetAwaitsSpace | SupervisorError::Busy) => {}
+                Ok(())
+                | Err(SupervisorError::ResetAwaitsSpace | SupervisorError::Busy | SupervisorError::DirectoryLost(_)) => {
+                }
                 Err(error) => output::print_stderr(&format!("keyrum: {error}")),
             }
         }
@@ -46,6 +48,7 @@ impl Supervisor {
     /// unfinished.
     pub(super) async fn resume_after_full_disk(self: &Arc<Self>) -> Result<(), SupervisorError> {
         let _one_at_a_time = self.resume_lock.lock().await;
+        self.check_directory_present()?;
 
         let unfinished = lock(&self.unfinished_reset).clone();
         if let Some(reset) = unfinished {

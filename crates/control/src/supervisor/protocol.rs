@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use keyrum_consensus::NodeStatus;
 use keyrum_endpoint::api_faults::{ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList};
-use keyrum_node::data::CancelFlag;
+use keyrum_node::data::{CancelFlag, FileId};
 use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
 use keyrum_types::{Region, hex};
@@ -306,6 +306,7 @@ impl RequestHandler for ApiFaults {
 /// A listening control socket. Dropping it removes its file.
 pub struct ControlSocket {
     path: PathBuf,
+    file: Option<FileId>,
     listener: UnixListener,
 }
 
@@ -319,7 +320,7 @@ impl ControlSocket {
         }
 
         match listen(&path) {
-            Ok(listener) => Ok(Self { path, listener }),
+            Ok(listener) => Ok(Self { file: FileId::of(&path), path, listener }),
             Err(error) => {
                 let message = format!("cannot listen on {} ({error})", path.display());
                 Err(io::Error::new(error.kind(), message))
@@ -356,7 +357,10 @@ impl ControlSocket {
 
 impl Drop for ControlSocket {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
+        // Another cluster may have started at this path.
+        if FileId::of(&self.path) == self.file {
+            let _ = std::fs::remove_file(&self.path);
+        }
     }
 }
 

@@ -37,6 +37,7 @@ impl RequestHandler for Supervisor {
 
 impl Supervisor {
     /// Serves the control socket, reports nodes that exit, and restores lost files, until a request stops the cluster.
+    /// Fails once the cluster has lost all of its nodes and Raft logs.
     pub async fn serve(self: &Arc<Self>, socket: Option<&ControlSocket>) -> io::Result<()> {
         let serving = async {
             match socket {
@@ -47,7 +48,7 @@ impl Supervisor {
         tokio::select! {
             result = self.report_exits() => result,
             () = serving => Ok(()),
-            () = self.restore_lost_files() => Ok(()),
+            lost = self.watch_directory() => Err(io::Error::other(lost.to_string())),
             () = self.resume_periodically() => Ok(()),
             () = self.watch_faults() => Ok(()),
         }
@@ -72,7 +73,9 @@ impl Supervisor {
     /// Executes one request. Requests that change nodes fail as busy during a reset.
     async fn execute(self: &Arc<Self>, request: Request, abandoned: &CancelFlag) -> Result<Reply, SupervisorError> {
         let changes_cluster = !matches!(request, Request::Processes | Request::Stop | Request::ApiFaults { .. });
-        if changes_cluster {
+        // Without its directory, a paused node can still be killed or resumed.
+        let only_signals = matches!(request, Request::Kill { for_ms: None, .. } | Request::Resume { .. });
+        if changes_cluster && (!only_signals || self.check_directory_present().is_ok()) {
             self.resume_after_full_disk().await?;
         }
 

@@ -52,6 +52,11 @@ impl NodeSlot {
         Some(status)
     }
 
+    pub(super) fn has_stopped(&mut self) -> bool {
+        self.refresh();
+        !self.state.is_up() || self.state == ProcessState::Running && self.node.has_failed()
+    }
+
     /// Makes a node that is down start once its disk has free space, whatever the cause of its failure.
     pub(super) fn await_space_if_down(&mut self) {
         self.refresh();

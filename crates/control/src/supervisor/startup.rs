@@ -61,8 +61,7 @@ impl Supervisor {
     pub async fn stop(&self) {
         let _no_reset = self.reset_lock.read().await;
         self.stop_nodes().await;
-        self.fault_rules().discard();
-        let _ = std::fs::remove_file(self.data_dir().run_file());
+        self.release_directory();
     }
 
     /// Begins the shutdown: cancels a running reset, and removes the ready file, because scripts treat that file as
@@ -92,6 +91,7 @@ impl Supervisor {
     /// Restarts the whole cluster, which is not ready in the meantime. Fails as busy if a start or restart is in
     /// progress.
     pub(super) async fn restart_all(self: &Arc<Self>, mode: RestartMode<'_>) -> Result<(), SupervisorError> {
+        self.check_directory_present()?;
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
             // A Region that the seeds need may have been removed. Find that out while the data is still there.
             self.settings.provision.check(&self.region_names()).map_err(SupervisorError::Reset)?;

@@ -5,7 +5,6 @@
 //! files is deleted or corrupted while the cluster runs, the only good copy is in memory. The supervisor has such files
 //! rewritten, and rejects a stop or restart while that fails.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -33,39 +32,7 @@ pub fn keys_in_memory_message(region: &str, reason: &str) -> String {
     )
 }
 
-/// How often `cluster.json` and `run.json` are checked.
-const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
 impl Supervisor {
-    /// Rewrites `cluster.json` and `run.json` when they are lost, corrupted or replaced by an older copy.
-    pub(super) async fn restore_lost_files(&self) {
-        let mut is_failing = false;
-        loop {
-            self.world.sleep_aligned(FILE_CHECK_INTERVAL).await;
-
-            let saved = self.data_dir().ensure_record_saved();
-            match &saved {
-                Ok(was_rewritten) if *was_rewritten => output::print_stderr(
-                    "keyrum: rewrote cluster.json, which was missing or did not match the running cluster",
-                ),
-                // Report only the first of consecutive failures.
-                Err(error) if !is_failing => {
-                    output::print_stderr(&format!("keyrum: cannot rewrite cluster.json: {error}"))
-                }
-                _ => {}
-            }
-            is_failing = saved.is_err();
-
-            let is_lost = self.has_run_file.load(Ordering::SeqCst) && !self.data_dir().run_file().exists();
-            if is_lost && self.write_run_file().is_ok() {
-                output::print_stderr(
-                    "keyrum: rewrote run.json, which was missing; other commands use this file to find the \
-                     running cluster",
-                );
-            }
-        }
-    }
-
     /// Fails if a running node would be unable to start again, as far as its files show. The caller then leaves it
     /// running.
     pub(super) async fn check_can_restart(&self, node: &NodeName) -> Result<(), SupervisorError> {
@@ -124,8 +91,14 @@ impl Supervisor {
     /// Makes the nodes of `region`, or of all Regions for `None`, rewrite any missing key files. If keys or the
     /// cluster's record would still be lost when the nodes stop, returns a message about that.
     pub(super) async fn keys_at_risk(&self, region: Option<&Region>) -> Option<String> {
-        if let Some(message) = self.data_dir().unsaved_record_warning() {
-            return Some(message);
+        if self.has_lost_cluster() {
+            return None;
+        }
+        if let Err(error) = self.ensure_record_saved() {
+            return Some(format!(
+                "the cluster's configuration exists only in this process's memory, because cluster.json cannot be \
+                 rewritten: {error}"
+            ));
         }
 
         let nodes = self.node_names();

@@ -198,7 +198,7 @@ async fn run_until_stopped(
         // A second signal skips the wait. The nodes stop when this process exits.
         () = signals.next() => false,
     };
-    let _ = std::fs::remove_file(supervisor.data_dir().run_file());
+    supervisor.release_directory();
 
     outcome?;
     if !stopped_gracefully {

@@ -403,13 +403,4 @@ impl DataDir {
             _ => self.save().map(|()| true),
         }
     }
-
-    /// Rewrites `cluster.json` if necessary. If that fails, returns a warning that the record exists only in memory.
-    pub fn unsaved_record_warning(&self) -> Option<String> {
-        let error = self.ensure_record_saved().err()?;
-        Some(format!(
-            "the cluster's configuration exists only in this process's memory, because cluster.json cannot be \
-             rewritten: {error}"
-        ))
-    }
 }
