@@ -20,6 +20,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for an operation. It exceeds all of the server's own timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// The timeout for a query. It exceeds the time for which the cluster waits for its nodes.
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns the error of a query that has timed out.
+pub(crate) fn no_response_error(cluster: &dyn fmt::Display) -> ControlError {
+    ControlError::Unavailable(format!(
+        "{cluster} does not respond within {} s; if its process or container is suspended, continue it",
+        QUERY_TIMEOUT.as_secs()
+    ))
+}
+
 /// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
@@ -104,6 +115,11 @@ impl EndpointUrl {
             Err(_) => format!("{self} did not respond within {} s{outcome_note}", limit.as_secs()),
         };
         Err(ControlError::Unavailable(message))
+    }
+
+    /// Gets a report below `/_keyrum/` that needs no long work.
+    pub(crate) async fn query<T: DeserializeOwned>(&self, report: &str) -> Result<T, ControlError> {
+        timeout(QUERY_TIMEOUT, self.call(Method::GET, report, None)).await.map_err(|_| no_response_error(self))?
     }
 
     /// Calls an operation below `/_keyrum/`, and parses the report in its response. If the operation failed only in

@@ -181,7 +181,7 @@ impl Controller {
                     first_use: RunFile::find(&local.directory).is_ok_and(|run| run.first_use),
                 })
             }
-            Self::Remote(url) => url.call(Method::GET, "nodes", None).await,
+            Self::Remote(url) => url.query("nodes").await,
         }
     }
 
@@ -255,7 +255,7 @@ impl Controller {
     pub async fn faults(&self) -> Result<FaultReport, ControlError> {
         match self {
             Self::Local(local) => faults::list(&local.injector().await?).await,
-            Self::Remote(url) => url.call(Method::GET, "faults", None).await,
+            Self::Remote(url) => url.query("faults").await,
         }
     }
 
@@ -329,7 +329,7 @@ impl Controller {
                 let operation = filter.operation.map(|name| format!("operation={name}"));
                 let region = filter.region.map(|name| format!("region={name}"));
                 let query: Vec<_> = operation.into_iter().chain(region).collect();
-                url.call(Method::GET, &format!("calls?{}", query.join("&")), None).await
+                url.query(&format!("calls?{}", query.join("&"))).await
             }
         }
     }

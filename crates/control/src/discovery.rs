@@ -25,10 +25,11 @@ use keyrum_types::Region;
 
 use crate::ControlError;
 use crate::admin_client::AdminClient;
+use crate::api_client::{QUERY_TIMEOUT, no_response_error};
 use crate::process_state::ProcessState;
 use crate::supervisor::protocol;
 use crate::supervisor::protocol::{ProcessInfo, Reply, Request, RequestHandler};
-use run_file::{ClusterAddresses, NodeAddresses, NotRunning, RegionAddresses, RunFile};
+use run_file::{ClusterAddresses, NodeAddresses, NotRunning, RegionAddresses, RunFile, check_not_suspended};
 
 /// The reason why a request did not reach the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +105,10 @@ pub struct RunningCluster {
 enum SupervisorLink {
     /// The supervisor runs in this process.
     Local(Arc<dyn RequestHandler>),
-    Socket(PathBuf),
+    Socket {
+        path: PathBuf,
+        pid: u32,
+    },
     /// The supervisor could not create its control socket.
     Unreachable,
 }
@@ -125,7 +129,8 @@ impl RunningCluster {
         {
             use_mutual_tls(&mut regions, &operator);
         }
-        let link = run.control.map_or(SupervisorLink::Unreachable, SupervisorLink::Socket);
+        let link =
+            run.control.map_or(SupervisorLink::Unreachable, |path| SupervisorLink::Socket { path, pid: run.pid });
         Ok(Self { regions, order, directory: directory.to_owned(), supervisor: Some(link), is_single_process })
     }
 
@@ -138,7 +143,7 @@ impl RunningCluster {
     /// Finds the cluster of a data directory, in any run mode.
     pub async fn find(directory: &Path) -> Result<Self, ControlError> {
         let not_running = match Blocking::Threads.in_place(|| Self::supervised(directory)) {
-            Ok(cluster) => return Ok(cluster),
+            Ok(cluster) => return cluster.check_nodes_not_suspended().map(|()| cluster),
             Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
             Err(error) => error,
         };
@@ -154,6 +159,14 @@ impl RunningCluster {
         // In a multi-host cluster, the nodes of this host may all be down while the cluster is running.
         let cluster = cluster?;
         if is_multi_host || cluster.is_any_node_running().await { Ok(cluster) } else { Err(not_running.into()) }
+    }
+
+    /// Fails if the nodes are suspended together with their supervisor. Ctrl-Z does not reach child processes.
+    pub fn check_nodes_not_suspended(&self) -> Result<(), ControlError> {
+        match self.supervisor {
+            Some(SupervisorLink::Socket { pid, .. }) if self.is_single_process => check_not_suspended(pid),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the standalone nodes that a data directory records, whether or not they run.
@@ -267,8 +280,15 @@ impl RunningCluster {
     pub async fn request(&self, request: Request) -> Result<Reply, ControlError> {
         match self.supervisor.as_ref().ok_or(ConnectError::NoSupervisor)? {
             SupervisorLink::Local(handler) => Ok(handler.clone().handle(request, CancelFlag::default()).await),
-            SupervisorLink::Socket(socket) => {
-                let reply = protocol::send(socket, &request).await;
+            SupervisorLink::Socket { path, pid } => {
+                check_not_suspended(*pid)?;
+                let sending = protocol::send(path, &request);
+                let reply = if request.is_query() {
+                    let cluster = format!("the cluster on {}", self.directory.display());
+                    tokio::time::timeout(QUERY_TIMEOUT, sending).await.map_err(|_| no_response_error(&cluster))?
+                } else {
+                    sending.await
+                };
                 reply.map_err(|cause| supervisor_gone_error(&self.directory, cause))
             }
             SupervisorLink::Unreachable => Err(ConnectError::NoSocket.into()),

@@ -127,7 +127,7 @@ pub(crate) async fn refreshed_data_dir(selector: &cli::ClusterSelector) -> Resul
 pub(crate) async fn running_data_dir(selector: &cli::ClusterSelector) -> Result<PathBuf, Failure> {
     let directory = refreshed_data_dir(selector).await?;
     let is_explicit = !matches!(select(selector)?, Selection::Default);
-    if is_explicit {
+    if is_explicit || RunFile::find(&directory).is_ok_and(|run| run.is_suspended()) {
         return Ok(directory);
     }
     if RunningCluster::find(&directory).await.is_err() {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyrum_control::discovery::run_file::{NotRunning, RunFile};
+use keyrum_control::discovery::run_file::{NotRunning, RunFile, check_not_suspended};
 use keyrum_control::discovery::{RunningCluster, supervisor_gone_error};
 use keyrum_control::recovery::backup;
 use keyrum_control::signals::Signals;
@@ -86,7 +86,10 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
     // The supervisor of a running `keyrum cluster up` can pause its node processes and copy their files. `keyrum dev`
     // cannot, because its nodes share one process.
     let control_socket = match RunFile::find(directory) {
-        Ok(run) if may_copy_files && !run.is_single_process() => run.control,
+        Ok(run) if may_copy_files && !run.is_single_process() => {
+            check_not_suspended(run.pid)?;
+            run.control
+        }
         Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
         Ok(_) | Err(_) => None,
     };
@@ -202,6 +205,7 @@ async fn read_running(data_dir: &DataDir, may_be_partial: bool) -> Result<Option
         Ok(cluster) => cluster,
         Err(_) => RunningCluster::standalone(data_dir)?,
     };
+    cluster.check_nodes_not_suspended()?;
     let nodes = backup::responding_nodes(&cluster).await;
     if nodes.is_empty() { Ok(None) } else { backup::read(&cluster, data_dir, &nodes, may_be_partial).await.map(Some) }
 }

@@ -100,3 +100,42 @@ async fn a_paused_node_keeps_the_supervisor_running_beside_its_successor() {
     cluster.wait_for_exit(wait::LONG).await;
     cluster.command(&["stop"]).await;
 }
+
+/// Catches a command that hangs after Ctrl-Z, or that fails and still takes effect after `fg`.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn commands_report_a_suspended_cluster() {
+    let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let data = cluster.data();
+    let check_suspended = async |pid| {
+        signal(pid, Signal::STOP);
+        let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        wait::until_true("the suspension", wait::LONG, async || status().contains("(stopped)")).await;
+        for words in ["status", "env", "fault status", "cluster status --check", "cluster stop"] {
+            assert_fails(words, &data, "the cluster is suspended");
+        }
+
+        signal(pid, Signal::CONT);
+        wait::until_true("a ready cluster", wait::LONG, async || run("status", &data).status.success()).await;
+    };
+
+    check_suspended(cluster.pid()).await;
+    cluster.stop().await;
+    let dev = start_dev(&data).await;
+    check_suspended(dev.pid()).await;
+}
+
+/// Catches a query without a deadline, to a cluster whose process is not visible, as in a paused container.
+#[tokio::test]
+async fn a_query_to_a_silent_cluster_ends() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    cluster.signal(Signal::STOP);
+    let run_file = cluster.data().join("run.json");
+    let text = std::fs::read_to_string(&run_file).unwrap();
+    std::fs::write(&run_file, text.replace(&format!("\"pid\": {}", cluster.pid()), "\"pid\": 1")).unwrap();
+
+    assert_fails("status", &cluster.data(), "does not respond within");
+    let remote = Command::new(keyrum()).args(["status", "--endpoint", cluster.endpoint()]).output().unwrap();
+    assert!(combined_output(&remote).contains("does not respond within"), "{remote:?}");
+    cluster.signal(Signal::CONT);
+}

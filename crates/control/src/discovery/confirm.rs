@@ -33,6 +33,10 @@ pub enum Listener {
 
 /// Finds out which cluster responds at the endpoint in `run`.
 pub async fn listener(run: &RunFile) -> Listener {
+    if run.is_suspended() {
+        return Listener::Unknown;
+    }
+
     // The liveness route accepts plain HTTP from its own machine.
     let Ok(url) = run.endpoint.replacen("https://", "http://", 1).parse::<EndpointUrl>() else {
         return Listener::Unknown;
@@ -55,7 +59,7 @@ async fn listener_without_id(url: &EndpointUrl, run: &RunFile) -> Listener {
     if join_all(admins.iter().map(AdminClient::status)).await.iter().any(Result::is_ok) {
         return Listener::Same;
     }
-    let report: Value = url.call(Method::GET, "nodes", None).await.unwrap_or_default();
+    let report: Value = url.query("nodes").await.unwrap_or_default();
     match report["nodes"][0]["data"].as_str() {
         Some(data) if nodes().any(|node| node.data == Path::new(data)) => Listener::Same,
         Some(_) => Listener::Other,

@@ -28,17 +28,23 @@ pub fn create(discoverable: bool) -> io::Result<TempDir> {
 }
 
 /// Returns the data directory of this user's ephemeral cluster that was started in the working directory. If there is
-/// none, returns that of the cluster that listens on `default_port`. A cluster counts only if it responds at its address.
+/// none, returns that of the cluster that listens on `default_port`. A cluster counts if it responds at its address,
+/// or if none does and it is suspended.
 pub async fn find(default_port: u16) -> Result<Option<PathBuf>, AmbiguousCluster> {
     let working_dir = std::env::current_dir().unwrap_or_default();
     let mut confirmed = Vec::new();
+    let mut suspended = Vec::new();
     for (directory, run) in running() {
-        let is_candidate = is_started_in(&run, &working_dir) || has_port(&run, default_port);
-        if is_candidate && listener(&run).await == Listener::Same {
+        if !is_started_in(&run, &working_dir) && !has_port(&run, default_port) {
+            continue;
+        }
+        if run.is_suspended() {
+            suspended.push((directory, run));
+        } else if listener(&run).await == Listener::Same {
             confirmed.push((directory, run));
         }
     }
-    choose(&confirmed, &working_dir, default_port)
+    choose(if confirmed.is_empty() { &suspended } else { &confirmed }, &working_dir, default_port)
 }
 
 fn is_started_in(run: &RunFile, directory: &Path) -> bool {

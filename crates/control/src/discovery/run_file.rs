@@ -281,7 +281,24 @@ impl From<NotRunning> for ControlError {
     }
 }
 
+/// Fails if a signal has stopped the supervisor, which would execute a request only when it is continued. This can be
+/// detected only on Linux.
+pub fn check_not_suspended(pid: u32) -> Result<(), ControlError> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    if status.contains("\nState:\tT") {
+        return Err(ControlError::Unavailable(format!(
+            "the cluster is suspended, as by Ctrl-Z; continue it with `fg` in its terminal, or with `kill -CONT {pid}`"
+        )));
+    }
+    Ok(())
+}
+
 impl RunFile {
+    /// Returns whether a signal has stopped the supervisor.
+    pub fn is_suspended(&self) -> bool {
+        check_not_suspended(self.pid).is_err()
+    }
+
     /// Returns whether all nodes run in the supervisor's process.
     pub fn is_single_process(&self) -> bool {
         let mut nodes = self.regions.iter().flat_map(|(_, region)| &region.nodes);

@@ -103,6 +103,12 @@ pub enum Request {
 }
 
 impl Request {
+    /// Returns whether the supervisor replies at once, without changing the cluster.
+    pub(crate) fn is_query(&self) -> bool {
+        use ApiFaultRequest::{Calls, List, OutageDefault};
+        matches!(self, Self::Processes | Self::ApiFaults { request: List | Calls(_) | OutageDefault })
+    }
+
     /// Returns whether a fault may take effect next. Every command, also one of an older version, queries the reserved
     /// fault numbers just before it injects a fault into a node.
     pub(super) fn precedes_fault(&self) -> bool {

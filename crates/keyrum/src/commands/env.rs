@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use keyrum_control::controller::{ClusterReport, Controller};
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
+use keyrum_control::discovery::run_file::RunFile;
 use keyrum_lab::formatting::shell_quote;
 use keyrum_terminal::output;
 use keyrum_types::Region;
@@ -56,7 +57,8 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
 async fn find_cluster(selector: &ClusterSelector) -> Result<(Controller, ClusterReport), Failure> {
     let found = selection::inspect(selector).await;
     if found.is_err()
-        && let Selection::DataVariable(_) = selection::select(selector)?
+        && let Selection::DataVariable(data) = selection::select(selector)?
+        && !RunFile::find(&data).is_ok_and(|run| run.is_suspended())
         && let Selection::EndpointVariable(url) = selection::select_without_directory()
         && let Ok(controller) = url.parse().map(Controller::Remote)
         && let Ok(report) = controller.status().await
