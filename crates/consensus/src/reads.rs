@@ -101,7 +101,7 @@ pub enum ReadError {
     /// No leader confirmed its leadership in time.
     #[error("the Region has no quorum")]
     NoQuorum,
-    /// This node has stopped.
+    /// This node has stopped, or has stopped serving such reads.
     #[error("this node has stopped: {reason}")]
     Stopped {
         /// Why the node stopped.
@@ -147,6 +147,16 @@ impl Group {
                 Err(ReadError::NoQuorum) => {}
                 Err(ReadError::Stopped { reason }) => return Err(StopReason(reason)),
             }
+        }
+    }
+
+    /// Reads on behalf of a client. While this node's state is known to differ from another's, neither can be called the
+    /// latest, so only the weak modes succeed. Backups and recovery use [`read`](Self::read), which keeps working.
+    pub async fn read_for_client(&self, mode: ReadMode) -> Result<Arc<State>, ReadError> {
+        let state = self.read(mode).await?;
+        match self.inner.proposer.suspension() {
+            Some(reason) if mode <= ReadMode::Lease => Err(ReadError::Stopped { reason }),
+            _ => Ok(state),
         }
     }
 

@@ -76,7 +76,7 @@ impl LogClient {
         }
         note_view(UsedView::Read(mode));
         let span = Span::begin("read");
-        let state = self.group.read(mode).await?;
+        let state = self.group.read_for_client(mode).await?;
         drop(span);
         if mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
             Ok(state)

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use keyrum_state::codec::{CodecError, StateDecoder};
 use keyrum_store::{RealDisk, Store, StoreConfig};
+use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::{self, FIRST_REGION};
 use keyrum_tests::{Cluster, ClusterSpec, wait};
 
@@ -42,9 +43,8 @@ fn alter_snapshot(store_dir: &Path) {
     store.close();
 }
 
-/// Catches a node that keeps running with a state that differs from the majority's.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_diverged_state_stops() {
+/// Starts a Region of three nodes, and returns it with a follower that is down and whose state has been altered.
+async fn start_with_altered_node() -> (Cluster, &'static str) {
     let mut spec = ClusterSpec::one_region(3);
     spec.snapshot_entries = 20;
     let cluster = Cluster::up(&spec).await;
@@ -52,12 +52,50 @@ async fn a_node_with_a_diverged_state_stops() {
     kms.create_key().description("to be altered").send().await.unwrap();
     sdk::write_log_entries(&kms, 50).await;
     cluster.wait_for_agreement().await;
-    // Alter the snapshot of a follower.
+
     let leader = cluster.leader().await;
     let victim = if leader == "us-east-1/2" { "us-east-1/3" } else { "us-east-1/2" };
     let node_dir = cluster.data().join(FIRST_REGION).join(victim.replace("us-east-1/", "node-"));
     cluster.command(&["kill", victim]).await;
     alter_snapshot(&node_dir.join("store"));
+    (cluster, victim)
+}
+
+/// Catches a strong read from a state that may be the wrong one, and a suspension that blocks more or does not end.
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_differ_without_a_majority_serve_only_weak_reads() {
+    let (cluster, victim) = start_with_altered_node().await;
+    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.try_command(&["restart", victim]).await;
+    let running = wait::until("a suspension on both nodes", wait::LONG, async || {
+        let mut reports = cluster.status().await;
+        reports.retain(|report| report.status.as_ref().is_some_and(|status| status["mutations_stopped"].is_string()));
+        (reports.len() == 2).then_some(reports)
+    })
+    .await;
+
+    let read = async |url: &str, mode| {
+        RawRequest::kms("ListKeys", "{}").header("x-keyrum-consistency", mode).send(url).await.unwrap()
+    };
+    for node in &running {
+        for mode in ["linearizable", "lease"] {
+            let response = read(&node.api, mode).await;
+            assert!(response.status == 500 && response.text().contains("states differ"), "{}", response.text());
+        }
+        assert_eq!(read(&node.api, "local").await.status, 200);
+    }
+    cluster.command(&["backup", "--archive", "--output", cluster.dir().join("backup").to_str().unwrap()]).await;
+
+    cluster.try_command(&["restart", "us-east-1/1"]).await;
+    let intact = running.iter().find(|report| report.node != victim).unwrap();
+    wait::until_true("a strong read", wait::LONG, async || read(&intact.api, "linearizable").await.status == 200).await;
+}
+
+/// Catches a node that keeps running with a state that differs from the majority's.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_diverged_state_stops() {
+    let (cluster, victim) = start_with_altered_node().await;
+    let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     // The node may stop before `restart` has seen it start, so the command may fail.
     cluster.try_command(&["restart", victim]).await;
     kms.create_key().send().await.unwrap();

@@ -2,7 +2,7 @@
 //! digests at the same log index.
 //!
 //! A node whose digest differs from the majority's stops. If digests differ and none has a majority, the node rejects
-//! writes until a majority agrees again.
+//! writes, and linearizable and lease reads, until a majority agrees again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             if inner.proposer.resume_writes() {
                 tracing::warn!(
                     index,
-                    "a majority of the Region's nodes has the same state digest again; writes resume"
+                    "a majority of the Region's nodes has the same state digest again; writes and reads resume"
                 );
             }
             return Some(index);
@@ -126,7 +126,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
                  missing nodes",
                 format_digests(&digests)
             );
-            tracing::error!(%reason, "writes are suspended");
+            tracing::error!(%reason, "writes are suspended, and so are linearizable and lease reads");
             inner.proposer.suspend_writes(reason);
         }
     }

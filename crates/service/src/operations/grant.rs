@@ -311,7 +311,7 @@ impl Service {
     }
 
     async fn read_latest(&self) -> Result<Arc<State>, ServiceError> {
-        Ok(self.inner.group.read(ReadMode::Linearizable).await?)
+        Ok(self.inner.group.read_for_client(ReadMode::Linearizable).await?)
     }
 }
 

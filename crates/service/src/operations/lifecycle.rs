@@ -230,7 +230,7 @@ impl Service {
             return Ok(());
         }
         // This node may be behind, so confirm the rejection on the latest state.
-        let state = group.read(ReadMode::Linearizable).await?;
+        let state = group.read_for_client(ReadMode::Linearizable).await?;
         match decide(&state, Some(&caller), now, command) {
             Ok(_) | Err(Refusal::KeyExists { .. } | Refusal::DomainKeyRetired { .. }) => Ok(()),
             Err(refusal) => Err(ServiceError::Refused(refusal)),

@@ -75,7 +75,7 @@ impl Service {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
                 // Another node may have created the key, and this node may not have applied that yet.
-                Ok(_) => return Ok(self.inner.group.read(ReadMode::Linearizable).await?),
+                Ok(_) => return Ok(self.inner.group.read_for_client(ReadMode::Linearizable).await?),
             }
         }
     }

@@ -250,7 +250,7 @@ impl Service {
 
     /// Runs the checks that this Region makes as the new primary Region of UpdatePrimaryRegion, without any effect.
     pub async fn preview_as_new_primary(&self, ctx: &RequestContext, key: KeyRef) -> Result<(), ServiceError> {
-        let state = self.inner.group.read(ReadMode::Linearizable).await?;
+        let state = self.inner.group.read_for_client(ReadMode::Linearizable).await?;
         let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
         Ok(state.preview_move_request(&caller, key, now)?)
     }
@@ -311,7 +311,7 @@ impl Service {
         if let Some(stale) = self.faults().stale_state(ctx.mode) {
             self.faults().check_visible(&stale, &caller, &command).await?;
         }
-        let state = self.inner.group.read(ReadMode::Linearizable).await?;
+        let state = self.inner.group.read_for_client(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();
         Ok(decide(&state, Some(&caller), now, &command)?)
     }

@@ -29,7 +29,7 @@ impl LogClient {
     /// Returns the result of a dry run of a command on the latest state: its refusal, or [`ServiceError::DryRun`] if it
     /// would succeed.
     pub(crate) async fn dry_run_on_latest(&self, ctx: &RequestContext, command: &Command) -> ServiceError {
-        let state = match self.group.read(ReadMode::Linearizable).await {
+        let state = match self.group.read_for_client(ReadMode::Linearizable).await {
             Ok(state) => state,
             Err(error) => return error.into(),
         };

@@ -170,7 +170,7 @@ impl Service {
             Ok(_) => Ok(id),
             // A caller who retries after a lost response receives the same response.
             Err(ServiceError::Refused(Refusal::KeyStoreNameInUse { name })) => {
-                let state = self.inner.group.read(ReadMode::Linearizable).await?;
+                let state = self.inner.group.read_for_client(ReadMode::Linearizable).await?;
                 let existing = state.key_stores_in_account(store.account, None).find(|store| store.name == name);
                 match existing.filter(|existing| self.matches_request(existing, &input)) {
                     Some(existing) => Ok(existing.id),
@@ -323,7 +323,7 @@ impl Service {
         let (group, caller) = (&self.inner.group, self.log().caller_for_log(ctx));
         // Wait until all nodes are known to support the newest commands, because an older binary could not decode them.
         self.scheduler().wait_for_latest_feature_level().await;
-        let state = group.read(ReadMode::Linearizable).await?;
+        let state = group.read_for_client(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();
         match decide(&state, Some(&caller), now, command) {
             // The secrets were encrypted under a domain key version that has just been retired. This is not an error,

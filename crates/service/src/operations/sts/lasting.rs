@@ -118,7 +118,8 @@ impl Service {
         let role_arn = match known {
             Some(arn) => arn,
             None => {
-                let latest = self.inner.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+                let latest =
+                    self.inner.group.read_for_client(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
                 arn_in(&latest).ok_or(CredentialError::Unknown)?
             }
         };
@@ -153,7 +154,7 @@ impl Service {
         }
 
         // The test may have just created the role again.
-        let latest = self.inner.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+        let latest = self.inner.group.read_for_client(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
         token.caller(&request, &latest, client).ok_or(CredentialError::Unknown)
     }
 }
