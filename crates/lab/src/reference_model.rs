@@ -12,11 +12,13 @@
 
 mod access;
 mod aliases;
+mod entity;
 mod expectation;
 mod grants;
 mod iam;
 mod iam_reads;
 mod imports;
+mod indexes;
 mod key;
 mod key_reads;
 mod lifecycle;
@@ -104,16 +106,15 @@ pub struct Model {
     /// The latest calls with their outcomes, for a finding.
     recent_calls: VecDeque<String>,
 
-    /// Every key, including the deleted ones. The other fields refer to a key by its index.
+    /// Every key, including the deleted ones.
     keys: Vec<key::Key>,
-    /// The aliases, by the index of their Region and their name.
-    aliases: BTreeMap<(usize, String), aliases::Alias>,
+    aliases: BTreeMap<(indexes::RegionIndex, String), aliases::Alias>,
     grants: Vec<grants::Grant>,
     ciphertexts: Vec<uses::Ciphertext>,
     /// How many more wrapping keys the seed may ask for. Each is an RSA key pair, which is slow to generate.
     wrapping_keys_left: u32,
-    /// Every IAM entity, including the deleted ones. The other fields refer to an entity by its index.
-    entities: Vec<iam::Entity>,
+    /// Every IAM entity, including the deleted ones.
+    entities: Vec<entity::Entity>,
     /// Every access key and session, including the revoked ones.
     credentials: Vec<access::Credentials>,
 }
@@ -132,7 +133,8 @@ impl Model {
         topics.extend(rng.pick(&emphases).iter().cycle().take(9));
 
         let unused_client_number = 0;
-        let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
+        let clock = world.clock.clone();
+        let entropy = world.entropy.clone();
         let host = ClientHost::new(world, cluster);
         Self {
             clock,
@@ -233,9 +235,7 @@ impl Model {
         self.clock.now().0 + self.clock_offset_ms
     }
 
-    /// Returns a random element, with a preference for the last few. Returns `None` if there is none.
-    fn pick_recent(&mut self, candidates: &[usize]) -> Option<usize> {
-        let skipped = if self.rng.percent(85) { candidates.len().saturating_sub(5) } else { 0 };
-        (!candidates.is_empty()).then(|| self.rng.pick(&candidates[skipped..]))
+    fn region_count(&self) -> usize {
+        self.api.cluster().regions.len()
     }
 }

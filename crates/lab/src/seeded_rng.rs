@@ -49,6 +49,31 @@ impl SeededRng {
         choices[self.index(choices.len())]
     }
 
+    /// Returns a random element, usually one of the last few, or `None` if the slice is empty.
+    pub(crate) fn pick_recent<T: Clone>(&mut self, choices: &[T]) -> Option<T> {
+        let skipped = if self.percent(85) { choices.len().saturating_sub(5) } else { 0 };
+        let recent = &choices[skipped..];
+        (!recent.is_empty()).then(|| recent[self.index(recent.len())].clone())
+    }
+
+    /// Returns a choice with a probability proportional to its weight. Some weight must be positive.
+    pub fn weighted<T: Copy>(&mut self, weights: &[(T, u64)]) -> T {
+        self.weighted_with_roll(weights).0
+    }
+
+    /// Like [`Self::weighted`], and also returns the drawn number, which is below the sum of the weights.
+    pub(crate) fn weighted_with_roll<T: Copy>(&mut self, weights: &[(T, u64)]) -> (T, u64) {
+        let roll = self.below(weights.iter().map(|(_, weight)| weight).sum());
+        let mut end = 0;
+        for &(choice, weight) in weights {
+            end += weight;
+            if roll < end {
+                return (choice, roll);
+            }
+        }
+        unreachable!("the roll is below the sum of the weights")
+    }
+
     /// Returns a random 64-bit number.
     pub fn number(&mut self) -> u64 {
         self.0.next_u64()
@@ -65,6 +90,15 @@ impl SeededRng {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Catches a weight that is off by one, and an extra draw, which would change every later choice.
+    #[test]
+    fn a_weight_equals_repeating_the_choice() {
+        let [mut one, mut other] = [(); 2].map(|()| SeededRng::new(1, "weights"));
+        for _ in 0..100 {
+            assert_eq!(one.weighted(&[('a', 2), ('b', 0), ('c', 1)]), other.pick(&['a', 'a', 'c']));
+        }
+    }
 
     /// Catches purposes that share a stream, and a stream that its seed does not determine.
     #[test]

@@ -5,9 +5,10 @@
 use keyrum_types::Operation;
 use serde_json::{Value, json};
 
+use super::entity::Kind;
 use super::expectation::{Errors, text};
 use super::grants::Terms;
-use super::iam::Kind;
+use super::indexes::{EntityIndex, KeyIndex, RegionIndex};
 use super::key::{Context, NOT_FOUND, arn_prefix};
 use super::requests::Request;
 use super::statement::{Principal, Statement};
@@ -17,10 +18,22 @@ use crate::workload::session::{Flaw, Session};
 
 pub(super) const DENIED: &str = "AccessDeniedException";
 
-/// The errors for a denial, for unknown credentials and for expired ones.
-type Rejections = [&'static str; 3];
-const KMS_REJECTIONS: Rejections = [DENIED, "UnrecognizedClientException", "ExpiredTokenException"];
-pub(super) const QUERY_REJECTIONS: Rejections = ["AccessDenied", "InvalidClientTokenId", "ExpiredToken"];
+struct AccessErrors {
+    denied: &'static str,
+    unknown_credentials: &'static str,
+    expired_credentials: &'static str,
+}
+
+const KMS_ERRORS: AccessErrors = AccessErrors {
+    denied: DENIED,
+    unknown_credentials: "UnrecognizedClientException",
+    expired_credentials: "ExpiredTokenException",
+};
+const QUERY_ERRORS: AccessErrors = AccessErrors {
+    denied: "AccessDenied",
+    unknown_credentials: "InvalidClientTokenId",
+    expired_credentials: "ExpiredToken",
+};
 
 /// How close to its expiry a session may be accepted or rejected.
 const EXPIRY_TOLERANCE_MS: u64 = 2_000;
@@ -28,10 +41,10 @@ const EXPIRY_TOLERANCE_MS: u64 = 2_000;
 /// The default duration of a role's session, and the longest of one that another session starts.
 const HOUR_SECONDS: u64 = 3_600;
 
-/// An access key or a session of the user or role with the index `entity`.
+/// An access key or a session of a user or role.
 #[derive(Clone)]
 pub(super) struct Credentials {
-    pub(super) entity: usize,
+    pub(super) entity: EntityIndex,
     pub(super) session: Session,
     pub(super) temporary: Option<Temporary>,
 }
@@ -44,10 +57,8 @@ pub(super) struct Temporary {
     /// The name that its user or role had.
     entity_name: String,
     inline_policy: Option<Vec<Statement>>,
-    /// The index of a managed session policy.
-    managed_policy: Option<usize>,
-    /// The value of the session tag `team`.
-    team: Option<&'static str>,
+    managed_policy: Option<EntityIndex>,
+    team_tag: Option<&'static str>,
 }
 
 #[derive(Clone)]
@@ -63,7 +74,7 @@ pub(super) enum Caller {
 pub(super) struct Access<'a> {
     /// The action, with its service's prefix.
     pub(super) action: String,
-    pub(super) key: Option<usize>,
+    pub(super) key: Option<KeyIndex>,
     /// The alias by which the request names its key.
     pub(super) alias: Option<String>,
     pub(super) context: Context,
@@ -72,7 +83,7 @@ pub(super) struct Access<'a> {
 }
 
 impl Access<'_> {
-    pub(super) fn to_key(key: usize, action: &str) -> Self {
+    pub(super) fn to_key(key: KeyIndex, action: &str) -> Self {
         Self { action: format!("kms:{action}"), key: Some(key), ..Self::default() }
     }
 }
@@ -82,7 +93,7 @@ impl Caller {
         if let Self::Holder(credentials) = self { Some(credentials) } else { None }
     }
 
-    fn principal(&self) -> Principal {
+    pub(super) fn principal(&self) -> Principal {
         match self {
             Self::Root => Principal::Root,
             Self::Guest => Principal::Guest,
@@ -91,6 +102,21 @@ impl Caller {
     }
 }
 
+#[derive(Clone, Copy)]
+enum CredentialUse {
+    AssumeRole,
+    GetSessionToken,
+    FlawedRequest,
+    GetCallerIdentity,
+}
+
+const USE_WEIGHTS: &[(CredentialUse, u64)] = &[
+    (CredentialUse::AssumeRole, 50),
+    (CredentialUse::GetSessionToken, 10),
+    (CredentialUse::FlawedRequest, 20),
+    (CredentialUse::GetCallerIdentity, 20),
+];
+
 impl Model {
     pub(super) fn describe(&self, caller: &Caller) -> String {
         let name = self.principal_name(caller.principal());
@@ -98,45 +124,52 @@ impl Model {
     }
 
     /// Returns the root user in `root_percent` of the cases. Otherwise prefers those whom the key's permissions name.
-    pub(super) fn draw_caller(&mut self, key: Option<usize>, root_percent: u64) -> Caller {
+    pub(super) fn draw_caller(&mut self, key: Option<KeyIndex>, root_percent: u64) -> Caller {
         if self.rng.percent(root_percent) {
             return Caller::Root;
         }
+
         let grantees = self.grants.iter().filter(|grant| Some(grant.key) == key).map(|grant| grant.terms.grantee);
         let in_policy =
             key.iter().flat_map(|key| &self.keys[*key].policy[1..]).filter_map(|statement| statement.principal);
         let named = Vec::from_iter(grantees.chain(in_policy));
         let preferred = named.get(self.rng.index(2 * named.len() + 1)).copied();
 
-        let fits =
-            |held: &usize| preferred.is_none_or(|named| named == Principal::Entity(self.credentials[*held].entity));
-        let candidates = Vec::from_iter((0..self.credentials.len()).filter(fits));
-        self.pick_recent(&candidates).map_or(Caller::Guest, |held| Caller::Holder(self.credentials[held].clone()))
+        let fits = |held: &&Credentials| preferred.is_none_or(|named| named == Principal::Entity(held.entity));
+        let candidates = Vec::from_iter(self.credentials.iter().filter(fits));
+        self.rng.pick_recent(&candidates).cloned().map_or(Caller::Guest, Caller::Holder)
+    }
+
+    pub(super) fn draw_caller_in_account(&mut self, key: Option<KeyIndex>, root_percent: u64) -> Caller {
+        match self.draw_caller(key, root_percent) {
+            Caller::Guest => Caller::Root,
+            caller => caller,
+        }
     }
 
     /// Returns the value of the caller's tag `team`. That of a session overrides its role's.
     pub(super) fn team_of(&self, caller: &Caller) -> Option<&str> {
         let held = caller.credentials()?;
         let own = self.entities[held.entity].tags.iter().find(|(name, _)| name.eq_ignore_ascii_case("team"));
-        held.temporary.as_ref().and_then(|session| session.team).or(own.map(|(_, team)| team.as_str()))
+        held.temporary.as_ref().and_then(|session| session.team_tag).or(own.map(|(_, team)| team.as_str()))
     }
 
     /// Adds the errors for credentials that are no longer valid.
-    fn authenticate(&self, caller: &Caller, [_, unknown, expired]: Rejections, errors: &mut Errors) {
+    fn authenticate(&self, caller: &Caller, names: AccessErrors, errors: &mut Errors) {
         let Some(held) = caller.credentials() else { return };
         let entity = &self.entities[held.entity];
-        errors.when(entity.is_deleted, unknown);
+        errors.when(entity.is_deleted, names.unknown_credentials);
 
         let Some(session) = &held.temporary else {
-            errors.when(entity.access_keys.get(held.session.access_key()) != Some(&true), unknown);
+            errors.when(entity.access_keys.get(held.session.access_key()) != Some(&true), names.unknown_credentials);
             return;
         };
         let now = self.clock.now().0;
         errors
-            .when(now > session.expires + EXPIRY_TOLERANCE_MS, expired)
-            .tolerate(now + EXPIRY_TOLERANCE_MS > session.expires, expired)
+            .when(now > session.expires + EXPIRY_TOLERANCE_MS, names.expired_credentials)
+            .tolerate(now + EXPIRY_TOLERANCE_MS > session.expires, names.expired_credentials)
             // AWS does not say whether a session survives a change of its user's name.
-            .tolerate(entity.name != session.entity_name, unknown);
+            .tolerate(entity.name != session.entity_name, names.unknown_credentials);
     }
 
     /// Returns whether a caller may do something. `resource_policy` is the key's policy or the role's trust policy.
@@ -147,6 +180,7 @@ impl Model {
                 statements.iter().filter(|one| one.principal == principal && self.applies(one, caller, access));
             matching.try_fold(false, |_, statement| statement.allows.then_some(true))
         };
+
         let decide = || {
             let own = caller.principal();
             let mut grants = self.grants.iter().filter(|grant| Some(grant.key) == access.key && !grant.is_removed);
@@ -173,7 +207,7 @@ impl Model {
     }
 
     /// Returns the statements of a session's managed policy, which it knows only by its ARN.
-    fn session_managed_policy(&self, policy: usize) -> Vec<Statement> {
+    fn session_managed_policy(&self, policy: EntityIndex) -> Vec<Statement> {
         let arn = self.entities[policy].arn();
         let current = self.entities_where(|entity| entity.arn().eq_ignore_ascii_case(&arn));
         current.into_iter().flat_map(|policy| self.managed_policy(policy)).collect()
@@ -182,7 +216,7 @@ impl Model {
     /// Adds the errors for a caller who must not use a key, or for a key that is gone.
     pub(super) fn authorize(&self, caller: &Caller, access: &Access<'_>, errors: &mut Errors) {
         let key = &self.keys[access.key.expect("the access is to a key")];
-        self.authenticate(caller, KMS_REJECTIONS, errors);
+        self.authenticate(caller, KMS_ERRORS, errors);
         errors
             .when(!key.exists(), NOT_FOUND)
             .when(!key.exists() || !self.is_allowed(caller, access, &key.policy), DENIED);
@@ -193,13 +227,14 @@ impl Model {
         let mut errors = Errors::default();
         let access = Access { action: format!("iam:{action}"), ..Access::default() };
         let account = [Statement::allowing(Some(Principal::Root), "iam:*")];
-        self.authenticate(caller, QUERY_REJECTIONS, &mut errors);
+        self.authenticate(caller, QUERY_ERRORS, &mut errors);
+
         // A user's session would need MFA.
         let is_users_session =
             |held: &Credentials| held.temporary.is_some() && self.entities[held.entity].kind == Kind::User;
         errors
-            .when(caller.credentials().is_some_and(is_users_session), QUERY_REJECTIONS[1])
-            .when(!self.is_allowed(caller, &access, &account), QUERY_REJECTIONS[0]);
+            .when(caller.credentials().is_some_and(is_users_session), QUERY_ERRORS.unknown_credentials)
+            .when(!self.is_allowed(caller, &access, &account), QUERY_ERRORS.denied);
         errors
     }
 
@@ -229,39 +264,41 @@ impl Model {
         }
     }
 
-    /// Returns a request about a key by the root user.
-    pub(super) fn as_owner(&mut self, key: usize, operation: Operation, input: Value) -> Request {
+    pub(super) fn root_request(&mut self, key: KeyIndex, operation: Operation, input: Value) -> Request {
         self.request(Caller::Root, &Access::to_key(key, operation.name()), operation, input)
     }
 
     /// Returns a request that changes a key, by the root user or sometimes by a user or role.
-    pub(super) fn administer(&mut self, key: usize, operation: Operation, input: Value) -> Request {
-        let caller = Some(self.draw_caller(Some(key), 85)).filter(|caller| !matches!(caller, Caller::Guest));
-        self.request(caller.unwrap_or(Caller::Root), &Access::to_key(key, operation.name()), operation, input)
+    pub(super) fn admin_request(&mut self, key: KeyIndex, operation: Operation, input: Value) -> Request {
+        let caller = self.draw_caller_in_account(Some(key), 85);
+        self.request(caller, &Access::to_key(key, operation.name()), operation, input)
     }
 
     /// Starts a session, or tries some credentials.
     pub(super) async fn use_credentials(&mut self) -> Step {
         let roles = self.entities_where(|entity| entity.kind == Kind::Role);
         let holder = self.draw_caller(None, 0);
-        match (self.rng.below(100), self.pick_recent(&roles), holder.credentials()) {
-            (0..50, Some(role), _) => self.assume_role(role).await,
-            (50..60, _, Some(held)) => self.get_session_token(held).await,
-            (60..80, _, Some(held)) => self.send_flawed_request(held).await,
-            (80.., _, Some(held)) => self.check_caller_identity(held).await,
+        let choice = self.rng.weighted(USE_WEIGHTS);
+        let role = self.rng.pick_recent(&roles);
+
+        match (choice, role, holder.credentials()) {
+            (CredentialUse::AssumeRole, Some(role), _) => self.assume_role(role).await,
+            (CredentialUse::GetSessionToken, _, Some(held)) => self.get_session_token(held).await,
+            (CredentialUse::FlawedRequest, _, Some(held)) => self.send_flawed_request(held).await,
+            (CredentialUse::GetCallerIdentity, _, Some(held)) => self.check_caller_identity(held).await,
             _ => self.change_entity().await,
         }
     }
 
-    async fn assume_role(&mut self, role: usize) -> Step {
+    async fn assume_role(&mut self, role: EntityIndex) -> Step {
         let caller = self.draw_caller(None, 65);
         let policies = self.entities_where(|entity| entity.kind == Kind::Policy);
         let seconds = self.rng.pick(&[None, None, Some(900), Some(3_600), Some(3_601), Some(7_200)]);
         let external_id = self.rng.pick(&[None, Some("secret"), Some("secret"), Some("wrong")]);
         let session = Temporary {
             inline_policy: self.rng.percent(25).then(|| self.draw_identity_policy()),
-            managed_policy: self.pick_recent(&policies).filter(|_| self.rng.percent(20)),
-            team: self.rng.pick(&[None, None, Some("a"), Some("b")]),
+            managed_policy: self.rng.pick_recent(&policies).filter(|_| self.rng.percent(20)),
+            team_tag: self.rng.pick(&[None, None, Some("a"), Some("b")]),
             ..Temporary::default()
         };
         let input = json!({
@@ -269,45 +306,48 @@ impl Model {
             "RoleSessionName": "model",
             "DurationSeconds": seconds,
             "ExternalId": external_id,
-            "Policy": session.inline_policy.as_ref().map(|policy| self.document(policy, Some("*")).to_string()),
+            "Policy": session.inline_policy.as_ref().map(|policy| self.policy_document(policy).to_string()),
             "PolicyArns.member.1.arn": session.managed_policy.map(|policy| self.entities[policy].arn()),
-            "Tags.member.1.Key": session.team.map(|_| "team"),
-            "Tags.member.1.Value": session.team,
+            "Tags.member.1.Key": session.team_tag.map(|_| "team"),
+            "Tags.member.1.Value": session.team_tag,
         });
 
         let mut errors = Errors::default();
-        self.authenticate(&caller, QUERY_REJECTIONS, &mut errors);
-        for action in ["sts:AssumeRole"].into_iter().chain(session.team.map(|_| "sts:TagSession")) {
+        self.authenticate(&caller, QUERY_ERRORS, &mut errors);
+        for action in ["sts:AssumeRole"].into_iter().chain(session.team_tag.map(|_| "sts:TagSession")) {
             let access = Access { action: action.to_owned(), external_id, ..Access::default() };
-            errors.when(!self.is_allowed(&caller, &access, &self.entities[role].trust), QUERY_REJECTIONS[0]);
+            errors.when(!self.is_allowed(&caller, &access, &self.entities[role].trust_policy), QUERY_ERRORS.denied);
         }
+
         let seconds = seconds.unwrap_or(HOUR_SECONDS);
         let is_chained = caller.credentials().is_some_and(|held| self.entities[held.entity].kind == Kind::Role);
         let seconds_max = if is_chained { HOUR_SECONDS } else { self.entities[role].session_seconds_max };
         errors.when(seconds > seconds_max, "ValidationError");
 
-        let Some(response) = self.query((QueryService::Sts, &caller), "AssumeRole", &input, &errors).await? else {
+        let Some(response) = self.query(QueryService::Sts, &caller, "AssumeRole", &input, &errors).await? else {
             return Ok(());
         };
         self.add_session(role, &response, seconds, session).await
     }
 
     async fn get_session_token(&mut self, held: &Credentials) -> Step {
-        let (caller, mut errors) = (Caller::Holder(held.clone()), Errors::default());
-        self.authenticate(&caller, QUERY_REJECTIONS, &mut errors);
-        errors.when(held.temporary.is_some(), QUERY_REJECTIONS[0]);
+        let caller = Caller::Holder(held.clone());
+        let mut errors = Errors::default();
+        self.authenticate(&caller, QUERY_ERRORS, &mut errors);
+        errors.when(held.temporary.is_some(), QUERY_ERRORS.denied);
 
         let seconds = self.rng.pick(&[900, 5_000]);
         let input = json!({ "DurationSeconds": seconds });
-        match self.query((QueryService::Sts, &caller), "GetSessionToken", &input, &errors).await? {
+        match self.query(QueryService::Sts, &caller, "GetSessionToken", &input, &errors).await? {
             Some(response) => self.add_session(held.entity, &response, seconds, Temporary::default()).await,
             None => Ok(()),
         }
     }
 
-    async fn add_session(&mut self, entity: usize, response: &Value, seconds: u64, options: Temporary) -> Step {
+    async fn add_session(&mut self, entity: EntityIndex, response: &Value, seconds: u64, options: Temporary) -> Step {
         let issued = &response["Credentials"];
-        let (access_key, secret) = (text(&issued["AccessKeyId"]), text(&issued["SecretAccessKey"]));
+        let access_key = text(&issued["AccessKeyId"]);
+        let secret = text(&issued["SecretAccessKey"]);
         let expires = self.clock.now().0 + seconds * 1000;
         let held = Credentials {
             entity,
@@ -319,9 +359,10 @@ impl Model {
     }
 
     pub(super) async fn check_caller_identity(&mut self, held: &Credentials) -> Step {
-        let (caller, mut errors) = (Caller::Holder(held.clone()), Errors::default());
-        self.authenticate(&caller, QUERY_REJECTIONS, &mut errors);
-        let identity = self.query((QueryService::Sts, &caller), "GetCallerIdentity", &json!({}), &errors).await?;
+        let caller = Caller::Holder(held.clone());
+        let mut errors = Errors::default();
+        self.authenticate(&caller, QUERY_ERRORS, &mut errors);
+        let identity = self.query(QueryService::Sts, &caller, "GetCallerIdentity", &json!({}), &errors).await?;
 
         let entity = &self.entities[held.entity];
         let (arn, id) = if entity.kind == Kind::User {
@@ -336,15 +377,20 @@ impl Model {
 
     /// Sends a request whose signature or token is wrong. Anything but a rejection of its credentials is a finding.
     async fn send_flawed_request(&mut self, held: &Credentials) -> Step {
-        let flaws =
-            [Flaw::OtherSecret, Flaw::OtherBody, Flaw::OtherOperation, Flaw::Old, Flaw::Early, Flaw::OtherToken];
-        let flaw = self.rng.pick(&flaws[..flaws.len() - usize::from(held.temporary.is_none())]);
+        let mut flaws = vec![Flaw::OtherSecret, Flaw::OtherBody, Flaw::OtherOperation, Flaw::Old, Flaw::Early];
+        if held.temporary.is_some() {
+            flaws.push(Flaw::OtherToken);
+        }
+        let flaw = self.rng.pick(&flaws);
         let caller = Caller::Holder(Credentials { session: held.session.with_flaw(flaw), ..held.clone() });
 
-        let mut errors =
-            Errors::only(if flaw == Flaw::OtherToken { KMS_REJECTIONS[1] } else { "InvalidSignatureException" });
-        self.authenticate(&caller, KMS_REJECTIONS, &mut errors);
-        let region = self.rng.index(self.api.cluster().regions.len());
+        let mut errors = Errors::only(if flaw == Flaw::OtherToken {
+            KMS_ERRORS.unknown_credentials
+        } else {
+            "InvalidSignatureException"
+        });
+        self.authenticate(&caller, KMS_ERRORS, &mut errors);
+        let region = RegionIndex(self.rng.index(self.region_count()));
         self.send(Request { caller, errors, ..Request::new(region, Operation::ListKeys, json!({})) }).await.map(drop)
     }
 }

@@ -1,9 +1,10 @@
 //! The model's requests that create, move, delete and list aliases.
 
-use keyrum_types::Operation::*;
+use keyrum_types::Operation::{self, *};
 use serde_json::{Value, json};
 
 use super::expectation::{date, text};
+use super::indexes::{KeyIndex, RegionIndex};
 use super::key::{INVALID_STATE, NOT_FOUND, VALIDATION, arn_prefix};
 use super::requests::Request;
 use super::{Model, Step};
@@ -17,59 +18,82 @@ const ALIASES_PER_KEY_MAX: usize = 50;
 /// The predefined aliases fill about this many places in a list of all aliases.
 const PREDEFINED_ALIASES: usize = 20;
 
-/// An alias, whose `target` is the index of a key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Alias {
-    pub(super) target: usize,
+    pub(super) target: KeyIndex,
     created: u64,
     updated: u64,
 }
 
+#[derive(Clone, Copy)]
+enum AliasChange {
+    ExceedQuota,
+    ReservedName,
+    Delete,
+    CreateOrUpdate,
+    WrongOperation,
+}
+
+const CHANGE_WEIGHTS: &[(AliasChange, u64)] = &[
+    (AliasChange::ExceedQuota, 1),
+    (AliasChange::ReservedName, 2),
+    (AliasChange::Delete, 22),
+    (AliasChange::CreateOrUpdate, 63),
+    (AliasChange::WrongOperation, 12),
+];
+
 impl Model {
-    pub(super) fn aliases_of(&self, key: usize) -> Vec<String> {
+    pub(super) fn aliases_of(&self, key: KeyIndex) -> Vec<String> {
         self.aliases.iter().filter(|(_, alias)| alias.target == key).map(|((_, name), _)| name.clone()).collect()
     }
 
     /// Makes one random change to the aliases.
     pub(super) async fn change_alias(&mut self) -> Step {
         let key = self.pick_key(|_| true);
-        let (region, name) = (self.keys[key].region, self.rng.pick(&NAMES).to_owned());
+        let region = self.keys[key].region;
+        let name = self.rng.pick(&NAMES).to_owned();
         let exists = self.aliases.contains_key(&(region, name.clone()));
 
-        match self.rng.below(100) {
-            0 if self.aliases.len() < ALIASES_PER_KEY_MAX => {
+        match self.rng.weighted(CHANGE_WEIGHTS) {
+            AliasChange::ExceedQuota if self.aliases.len() < ALIASES_PER_KEY_MAX => {
                 for number in self.aliases_of(key).len()..=ALIASES_PER_KEY_MAX {
-                    self.point_alias(format!("alias/filler-{number}"), key, false).await?;
+                    self.point_alias(format!("alias/filler-{number}"), key, CreateAlias).await?;
                 }
             }
-            0..3 => {
+            AliasChange::ExceedQuota | AliasChange::ReservedName => {
                 let mut request = self.alias_request(key, CreateAlias, "alias/aws/mine");
                 request.errors.when(true, "NotAuthorizedException");
                 self.send(request).await?;
             }
-            3..25 => {
+            AliasChange::Delete => {
                 let mut request = Request::new(region, DeleteAlias, json!({ "AliasName": name }));
                 request.errors.when(!exists, NOT_FOUND);
                 self.send(request).await?;
                 self.aliases.remove(&(region, name));
             }
-            choice => self.point_alias(name, key, exists == (choice < 88)).await?,
+            AliasChange::CreateOrUpdate => {
+                self.point_alias(name, key, if exists { UpdateAlias } else { CreateAlias }).await?
+            }
+            AliasChange::WrongOperation => {
+                self.point_alias(name, key, if exists { CreateAlias } else { UpdateAlias }).await?
+            }
         }
 
         let filter = Some(key).filter(|key| self.keys[*key].exists() && self.rng.percent(60));
         self.check_aliases(region, filter).await
     }
 
-    fn alias_request(&mut self, key: usize, operation: keyrum_types::Operation, name: &str) -> Request {
-        let mut request = self.as_owner(key, operation, json!({}));
+    fn alias_request(&mut self, key: KeyIndex, operation: Operation, name: &str) -> Request {
+        let mut request = self.root_request(key, operation, json!({}));
         request.input = json!({ "AliasName": name, "TargetKeyId": request.input["KeyId"] });
         request.errors.when(self.keys[key].is_pending_deletion(), INVALID_STATE);
         request
     }
 
     /// Creates or updates an alias.
-    async fn point_alias(&mut self, name: String, key: usize, is_update: bool) -> Step {
-        let mut request = self.alias_request(key, if is_update { UpdateAlias } else { CreateAlias }, &name);
+    async fn point_alias(&mut self, name: String, key: KeyIndex, operation: Operation) -> Step {
+        let is_update = operation == UpdateAlias;
+        let mut request = self.alias_request(key, operation, &name);
         let place = (self.keys[key].region, name);
         let old = self.aliases.get(&place).copied();
         let changes_type = old.is_some_and(|old| self.keys[old.target].key_type != self.keys[key].key_type);
@@ -90,7 +114,7 @@ impl Model {
     }
 
     /// Lists the aliases of a Region, or of one of its keys.
-    pub(super) async fn check_aliases(&mut self, region: usize, key: Option<usize>) -> Step {
+    pub(super) async fn check_aliases(&mut self, region: RegionIndex, key: Option<KeyIndex>) -> Step {
         let aliases =
             self.aliases.iter().filter(|((at, _), alias)| *at == region && key.is_none_or(|key| alias.target == key));
         let expected = Vec::from_iter(aliases.map(|((_, name), alias)| {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::access::{Access, Caller, DENIED};
 use super::expectation::{date, sorted, text};
+use super::indexes::{KeyIndex, RegionIndex};
 use super::key::{Context, Key, KeyType, NOT_FOUND, VALIDATION};
 use super::requests::Request;
 use super::statement::Principal;
@@ -29,10 +30,9 @@ pub(super) struct Terms {
     constraint: Option<Constraint>,
 }
 
-/// A grant on the key with the index `key`.
 #[derive(Debug, Clone)]
 pub(super) struct Grant {
-    pub(super) key: usize,
+    pub(super) key: KeyIndex,
     pub(super) terms: Terms,
     /// Whether the grant has been retired or revoked.
     pub(super) is_removed: bool,
@@ -91,22 +91,48 @@ fn operations_for(key_type: KeyType) -> &'static [&'static str] {
     }
 }
 
+#[derive(Clone, Copy)]
+enum GrantChange {
+    Remove,
+    Repeat,
+    Create,
+}
+
+const CHANGE_WEIGHTS: &[(GrantChange, u64)] =
+    &[(GrantChange::Remove, 35), (GrantChange::Repeat, 25), (GrantChange::Create, 40)];
+
+#[derive(Clone, Copy)]
+enum VariedTerm {
+    Constraint,
+    Operations,
+    Retiring,
+    Grantee,
+    Nothing,
+}
+
+const VARIATION_WEIGHTS: &[(VariedTerm, u64)] = &[
+    (VariedTerm::Constraint, 1),
+    (VariedTerm::Operations, 1),
+    (VariedTerm::Retiring, 1),
+    (VariedTerm::Grantee, 1),
+    (VariedTerm::Nothing, 2),
+];
+
 impl Model {
     /// Makes one random change to the grants.
     pub(super) async fn change_grant(&mut self) -> Step {
-        let grants = Vec::from_iter(0..self.grants.len());
-        let earlier = self.pick_recent(&grants).map(|grant| self.grants[grant].clone());
-        let key = match (self.rng.below(100), earlier) {
-            (0..35, Some(grant)) => self.remove_grant(&grant).await.map(|()| grant.key),
+        let earlier = self.rng.pick_recent(&self.grants);
+        let key = match (self.rng.weighted(CHANGE_WEIGHTS), earlier) {
+            (GrantChange::Remove, Some(grant)) => self.remove_grant(&grant).await.map(|()| grant.key),
             // Repeat a request, or pass a grant on with terms that differ in one place.
-            (35..60, Some(Grant { key, mut terms, .. })) if self.is_known(terms.grantee) => {
+            (GrantChange::Repeat, Some(Grant { key, mut terms, .. })) if self.is_known(terms.grantee) => {
                 let other = self.draw_terms(key);
-                match self.rng.below(6) {
-                    0 => terms.constraint = other.constraint,
-                    1 => terms.operations = other.operations,
-                    2 => terms.retiring = other.retiring,
-                    3 => terms.grantee = other.grantee,
-                    _ => {}
+                match self.rng.weighted(VARIATION_WEIGHTS) {
+                    VariedTerm::Constraint => terms.constraint = other.constraint,
+                    VariedTerm::Operations => terms.operations = other.operations,
+                    VariedTerm::Retiring => terms.retiring = other.retiring,
+                    VariedTerm::Grantee => terms.grantee = other.grantee,
+                    VariedTerm::Nothing => {}
                 }
                 self.create_grant(key, terms).await.map(|()| key)
             }
@@ -123,7 +149,7 @@ impl Model {
         if self.keys[key].exists() { self.check_grants(key).await } else { Ok(()) }
     }
 
-    fn draw_terms(&mut self, key: usize) -> Terms {
+    fn draw_terms(&mut self, key: KeyIndex) -> Terms {
         let key_type = self.keys[key].key_type;
         let offered = operations_for(if self.rng.percent(4) { KeyType::Mac } else { key_type });
         let offered = offered.iter().chain(&["CreateGrant", "DescribeKey", "RetireGrant"]).copied();
@@ -152,7 +178,7 @@ impl Model {
         })
     }
 
-    async fn create_grant(&mut self, key: usize, terms: Terms) -> Step {
+    async fn create_grant(&mut self, key: KeyIndex, terms: Terms) -> Step {
         let caller = self.draw_caller(Some(key), 65);
         let issuer = if matches!(caller, Caller::Guest) { Principal::Guest } else { Principal::Root };
         // Policies see the constraint as the request's encryption context.
@@ -169,7 +195,7 @@ impl Model {
             || !terms.operations.iter().all(is_for_key)
             || terms.constraint.is_some() && !target.is_symmetric();
         target.require_enabled(request.errors.when(is_invalid, VALIDATION));
-        let Some(response) = self.send_or_rehearse(request).await? else { return Ok(()) };
+        let Some(response) = self.send_or_dry_run(request).await? else { return Ok(()) };
 
         // Only a named grant is identified by its terms.
         let id = text(&response["GrantId"]);
@@ -188,16 +214,17 @@ impl Model {
 
     /// Revokes a grant, or retires it by its token or its ID.
     async fn remove_grant(&mut self, grant: &Grant) -> Step {
-        let (Grant { key, terms, is_removed, .. }, by_id) = (grant, json!({ "GrantId": grant.id }));
+        let Grant { key, terms, is_removed, .. } = grant;
         let request = if self.rng.percent(35) {
-            let mut request = self.administer(*key, RevokeGrant, by_id);
+            let mut request = self.admin_request(*key, RevokeGrant, json!({ "GrantId": grant.id }));
             request.errors.when(*is_removed, NOT_FOUND);
             request
         } else {
-            let (caller, principal) =
-                if self.rng.percent(60) { (Caller::Guest, Principal::Guest) } else { (Caller::Root, Principal::Root) };
+            let caller = if self.rng.percent(60) { Caller::Guest } else { Caller::Root };
+            let principal = caller.principal();
             let may_retire = [Some(grant.issuer), terms.retiring].contains(&Some(principal))
                 || terms.grantee == principal && terms.operations.contains(&"RetireGrant");
+
             let by_token = self.rng.percent(50);
             let input = if by_token {
                 json!({ "GrantToken": grant.token })
@@ -210,7 +237,7 @@ impl Model {
             request
         };
 
-        if self.send_or_rehearse(request).await?.is_some() {
+        if self.send_or_dry_run(request).await?.is_some() {
             self.grants.iter_mut().filter(|other| other.id == grant.id).for_each(|other| other.is_removed = true);
         }
         Ok(())
@@ -237,8 +264,8 @@ impl Model {
     }
 
     /// Lists a key's grants, sometimes with a filter.
-    pub(super) async fn check_grants(&mut self, key: usize) -> Step {
-        let mut request = self.as_owner(key, ListGrants, json!({}));
+    pub(super) async fn check_grants(&mut self, key: KeyIndex) -> Step {
+        let mut request = self.root_request(key, ListGrants, json!({}));
         let newest = self.grants.iter().rfind(|grant| grant.key == key);
         let id = newest.map(|grant| grant.id.clone()).filter(|_| self.rng.percent(15));
         let grantee = Some(self.draw_principal()).filter(|_| self.rng.percent(20));
@@ -253,9 +280,9 @@ impl Model {
         self.check_grant_list(request, is_listed).await
     }
 
-    pub(super) async fn check_retirable_grants(&mut self, region: usize) -> Step {
-        let (caller, retiring) =
-            if self.rng.percent(50) { (Caller::Guest, Principal::Guest) } else { (Caller::Root, Principal::Root) };
+    pub(super) async fn check_retirable_grants(&mut self, region: RegionIndex) -> Step {
+        let caller = if self.rng.percent(50) { Caller::Guest } else { Caller::Root };
+        let retiring = caller.principal();
         let input = json!({ "RetiringPrincipal": self.principal_name(retiring) });
         let keys = self.keys_where(|key| key.region == region);
         let is_listed = |grant: &Grant| keys.contains(&grant.key) && grant.terms.retiring == Some(retiring);

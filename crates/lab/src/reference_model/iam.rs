@@ -1,14 +1,15 @@
-//! The model of IAM's entities, and the requests that change them.
+//! The model's requests that change IAM entities.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::access::{Caller, Credentials};
-use super::expectation::{Errors, text};
+use super::access::Credentials;
+use super::entity::{Entity, Kind};
+use super::expectation::text;
+use super::indexes::EntityIndex;
 use super::statement::Statement;
-use super::{ACCOUNT, Model, Step};
-use crate::names::iam_arn;
+use super::{Model, Step};
 use crate::state_checks::Finding;
 use crate::workload::api::QueryService;
 use crate::workload::session::Session;
@@ -26,69 +27,17 @@ const POLICY_VERSIONS_MAX: usize = 5;
 const NAMES: [&str; 4] = ["app", "App", "app-2", "team"];
 pub(super) const PATHS: [&str; 3] = ["/", "/unit/", "/unit/sub/"];
 
-/// A kind of entity. Its `Debug` output is its name in the API.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    User,
-    Role,
-    Group,
-    Policy,
-    InstanceProfile,
-}
-
-/// An entity. The fields that its kind lacks stay empty.
-#[derive(Debug, Clone)]
-pub(super) struct Entity {
-    pub(super) kind: Kind,
-    pub(super) name: String,
-    pub(super) path: &'static str,
-    pub(super) id: String,
-    pub(super) is_deleted: bool,
-    pub(super) description: Option<&'static str>,
-    pub(super) tags: BTreeMap<String, String>,
-
-    pub(super) inline: BTreeMap<String, Vec<Statement>>,
-    /// The attached policies, a user's groups, and an instance profile's role.
-    pub(super) links: BTreeSet<usize>,
-    pub(super) boundary: Option<usize>,
-    /// Whether each access key is active, by its ID.
-    pub(super) access_keys: BTreeMap<String, bool>,
-
-    pub(super) trust: Vec<Statement>,
-    pub(super) session_seconds_max: u64,
-
-    /// A policy's versions by number, the number of its default version, and the highest that it has ever had.
-    pub(super) versions: BTreeMap<u32, Vec<Statement>>,
-    pub(super) default_version: u32,
-    pub(super) last_version: u32,
-}
-
-impl Entity {
-    pub(super) fn arn(&self) -> String {
-        let resource_type = format!("{:?}", self.kind).replace("eP", "e-p").to_lowercase();
-        iam_arn(ACCOUNT, &format!("{resource_type}{}{}", self.path, self.name))
-    }
-
-    /// Returns the parameter that names the entity in a request.
-    pub(super) fn parameter(&self) -> Value {
-        match self.kind {
-            Kind::Policy => json!({ "PolicyArn": self.arn() }),
-            kind => json!({ format!("{kind:?}Name"): self.name }),
-        }
-    }
-}
-
-/// A request to IAM about the entity with the index `entity`. `{}` in the action stands for the entity's kind.
-struct Change {
-    entity: usize,
+/// A request to IAM about an entity. `<Kind>` in the action stands for the entity's kind.
+struct EntityRequest {
+    entity: EntityIndex,
     action: &'static str,
     input: Value,
     /// The error that the request must get, if any.
     error: Option<&'static str>,
 }
 
-impl Change {
-    fn new(entity: usize, action: &'static str, input: Value) -> Self {
+impl EntityRequest {
+    fn new(entity: EntityIndex, action: &'static str, input: Value) -> Self {
         Self { entity, action, input, error: None }
     }
 
@@ -97,45 +46,99 @@ impl Change {
     }
 }
 
+#[derive(Clone, Copy)]
+enum LinkEdit {
+    Add,
+    Remove,
+}
+
+#[derive(Clone, Copy)]
+enum EntityChange {
+    Delete,
+    Tags,
+    Rename,
+    Boundary,
+    AccessKeys,
+    RoleSettings,
+    Versions,
+    Link(Kind),
+    Permissions,
+}
+
+fn change_weights(kind: Kind) -> &'static [(EntityChange, u64)] {
+    use EntityChange::*;
+    match kind {
+        Kind::User => &[
+            (Delete, 8),
+            (Tags, 10),
+            (Rename, 6),
+            (Boundary, 8),
+            (AccessKeys, 28),
+            (Link(Kind::Group), 12),
+            (Permissions, 28),
+        ],
+        Kind::Role => {
+            &[(Delete, 8), (Tags, 10), (Permissions, 6), (Boundary, 8), (RoleSettings, 20), (Permissions, 48)]
+        }
+        Kind::Group => &[(Delete, 8), (Permissions, 10), (Rename, 6), (Permissions, 76)],
+        Kind::Policy => &[(Delete, 8), (Tags, 10), (Versions, 82)],
+        Kind::InstanceProfile => &[(Delete, 8), (Tags, 10), (Link(Kind::Role), 82)],
+    }
+}
+
+#[derive(Clone, Copy)]
+enum VersionChange {
+    SetDefault,
+    Delete,
+    Create,
+}
+
+const VERSION_WEIGHTS: &[(VersionChange, u64)] =
+    &[(VersionChange::SetDefault, 2), (VersionChange::Delete, 3), (VersionChange::Create, 5)];
+
 impl Model {
-    /// Returns the indexes of the entities that exist and satisfy a condition.
-    pub(super) fn entities_where(&self, condition: impl Fn(&Entity) -> bool) -> Vec<usize> {
+    /// Returns the entities that exist and satisfy a condition.
+    pub(super) fn entities_where(&self, condition: impl Fn(&Entity) -> bool) -> Vec<EntityIndex> {
         (0..self.entities.len())
+            .map(EntityIndex)
             .filter(|index| !self.entities[*index].is_deleted && condition(&self.entities[*index]))
             .collect()
     }
 
-    fn find(&self, kind: Kind, name: &str) -> Option<usize> {
+    fn find(&self, kind: Kind, name: &str) -> Option<EntityIndex> {
         self.entities_where(|entity| entity.kind == kind && entity.name.eq_ignore_ascii_case(name)).pop()
     }
 
-    fn pick_entity(&mut self, kind: Kind) -> Option<usize> {
+    fn pick_entity(&mut self, kind: Kind) -> Option<EntityIndex> {
         let candidates = self.entities_where(|entity| entity.kind == kind);
-        self.pick_recent(&candidates)
+        self.rng.pick_recent(&candidates)
     }
 
     /// Returns the entities of one kind that an entity refers to.
-    pub(super) fn links(&self, entity: usize, kind: Kind) -> Vec<usize> {
+    pub(super) fn links(&self, entity: EntityIndex, kind: Kind) -> Vec<EntityIndex> {
         self.entities[entity].links.iter().copied().filter(|other| self.entities[*other].kind == kind).collect()
     }
 
     /// Returns the statements of a managed policy's default version.
-    pub(super) fn managed_policy(&self, policy: usize) -> Vec<Statement> {
+    pub(super) fn managed_policy(&self, policy: EntityIndex) -> Vec<Statement> {
         self.entities[policy].versions[&self.entities[policy].default_version].clone()
     }
 
     /// Returns the statements of all inline and attached policies of a user or role, and of a user's groups.
-    pub(super) fn identity_policy(&self, entity: usize) -> Vec<Statement> {
-        let inline = self.entities[entity].inline.values().flatten().cloned();
+    pub(super) fn identity_policy(&self, entity: EntityIndex) -> Vec<Statement> {
+        let inline = self.entities[entity].inline_policies.values().flatten().cloned();
         let attached = self.links(entity, Kind::Policy).into_iter().flat_map(|policy| self.managed_policy(policy));
         let of_groups = self.links(entity, Kind::Group).into_iter().flat_map(|group| self.identity_policy(group));
         inline.chain(attached).chain(of_groups).collect()
     }
 
     /// Sends a change, usually as the root user. Returns its result, or `None` if it has failed as it must.
-    async fn change(&mut self, Change { entity, action, mut input, error }: Change) -> Result<Option<Value>, Finding> {
+    async fn send_change(
+        &mut self,
+        EntityRequest { entity, action, mut input, error }: EntityRequest,
+    ) -> Result<Option<Value>, Finding> {
         let target = &self.entities[entity];
-        let action = action.replace("{}", &format!("{:?}", target.kind));
+        let action = action.replace("<Kind>", target.kind.name());
         for (name, value) in target.parameter().as_object().into_iter().flatten() {
             input[name] = value.clone();
         }
@@ -148,44 +151,45 @@ impl Model {
         input: &Value,
         error: Option<&'static str>,
     ) -> Result<Option<Value>, Finding> {
-        let caller = Some(self.draw_caller(None, 90)).filter(|caller| !matches!(caller, Caller::Guest));
-        let caller = caller.unwrap_or(Caller::Root);
-        let mut errors: Errors = self.authorize_iam(&caller, action);
+        let caller = self.draw_caller_in_account(None, 90);
+        let mut errors = self.authorize_iam(&caller, action);
         errors.when(error.is_some(), error.unwrap_or_default());
-        self.query((QueryService::Iam, &caller), action, input, &errors).await
+        self.query(QueryService::Iam, &caller, action, input, &errors).await
     }
 
     /// Makes one random change to the entities, and reads the changed one back.
     pub(super) async fn change_entity(&mut self) -> Step {
         use Kind::*;
-        let kind =
-            self.rng.pick(&[User, User, User, User, Role, Role, Role, Group, Group, Policy, Policy, InstanceProfile]);
+        let kind = self.rng.weighted(&[(User, 4), (Role, 3), (Group, 2), (Policy, 2), (InstanceProfile, 1)]);
         let Some(entity) = self.pick_entity(kind).filter(|_| self.rng.percent(88)) else {
             return self.create_entity(kind).await;
         };
 
-        match (kind, self.rng.below(100)) {
-            (_, 0..8) => self.delete_entity(entity).await?,
-            (User | Role | Policy | InstanceProfile, 8..18) => self.tag_entity(entity).await?,
-            (Policy, _) => self.change_versions(entity).await?,
-            (InstanceProfile, _) => self.change_link(entity, Role).await?,
-            (User | Group, 18..24) => self.rename(entity).await?,
-            (User | Role, 24..32) => self.change_boundary(entity).await?,
-            (User, 32..60) => self.change_access_keys(entity).await?,
-            (User, 60..72) => self.change_link(entity, Group).await?,
-            (Role, 32..52) => self.update_role(entity).await?,
-            (_, choice) if choice % 3 == 0 => self.change_link(entity, Policy).await?,
-            _ => self.change_inline_policy(entity).await?,
+        let (change, roll) = self.rng.weighted_with_roll(change_weights(kind));
+        let uses_managed_policy = roll.is_multiple_of(3);
+        match change {
+            EntityChange::Delete => self.delete_entity(entity).await?,
+            EntityChange::Tags => self.tag_entity(entity).await?,
+            EntityChange::Rename => self.rename(entity).await?,
+            EntityChange::Boundary => self.change_boundary(entity).await?,
+            EntityChange::AccessKeys => self.change_access_keys(entity).await?,
+            EntityChange::RoleSettings => self.update_role(entity).await?,
+            EntityChange::Versions => self.change_versions(entity).await?,
+            EntityChange::Link(other_kind) => self.change_link(entity, other_kind).await?,
+            EntityChange::Permissions if uses_managed_policy => self.change_link(entity, Policy).await?,
+            EntityChange::Permissions => self.change_inline_policy(entity).await?,
         }
         self.check_entity(entity).await
     }
 
     async fn create_entity(&mut self, kind: Kind) -> Step {
-        let (name, path) = (self.rng.pick(&NAMES), self.rng.pick(&[None, Some(PATHS[1]), Some(PATHS[2])]));
-        let has_policies = matches!(kind, Kind::User | Kind::Role);
+        let name = self.rng.pick(&NAMES);
+        let path = self.rng.pick(&[None, Some(PATHS[1]), Some(PATHS[2])]);
+        let can_have_boundary = matches!(kind, Kind::User | Kind::Role);
         let is_described = matches!(kind, Kind::Role | Kind::Policy) && self.rng.percent(50);
         let team = self.rng.pick(&[None, Some("a"), Some("b")]).filter(|_| kind != Kind::Group);
         let seconds = self.rng.pick(&[None, Some(7_200)]).filter(|_| kind == Kind::Role);
+
         let mut entity = Entity {
             kind,
             name: name.to_owned(),
@@ -194,62 +198,65 @@ impl Model {
             is_deleted: false,
             description: is_described.then_some("<a> & 'b'+c"),
             tags: team.iter().map(|team| ("team".to_owned(), (*team).to_owned())).collect(),
-            inline: BTreeMap::new(),
+            inline_policies: BTreeMap::new(),
             links: BTreeSet::new(),
-            boundary: self.pick_entity(Kind::Policy).filter(|_| has_policies && self.rng.percent(20)),
+            boundary: self.pick_entity(Kind::Policy).filter(|_| can_have_boundary && self.rng.percent(20)),
             access_keys: BTreeMap::new(),
-            trust: if kind == Kind::Role { self.draw_trust_policy() } else { Vec::new() },
+            trust_policy: if kind == Kind::Role { self.draw_trust_policy() } else { Vec::new() },
             session_seconds_max: seconds.unwrap_or(3_600),
             versions: BTreeMap::from_iter((kind == Kind::Policy).then(|| (1, self.draw_identity_policy()))),
             default_version: 1,
             last_version: 1,
         };
 
+        let trust_document = (kind == Kind::Role).then(|| self.trust_document(&entity.trust_policy).to_string());
         let input = json!({
-            format!("{kind:?}Name"): name,
+            format!("{kind}Name"): name,
             "Path": path,
             "Description": entity.description,
             "MaxSessionDuration": seconds,
             "Tags.member.1.Key": team.map(|_| "team"),
             "Tags.member.1.Value": team,
             "PermissionsBoundary": entity.boundary.map(|policy| self.entities[policy].arn()),
-            "AssumeRolePolicyDocument": (kind == Kind::Role).then(|| self.document(&entity.trust, None).to_string()),
-            "PolicyDocument": entity.versions.get(&1).map(|policy| self.document(policy, Some("*")).to_string()),
+            "AssumeRolePolicyDocument": trust_document,
+            "PolicyDocument": entity.versions.get(&1).map(|policy| self.policy_document(policy).to_string()),
         });
         let error = self.find(kind, name).map(|_| ALREADY_EXISTS);
-        let Some(response) = self.send_to_iam(&format!("Create{kind:?}"), &input, error).await? else { return Ok(()) };
+        let Some(response) = self.send_to_iam(&format!("Create{kind}"), &input, error).await? else { return Ok(()) };
 
-        entity.id = text(&response[format!("{kind:?}")][format!("{kind:?}Id")]);
+        entity.id = text(&response[kind.name()][format!("{kind}Id")]);
         self.require(self.entities.iter().all(|other| other.id != entity.id), "the new entity has the ID of another")?;
         self.entities.push(entity);
-        self.check_entity(self.entities.len() - 1).await
+        self.check_entity(EntityIndex(self.entities.len() - 1)).await
     }
 
     /// Returns the changes that remove what keeps an entity from being deleted.
-    fn obstacles(&self, entity: usize) -> Vec<Change> {
+    fn obstacles(&self, entity: EntityIndex) -> Vec<EntityRequest> {
         let target = &self.entities[entity];
-        let inline = target.inline.keys().map(|name| ("Delete{}Policy", json!({ "PolicyName": name })));
+        let inline = target.inline_policies.keys().map(|name| ("Delete<Kind>Policy", json!({ "PolicyName": name })));
         let keys = target.access_keys.keys().map(|id| ("DeleteAccessKey", json!({ "AccessKeyId": id })));
         let versions = target.versions.keys().filter(|number| **number != target.default_version);
         let versions = versions.map(|number| ("DeletePolicyVersion", json!({ "VersionId": format!("v{number}") })));
         let mut changes = Vec::from_iter(
-            inline.chain(keys).chain(versions).map(|(action, input)| Change::new(entity, action, input)),
+            inline.chain(keys).chain(versions).map(|(action, input)| EntityRequest::new(entity, action, input)),
         );
 
-        changes.extend(target.links.iter().map(|other| self.link_change(entity, *other, false)));
+        changes.extend(target.links.iter().map(|other| self.link_change(entity, *other, LinkEdit::Remove)));
         let referrers = self.entities_where(|other| other.links.contains(&entity));
-        changes.extend(referrers.into_iter().map(|other| self.link_change(other, entity, false)));
+        changes.extend(referrers.into_iter().map(|other| self.link_change(other, entity, LinkEdit::Remove)));
         let bounded = self.entities_where(|other| other.boundary == Some(entity));
-        changes.extend(bounded.into_iter().map(|other| Change::new(other, "Delete{}PermissionsBoundary", json!({}))));
+        changes.extend(
+            bounded.into_iter().map(|other| EntityRequest::new(other, "Delete<Kind>PermissionsBoundary", json!({}))),
+        );
         changes
     }
 
     /// Deletes an entity, which must fail while it has an obstacle. Sometimes removes all obstacles and tries again.
-    async fn delete_entity(&mut self, entity: usize) -> Step {
-        let deletion = || Change::new(entity, "Delete{}", json!({}));
+    async fn delete_entity(&mut self, entity: EntityIndex) -> Step {
+        let deletion = || EntityRequest::new(entity, "Delete<Kind>", json!({}));
         let obstacles = self.obstacles(entity);
         if !obstacles.is_empty() {
-            self.change(deletion().failing_if(true, CONFLICT)).await?;
+            self.send_change(deletion().failing_if(true, CONFLICT)).await?;
             if self.rng.percent(40) {
                 return Ok(());
             }
@@ -258,7 +265,7 @@ impl Model {
         // Only the root user is certain to get through all steps.
         let holders = std::mem::take(&mut self.credentials);
         for change in obstacles.into_iter().chain([deletion()]) {
-            self.change(change).await?;
+            self.send_change(change).await?;
         }
         self.credentials = holders;
 
@@ -267,20 +274,22 @@ impl Model {
             other.boundary.take_if(|policy| *policy == entity);
         }
         self.entities[entity].is_deleted = true;
-        let absent = Change::new(entity, "Get{}", json!({})).failing_if(true, NO_SUCH_ENTITY);
-        self.change(absent).await.map(drop)
+        let absent = EntityRequest::new(entity, "Get<Kind>", json!({})).failing_if(true, NO_SUCH_ENTITY);
+        self.send_change(absent).await.map(drop)
     }
 
-    async fn tag_entity(&mut self, entity: usize) -> Step {
-        let (name, value) =
-            (self.rng.pick(&["team", "team", "Team", "app"]), self.rng.pick(&[None, Some("a"), Some("b")]));
+    async fn tag_entity(&mut self, entity: EntityIndex) -> Step {
+        let name = self.rng.pick(&["team", "team", "Team", "app"]);
+        let value = self.rng.pick(&[None, Some("a"), Some("b")]);
         let change = match value {
-            Some(value) => {
-                Change::new(entity, "Tag{}", json!({ "Tags.member.1.Key": name, "Tags.member.1.Value": value }))
-            }
-            None => Change::new(entity, "Untag{}", json!({ "TagKeys.member.1": name })),
+            Some(value) => EntityRequest::new(
+                entity,
+                "Tag<Kind>",
+                json!({ "Tags.member.1.Key": name, "Tags.member.1.Value": value }),
+            ),
+            None => EntityRequest::new(entity, "Untag<Kind>", json!({ "TagKeys.member.1": name })),
         };
-        if self.change(change).await?.is_some() {
+        if self.send_change(change).await?.is_some() {
             let tags = &mut self.entities[entity].tags;
             tags.retain(|other, _| !other.eq_ignore_ascii_case(name));
             tags.extend(value.map(|value| (name.to_owned(), value.to_owned())));
@@ -288,13 +297,15 @@ impl Model {
         Ok(())
     }
 
-    async fn rename(&mut self, entity: usize) -> Step {
-        let (kind, path) = (self.entities[entity].kind, self.rng.pick(&[None, Some(PATHS[0]), Some(PATHS[1])]));
+    async fn rename(&mut self, entity: EntityIndex) -> Step {
+        let kind = self.entities[entity].kind;
+        let path = self.rng.pick(&[None, Some(PATHS[0]), Some(PATHS[1])]);
         let name = Some(self.rng.pick(&NAMES)).filter(|_| path.is_none() || self.rng.percent(50));
         let is_taken = name.and_then(|name| self.find(kind, name)).is_some_and(|other| other != entity);
 
-        let change = Change::new(entity, "Update{}", json!({ format!("New{kind:?}Name"): name, "NewPath": path }));
-        if self.change(change.failing_if(is_taken, ALREADY_EXISTS)).await?.is_some() {
+        let change =
+            EntityRequest::new(entity, "Update<Kind>", json!({ format!("New{kind}Name"): name, "NewPath": path }));
+        if self.send_change(change.failing_if(is_taken, ALREADY_EXISTS)).await?.is_some() {
             let target = &mut self.entities[entity];
             target.name = name.unwrap_or(&target.name).to_owned();
             target.path = path.unwrap_or(target.path);
@@ -302,20 +313,22 @@ impl Model {
         Ok(())
     }
 
-    async fn change_boundary(&mut self, entity: usize) -> Step {
+    async fn change_boundary(&mut self, entity: EntityIndex) -> Step {
         let boundary = self.pick_entity(Kind::Policy).filter(|_| self.rng.percent(50));
         let change = match boundary.map(|policy| self.entities[policy].arn()) {
-            Some(arn) => Change::new(entity, "Put{}PermissionsBoundary", json!({ "PermissionsBoundary": arn })),
-            None => Change::new(entity, "Delete{}PermissionsBoundary", json!({}))
+            Some(arn) => {
+                EntityRequest::new(entity, "Put<Kind>PermissionsBoundary", json!({ "PermissionsBoundary": arn }))
+            }
+            None => EntityRequest::new(entity, "Delete<Kind>PermissionsBoundary", json!({}))
                 .failing_if(self.entities[entity].boundary.is_none(), NO_SUCH_ENTITY),
         };
-        if self.change(change).await?.is_some() {
+        if self.send_change(change).await?.is_some() {
             self.entities[entity].boundary = boundary;
         }
         Ok(())
     }
 
-    async fn change_access_keys(&mut self, user: usize) -> Step {
+    async fn change_access_keys(&mut self, user: EntityIndex) -> Step {
         // The key may be a deleted one, or another user's.
         let is_own = self.rng.percent(85);
         let permanent =
@@ -328,12 +341,9 @@ impl Model {
         let is_active = self.rng.pick(&[None, None, Some(false), Some(true), Some(true)]);
         let status = is_active.map(|is_active| if is_active { "Active" } else { "Inactive" });
         let action = if status.is_some() { "UpdateAccessKey" } else { "DeleteAccessKey" };
-        let change = Change::new(user, action, json!({ "AccessKeyId": id, "Status": status }));
-        if self
-            .change(change.failing_if(!self.entities[user].access_keys.contains_key(id), NO_SUCH_ENTITY))
-            .await?
-            .is_some()
-        {
+        let change = EntityRequest::new(user, action, json!({ "AccessKeyId": id, "Status": status }));
+        let exists = self.entities[user].access_keys.contains_key(id);
+        if self.send_change(change.failing_if(!exists, NO_SUCH_ENTITY)).await?.is_some() {
             let keys = &mut self.entities[user].access_keys;
             keys.remove(id);
             keys.extend(is_active.map(|is_active| (id.to_owned(), is_active)));
@@ -344,12 +354,12 @@ impl Model {
         self.check_caller_identity(held).await
     }
 
-    async fn create_access_key(&mut self, user: usize) -> Step {
+    async fn create_access_key(&mut self, user: EntityIndex) -> Step {
         let is_full = self.entities[user].access_keys.len() >= ACCESS_KEYS_MAX;
-        let change = Change::new(user, "CreateAccessKey", json!({})).failing_if(is_full, LIMIT);
-        if let Some(response) = self.change(change).await? {
-            let (id, secret) =
-                (text(&response["AccessKey"]["AccessKeyId"]), text(&response["AccessKey"]["SecretAccessKey"]));
+        let change = EntityRequest::new(user, "CreateAccessKey", json!({})).failing_if(is_full, LIMIT);
+        if let Some(response) = self.send_change(change).await? {
+            let id = text(&response["AccessKey"]["AccessKeyId"]);
+            let secret = text(&response["AccessKey"]["SecretAccessKey"]);
             self.entities[user].access_keys.insert(id.clone(), true);
             self.credentials.push(Credentials {
                 entity: user,
@@ -360,26 +370,28 @@ impl Model {
         Ok(())
     }
 
-    /// Returns the request that makes an entity refer to another one, or ends that.
-    fn link_change(&self, entity: usize, other: usize, adds: bool) -> Change {
-        let actions = match self.entities[other].kind {
-            Kind::Group => ["RemoveUserFromGroup", "AddUserToGroup"],
-            Kind::Role => ["RemoveRoleFromInstanceProfile", "AddRoleToInstanceProfile"],
-            _ => ["Detach{}Policy", "Attach{}Policy"],
+    fn link_change(&self, entity: EntityIndex, other: EntityIndex, edit: LinkEdit) -> EntityRequest {
+        let action = match (self.entities[other].kind, edit) {
+            (Kind::Group, LinkEdit::Add) => "AddUserToGroup",
+            (Kind::Group, LinkEdit::Remove) => "RemoveUserFromGroup",
+            (Kind::Role, LinkEdit::Add) => "AddRoleToInstanceProfile",
+            (Kind::Role, LinkEdit::Remove) => "RemoveRoleFromInstanceProfile",
+            (_, LinkEdit::Add) => "Attach<Kind>Policy",
+            (_, LinkEdit::Remove) => "Detach<Kind>Policy",
         };
-        Change::new(entity, actions[usize::from(adds)], self.entities[other].parameter())
+        EntityRequest::new(entity, action, self.entities[other].parameter())
     }
 
-    async fn change_link(&mut self, entity: usize, kind: Kind) -> Step {
+    async fn change_link(&mut self, entity: EntityIndex, kind: Kind) -> Step {
         let Some(other) = self.pick_entity(kind) else { return self.create_entity(kind).await };
         let is_linked = self.entities[entity].links.contains(&other);
         let adds = self.rng.percent(if is_linked { 45 } else { 85 });
         let change = self
-            .link_change(entity, other, adds)
+            .link_change(entity, other, if adds { LinkEdit::Add } else { LinkEdit::Remove })
             .failing_if(!adds && !is_linked && kind != Kind::Group, NO_SUCH_ENTITY)
             .failing_if(adds && kind == Kind::Role && !self.entities[entity].links.is_empty(), LIMIT);
 
-        if self.change(change).await?.is_some() {
+        if self.send_change(change).await?.is_some() {
             let links = &mut self.entities[entity].links;
             links.remove(&other);
             links.extend(adds.then_some(other));
@@ -387,65 +399,69 @@ impl Model {
         self.check_entity(other).await
     }
 
-    async fn change_inline_policy(&mut self, entity: usize) -> Step {
-        let (name, policy) = (self.rng.pick(&NAMES), self.rng.percent(70).then(|| self.draw_identity_policy()));
-        let exists = self.entities[entity].inline.keys().any(|other| other.eq_ignore_ascii_case(name));
-        let document = policy.as_ref().map(|policy| self.document(policy, Some("*")).to_string());
-        let action = if policy.is_some() { "Put{}Policy" } else { "Delete{}Policy" };
+    async fn change_inline_policy(&mut self, entity: EntityIndex) -> Step {
+        let name = self.rng.pick(&NAMES);
+        let policy = self.rng.percent(70).then(|| self.draw_identity_policy());
+        let exists = self.entities[entity].inline_policies.keys().any(|other| other.eq_ignore_ascii_case(name));
+        let document = policy.as_ref().map(|policy| self.policy_document(policy).to_string());
+        let action = if policy.is_some() { "Put<Kind>Policy" } else { "Delete<Kind>Policy" };
 
-        let change = Change::new(entity, action, json!({ "PolicyName": name, "PolicyDocument": document }));
-        if self.change(change.failing_if(policy.is_none() && !exists, NO_SUCH_ENTITY)).await?.is_some() {
-            let inline = &mut self.entities[entity].inline;
+        let change = EntityRequest::new(entity, action, json!({ "PolicyName": name, "PolicyDocument": document }));
+        if self.send_change(change.failing_if(policy.is_none() && !exists, NO_SUCH_ENTITY)).await?.is_some() {
+            let inline = &mut self.entities[entity].inline_policies;
             inline.retain(|other, _| !other.eq_ignore_ascii_case(name));
             inline.extend(policy.map(|policy| (name.to_owned(), policy)));
         }
         Ok(())
     }
 
-    async fn update_role(&mut self, role: usize) -> Step {
+    async fn update_role(&mut self, role: EntityIndex) -> Step {
         let mut updated = self.entities[role].clone();
-        let (description, seconds) =
-            (self.rng.pick(&[None, Some("new")]), self.rng.pick(&[None, Some(3_600), Some(7_200)]));
+        let description = self.rng.pick(&[None, Some("new")]);
+        let seconds = self.rng.pick(&[None, Some(3_600), Some(7_200)]);
+
         let change = if self.rng.percent(50) {
-            updated.trust = self.draw_trust_policy();
-            let document = self.document(&updated.trust, None).to_string();
-            Change::new(role, "UpdateAssumeRolePolicy", json!({ "PolicyDocument": document }))
+            updated.trust_policy = self.draw_trust_policy();
+            let document = self.trust_document(&updated.trust_policy).to_string();
+            EntityRequest::new(role, "UpdateAssumeRolePolicy", json!({ "PolicyDocument": document }))
         } else {
             updated.description = description.or(updated.description);
             updated.session_seconds_max = seconds.unwrap_or(updated.session_seconds_max);
-            Change::new(role, "UpdateRole", json!({ "Description": description, "MaxSessionDuration": seconds }))
+            EntityRequest::new(role, "UpdateRole", json!({ "Description": description, "MaxSessionDuration": seconds }))
         };
-        if self.change(change).await?.is_some() {
+        if self.send_change(change).await?.is_some() {
             self.entities[role] = updated;
         }
         Ok(())
     }
 
-    async fn change_versions(&mut self, policy: usize) -> Step {
+    async fn change_versions(&mut self, policy: EntityIndex) -> Step {
         let mut updated = self.entities[policy].clone();
         let number = updated.last_version.saturating_sub(self.rng.pick(&[0, 0, 1, 1, 2, 3])).max(1);
-        let (exists, version) = (updated.versions.contains_key(&number), json!({ "VersionId": format!("v{number}") }));
+        let exists = updated.versions.contains_key(&number);
+        let version = json!({ "VersionId": format!("v{number}") });
 
-        let change = match self.rng.below(10) {
-            0..2 => {
+        let change = match self.rng.weighted(VERSION_WEIGHTS) {
+            VersionChange::SetDefault => {
                 updated.default_version = number;
-                Change::new(policy, "SetDefaultPolicyVersion", version).failing_if(!exists, NO_SUCH_ENTITY)
+                EntityRequest::new(policy, "SetDefaultPolicyVersion", version).failing_if(!exists, NO_SUCH_ENTITY)
             }
-            2..5 => {
+            VersionChange::Delete => {
                 updated.versions.remove(&number);
-                let change = Change::new(policy, "DeletePolicyVersion", version).failing_if(!exists, NO_SUCH_ENTITY);
+                let change =
+                    EntityRequest::new(policy, "DeletePolicyVersion", version).failing_if(!exists, NO_SUCH_ENTITY);
                 change.failing_if(number == updated.default_version, CONFLICT)
             }
-            _ => {
-                let (statements, is_default) =
-                    (self.draw_identity_policy(), self.rng.pick(&[None, Some(false), Some(true)]));
-                let document = self.document(&statements, Some("*")).to_string();
+            VersionChange::Create => {
+                let statements = self.draw_identity_policy();
+                let is_default = self.rng.pick(&[None, Some(false), Some(true)]);
+                let document = self.policy_document(&statements).to_string();
                 updated.last_version += 1;
                 updated.versions.insert(updated.last_version, statements);
                 if is_default == Some(true) {
                     updated.default_version = updated.last_version;
                 }
-                Change::new(
+                EntityRequest::new(
                     policy,
                     "CreatePolicyVersion",
                     json!({ "PolicyDocument": document, "SetAsDefault": is_default }),
@@ -453,7 +469,7 @@ impl Model {
                 .failing_if(updated.versions.len() > POLICY_VERSIONS_MAX, LIMIT)
             }
         };
-        if self.change(change).await?.is_some() {
+        if self.send_change(change).await?.is_some() {
             self.entities[policy] = updated;
         }
         Ok(())

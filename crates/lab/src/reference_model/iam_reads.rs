@@ -2,14 +2,16 @@
 
 use serde_json::{Value, json};
 
+use super::entity::{Entity, Kind};
 use super::expectation::sorted;
-use super::iam::{Entity, Kind, PATHS};
+use super::iam::PATHS;
+use super::indexes::EntityIndex;
 use super::{Model, Step, xml};
 
 impl Model {
     /// Returns the members that name each of these entities in a list.
-    fn names_of(&self, entities: &[usize]) -> Vec<Value> {
-        let name = |Entity { kind, name, .. }: &Entity| json!({ format!("{kind:?}Name"): name });
+    fn names_of(&self, entities: &[EntityIndex]) -> Vec<Value> {
+        let name = |Entity { kind, name, .. }: &Entity| json!({ format!("{kind}Name"): name });
         entities.iter().map(|entity| name(&self.entities[*entity])).collect()
     }
 
@@ -18,7 +20,8 @@ impl Model {
         &mut self,
         action: &str,
         input: &Value,
-        [member, sort_member]: [&str; 2],
+        member: &str,
+        sort_member: &str,
         expected: Vec<Value>,
     ) -> Step {
         let listed = self.list_iam(action, input.clone(), member, expected.len()).await?;
@@ -31,9 +34,10 @@ impl Model {
             let prefix = self.rng.pick(&PATHS);
             let expected =
                 self.names_of(&self.entities_where(|entity| entity.kind == kind && entity.path.starts_with(prefix)));
-            let (list, name) = (format!("{kind:?}s").replace("ys", "ies"), format!("{kind:?}Name"));
+            let list = kind.plural();
+            let name = format!("{kind}Name");
             let input = json!({ "PathPrefix": prefix, "Scope": (kind == Kind::Policy).then_some("Local") });
-            self.check_list(&format!("List{list}"), &input, [&list, &name], expected).await?;
+            self.check_list(&format!("List{list}"), &input, list, &name, expected).await?;
         }
         for entity in self.entities_where(|_| true) {
             self.check_entity(entity).await?;
@@ -42,7 +46,7 @@ impl Model {
     }
 
     /// Reads an entity, with its tags, policies, access keys and links.
-    pub(super) async fn check_entity(&mut self, index: usize) -> Step {
+    pub(super) async fn check_entity(&mut self, index: EntityIndex) -> Step {
         let entity = self.entities[index].clone();
         if entity.is_deleted {
             return Ok(());
@@ -55,23 +59,29 @@ impl Model {
             Kind::User => {
                 self.check_access_keys(index).await?;
                 let groups = self.names_of(&self.links(index, Kind::Group));
-                self.check_list("ListGroupsForUser", &input, ["Groups", "GroupName"], groups).await?;
+                self.check_list("ListGroupsForUser", &input, "Groups", "GroupName", groups).await?;
             }
             Kind::Role => {
-                let members = ["InstanceProfiles", "InstanceProfileName"];
-                self.check_list("ListInstanceProfilesForRole", &input, members, referrers).await?;
+                self.check_list(
+                    "ListInstanceProfilesForRole",
+                    &input,
+                    "InstanceProfiles",
+                    "InstanceProfileName",
+                    referrers,
+                )
+                .await?;
             }
-            Kind::Group => self.check_list("GetGroup", &input, ["Users", "UserName"], referrers).await?,
+            Kind::Group => self.check_list("GetGroup", &input, "Users", "UserName", referrers).await?,
             Kind::Policy => return self.check_managed_policy(index).await,
             Kind::InstanceProfile => return Ok(()),
         }
         self.check_permissions(index).await
     }
 
-    async fn check_attributes(&mut self, index: usize) -> Step {
+    async fn check_attributes(&mut self, index: EntityIndex) -> Step {
         let entity = self.entities[index].clone();
-        let kind = format!("{:?}", entity.kind);
-        let mut actual = self.read_iam(&format!("Get{kind}"), &entity.parameter()).await?[&kind].take();
+        let kind = entity.kind.name();
+        let mut actual = self.read_iam(&format!("Get{kind}"), &entity.parameter()).await?[kind].take();
         actual["Tags"] = sorted(actual["Tags"].as_array().cloned().unwrap_or_default(), "Key");
 
         let count = |uses: &dyn Fn(&Entity) -> bool| self.entities_where(uses).len().to_string();
@@ -88,7 +98,7 @@ impl Model {
         match entity.kind {
             Kind::Role => {
                 actual["AssumeRolePolicyDocument"] = xml::document(&actual["AssumeRolePolicyDocument"]);
-                expected["AssumeRolePolicyDocument"] = self.document(&entity.trust, None);
+                expected["AssumeRolePolicyDocument"] = self.trust_document(&entity.trust_policy);
                 expected["MaxSessionDuration"] = json!(entity.session_seconds_max.to_string());
             }
             Kind::Policy => {
@@ -102,40 +112,43 @@ impl Model {
         self.check(&actual, &expected)
     }
 
-    pub(super) async fn check_access_keys(&mut self, user: usize) -> Step {
-        let (input, keys) = (self.entities[user].parameter(), self.entities[user].access_keys.iter());
+    pub(super) async fn check_access_keys(&mut self, user: EntityIndex) -> Step {
+        let input = self.entities[user].parameter();
+        let keys = self.entities[user].access_keys.iter();
         let status = |is_active: bool| if is_active { "Active" } else { "Inactive" };
         let expected = keys.map(|(id, is_active)| json!({ "AccessKeyId": id, "Status": status(*is_active) })).collect();
-        self.check_list("ListAccessKeys", &input, ["AccessKeyMetadata", "AccessKeyId"], expected).await
+        self.check_list("ListAccessKeys", &input, "AccessKeyMetadata", "AccessKeyId", expected).await
     }
 
     /// Reads the inline and the attached policies of a user, role or group.
-    async fn check_permissions(&mut self, index: usize) -> Step {
+    async fn check_permissions(&mut self, index: EntityIndex) -> Step {
         let entity = self.entities[index].clone();
-        let (kind, mut input) = (entity.kind, entity.parameter());
+        let kind = entity.kind;
+        let mut input = entity.parameter();
         let attached = self.names_of(&self.links(index, Kind::Policy));
-        self.check_list(&format!("ListAttached{kind:?}Policies"), &input, ["AttachedPolicies", "PolicyName"], attached)
+        self.check_list(&format!("ListAttached{kind}Policies"), &input, "AttachedPolicies", "PolicyName", attached)
             .await?;
-        let names = entity.inline.keys().map(|name| json!(name)).collect();
-        self.check_list(&format!("List{kind:?}Policies"), &input, ["PolicyNames", ""], names).await?;
+        let names = entity.inline_policies.keys().map(|name| json!(name)).collect();
+        self.check_list(&format!("List{kind}Policies"), &input, "PolicyNames", "", names).await?;
 
-        let Some((name, policy)) = entity.inline.iter().nth(self.rng.index(entity.inline.len() + 1)) else {
+        let Some((name, policy)) = entity.inline_policies.iter().nth(self.rng.index(entity.inline_policies.len() + 1))
+        else {
             return Ok(());
         };
         input["PolicyName"] = json!(name);
-        let response = self.read_iam(&format!("Get{kind:?}Policy"), &input).await?;
-        self.check(&xml::document(&response["PolicyDocument"]), &self.document(policy, Some("*")))
+        let response = self.read_iam(&format!("Get{kind}Policy"), &input).await?;
+        self.check(&xml::document(&response["PolicyDocument"]), &self.policy_document(policy))
     }
 
-    async fn check_managed_policy(&mut self, index: usize) -> Step {
+    async fn check_managed_policy(&mut self, index: EntityIndex) -> Step {
         let policy = self.entities[index].clone();
         let mut input = policy.parameter();
         let users = self.read_iam("ListEntitiesForPolicy", &input).await?;
         for kind in [Kind::User, Kind::Role, Kind::Group] {
             let uses =
                 |other: &Entity| other.kind == kind && (other.links.contains(&index) || other.boundary == Some(index));
-            let listed = users[format!("Policy{kind:?}s")].as_array().cloned().unwrap_or_default();
-            let name = format!("{kind:?}Name");
+            let listed = users[format!("Policy{}", kind.plural())].as_array().cloned().unwrap_or_default();
+            let name = format!("{kind}Name");
             self.check(&sorted(listed, &name), &sorted(self.names_of(&self.entities_where(uses)), &name))?;
         }
 
@@ -144,14 +157,14 @@ impl Model {
             json!({ "VersionId": format!("v{number}"), "IsDefaultVersion": is_default.to_string() })
         };
         let versions = policy.versions.keys().map(listed).collect();
-        self.check_list("ListPolicyVersions", &input, ["Versions", "VersionId"], versions).await?;
+        self.check_list("ListPolicyVersions", &input, "Versions", "VersionId", versions).await?;
 
         let number = self.rng.pick(&Vec::from_iter(policy.versions.keys().copied()));
         input["VersionId"] = json!(format!("v{number}"));
         let response = self.read_iam("GetPolicyVersion", &input).await?;
         self.check(
             &xml::document(&response["PolicyVersion"]["Document"]),
-            &self.document(&policy.versions[&number], Some("*")),
+            &self.policy_document(&policy.versions[&number]),
         )
     }
 }

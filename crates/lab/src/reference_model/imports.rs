@@ -9,6 +9,7 @@ use keyrum_types::WrappingAlgorithm;
 use serde_json::{Value, json};
 
 use super::expectation::{Errors, date, text};
+use super::indexes::KeyIndex;
 use super::key::{INVALID_STATE, Key, UNSUPPORTED, VALIDATION, Version};
 use super::{DAY_MS, HOUR_MS, Model, Step};
 
@@ -19,8 +20,7 @@ const INCORRECT: &str = "IncorrectKeyMaterialException";
 
 /// The options of ImportKeyMaterial.
 struct Import {
-    /// The byte that the material repeats.
-    byte: u8,
+    fill_byte: u8,
     import_type: Option<&'static str>,
     material_id: Option<String>,
     expires: Option<u64>,
@@ -28,13 +28,13 @@ struct Import {
 }
 
 impl Key {
-    fn imported_version(&self, byte: u8) -> Option<&Version> {
-        self.versions.iter().chain(&self.pending).find(|version| version.byte == byte)
+    fn imported_version(&self, fill_byte: u8) -> Option<&Version> {
+        self.versions.iter().chain(&self.pending).find(|version| version.fill_byte == fill_byte)
     }
 
     /// Adds the errors of an import that follow from the key's material.
     fn check_import(&self, import: &Import, errors: &mut Errors) {
-        let known = self.imported_version(import.byte);
+        let known = self.imported_version(import.fill_byte);
         let is_new = import.import_type.map_or(self.versions.is_empty(), |import_type| import_type == NEW);
         let names_other = import.material_id.as_ref().is_some_and(|id| known.is_none_or(|known| known.id != *id));
         errors
@@ -45,24 +45,35 @@ impl Key {
     }
 }
 
+#[derive(Clone, Copy)]
+enum MaterialChange {
+    Delete,
+    Rotate,
+    Import,
+}
+
+const CHANGE_WEIGHTS: &[(MaterialChange, u64)] =
+    &[(MaterialChange::Delete, 20), (MaterialChange::Rotate, 15), (MaterialChange::Import, 65)];
+
 impl Model {
     /// Makes one random change to imported material.
     pub(super) async fn change_imports(&mut self) -> Step {
         let lacks_material = |key: &Key| key.versions.iter().chain(&key.pending).any(|version| version.is_missing);
         let prefers_lacking = self.rng.percent(50) && self.keys.iter().any(|key| key.exists() && lacks_material(key));
         let key = self.pick_key(|key| key.is_imported && (!prefers_lacking || lacks_material(key)));
-        match self.rng.below(100) {
-            0..20 => self.delete_material(key).await?,
-            20..35 => return self.rotate(key, 1).await,
-            _ => self.import(key).await?,
+
+        match self.rng.weighted(CHANGE_WEIGHTS) {
+            MaterialChange::Delete => self.delete_material(key).await?,
+            MaterialChange::Rotate => return self.rotate(key, 1).await,
+            MaterialChange::Import => self.import(key).await?,
         }
         self.check_family(key).await
     }
 
     /// Gets a wrapping key and an import token, if the seed can afford them.
-    async fn fetch_parameters(&mut self, key: usize) -> Step {
+    async fn fetch_parameters(&mut self, key: KeyIndex) -> Step {
         let input = json!({ "WrappingAlgorithm": ALGORITHM.to_string(), "WrappingKeySpec": "RSA_2048" });
-        let mut request = self.as_owner(key, GetParametersForImport, input);
+        let mut request = self.root_request(key, GetParametersForImport, input);
         let target = &self.keys[key];
         request.errors.when(!target.is_imported, UNSUPPORTED).when(target.is_pending_deletion(), INVALID_STATE);
         if (request.errors.must_fail() || self.wrapping_keys_left > 0)
@@ -77,20 +88,21 @@ impl Model {
     }
 
     /// Usually draws an import that succeeds: of material that the key lacks or has, or of new material.
-    fn draw_import(&mut self, key: usize) -> Import {
+    fn draw_import(&mut self, key: KeyIndex) -> Import {
         let now = self.now();
-        let (target, rng) = (&self.keys[key], &mut self.rng);
+        let target = &self.keys[key];
+        let rng = &mut self.rng;
         let known = Vec::from_iter(target.versions.iter().chain(&target.pending));
         let missing = known.iter().copied().find(|version| version.is_missing).filter(|_| rng.percent(80));
         let version = missing.or_else(|| known.get(rng.index(known.len() + 1)).copied());
-        let new_byte = known.iter().map(|version| version.byte).max().unwrap_or(0) + 1;
+        let new_byte = known.iter().map(|version| version.fill_byte).max().unwrap_or(0) + 1;
 
         let fitting_type = if version.is_some() { rng.pick(&[None, Some(EXISTING)]) } else { Some(NEW) };
         let named = if rng.percent(75) { version } else { known.first().copied() };
         let lifetimes = [2 * HOUR_MS, 3 * HOUR_MS, 5 * HOUR_MS, 9 * DAY_MS, 364 * DAY_MS, 366 * DAY_MS];
         let expires = if rng.percent(4) { now - HOUR_MS } else { now + rng.pick(&lifetimes) };
         Import {
-            byte: version.map_or(new_byte, |version| version.byte),
+            fill_byte: version.map_or(new_byte, |version| version.fill_byte),
             import_type: if rng.percent(85) { fitting_type } else { rng.pick(&[None, Some(NEW), Some(EXISTING)]) },
             material_id: named.map(|version| version.id.clone()).filter(|_| rng.percent(25)),
             expires: rng.percent(55).then_some(expires),
@@ -98,19 +110,19 @@ impl Model {
         }
     }
 
-    async fn import(&mut self, key: usize) -> Step {
+    async fn import(&mut self, key: KeyIndex) -> Step {
         let now = self.now();
         let has_expired = |parameters: &Value| parameters["ParametersValidTo"].as_f64() < date(now).as_f64();
         if self.keys[key].import_parameters.as_ref().is_none_or(|old| has_expired(old) && self.rng.percent(60)) {
             self.fetch_parameters(key).await?;
         }
-        let lender = self.keys.iter().rposition(|other| other.import_parameters.is_some());
-        let owner = lender.filter(|_| self.rng.percent(5)).unwrap_or(key);
-        let Some(parameters) = self.keys[owner].import_parameters.clone() else { return Ok(()) };
+        let last_with_token = self.keys_where(|other| other.import_parameters.is_some()).pop();
+        let token_owner = last_with_token.filter(|_| self.rng.percent(5)).unwrap_or(key);
+        let Some(parameters) = self.keys[token_owner].import_parameters.clone() else { return Ok(()) };
 
         let import = self.draw_import(key);
         let public_key = STANDARD.decode(text(&parameters["PublicKey"])).unwrap_or_default();
-        let wrapped = wrap_for_import(&public_key, ALGORITHM, &[import.byte; 32], &*self.entropy);
+        let wrapped = wrap_for_import(&public_key, ALGORITHM, &[import.fill_byte; 32], &*self.entropy);
         let wrapped = wrapped.map_err(|_| self.finding("the wrapping key is invalid"))?;
         let explicit_model = self.rng.percent(50).then_some("KEY_MATERIAL_EXPIRES");
         let input = json!({
@@ -123,19 +135,19 @@ impl Model {
             "ExpirationModel": import.expires.map_or(Some("KEY_MATERIAL_DOES_NOT_EXPIRE"), |_| explicit_model),
         });
 
-        let mut request = self.administer(key, ImportKeyMaterial, input);
+        let mut request = self.admin_request(key, ImportKeyMaterial, input);
         self.keys[key].check_import(&import, &mut request.errors);
         request
             .errors
             .when(!self.keys[key].is_imported, UNSUPPORTED)
             .when(import.expires.is_some_and(|at| !(now..now + 365 * DAY_MS).contains(&at)), VALIDATION)
             .when(has_expired(&parameters), "ExpiredImportTokenException")
-            .when(owner != key, "InvalidImportTokenException")
+            .when(token_owner != key, "InvalidImportTokenException")
             // The version of the domain key that protects a token can be destroyed once the token has expired.
             .tolerate(has_expired(&parameters), "InvalidImportTokenException");
         let Some(response) = self.send(request).await? else { return Ok(()) };
 
-        let known = self.keys[key].imported_version(import.byte);
+        let known = self.keys[key].imported_version(import.fill_byte);
         let id = known.map_or_else(|| text(&response["KeyMaterialId"]), |version| version.id.clone());
         self.check(&response, &json!({ "KeyId": self.keys[key].arn(), "KeyMaterialId": id }))?;
         self.record_import(key, id, &import);
@@ -143,13 +155,13 @@ impl Model {
     }
 
     /// Every member learns of the version and its description, but only `key` gets the bytes and their expiry.
-    fn record_import(&mut self, key: usize, id: String, import: &Import) {
-        let new = Version { id, byte: import.byte, is_missing: true, ..Version::default() };
+    fn record_import(&mut self, key: KeyIndex, id: String, import: &Import) {
+        let new = Version { id, fill_byte: import.fill_byte, is_missing: true, ..Version::default() };
         for index in self.family(key) {
             let member = &mut self.keys[index];
             if member.versions.is_empty() {
                 member.versions.push(new.clone());
-            } else if member.imported_version(import.byte).is_none() {
+            } else if member.imported_version(import.fill_byte).is_none() {
                 member.pending = Some(new.clone());
             }
 
@@ -157,7 +169,8 @@ impl Model {
             {
                 version.description = import.description.clone().or(version.description.take());
                 if index == key {
-                    (version.is_missing, version.expires) = (false, import.expires);
+                    version.is_missing = false;
+                    version.expires = import.expires;
                 }
             }
         }
@@ -167,14 +180,14 @@ impl Model {
         }
     }
 
-    async fn delete_material(&mut self, key: usize) -> Step {
+    async fn delete_material(&mut self, key: KeyIndex) -> Step {
         let target = &self.keys[key];
         let known = Vec::from_iter(target.versions.iter().chain(&target.pending).map(|version| version.id.clone()));
         let is_unknown = self.rng.percent(5);
         let named = if is_unknown { Some("0".repeat(64)) } else { known.get(self.rng.index(known.len() + 1)).cloned() };
         let id = named.clone().or(target.versions.last().map(|current| current.id.clone()));
 
-        let mut request = self.administer(key, DeleteImportedKeyMaterial, json!({ "KeyMaterialId": named }));
+        let mut request = self.admin_request(key, DeleteImportedKeyMaterial, json!({ "KeyMaterialId": named }));
         request.errors.when(!self.keys[key].is_imported, UNSUPPORTED).when(is_unknown, VALIDATION);
         let Some(response) = self.send(request).await? else { return Ok(()) };
         self.check(&response, &json!({ "KeyId": self.keys[key].arn(), "KeyMaterialId": id }))?;
@@ -182,10 +195,12 @@ impl Model {
         let is_named = |version: &&mut Version| Some(&version.id) == id.as_ref();
         let target = &mut self.keys[key];
         if let Some(version) = target.versions.iter_mut().find(is_named) {
-            (version.is_missing, version.expires) = (true, None);
+            version.is_missing = true;
+            version.expires = None;
             target.lose_material();
         } else if let Some(pending) = target.pending.as_mut().filter(|_| target.is_replica) {
-            (pending.is_missing, pending.expires) = (true, None);
+            pending.is_missing = true;
+            pending.expires = None;
         } else {
             // The primary drops a pending version for all members.
             for member in self.family(key) {

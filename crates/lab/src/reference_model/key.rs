@@ -1,14 +1,15 @@
 //! The model of a key in one Region, and the responses that describe it.
 
 use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
 
 use keyrum_types::KeyState::{self, *};
 use serde_json::{Value, json};
 
 use super::expectation::{Errors, date};
+use super::indexes::{KeyIndex, RegionIndex};
 use super::statement::Statement;
 use super::{ACCOUNT, DAY_MS};
-use crate::names;
 
 /// An encryption context.
 pub(super) type Context = BTreeMap<&'static str, &'static str>;
@@ -44,15 +45,36 @@ impl KeyType {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Version {
     pub(super) id: String,
-    /// When a rotation made the version current, and the type of that rotation.
-    pub(super) rotation: Option<(u64, &'static str)>,
+    pub(super) rotation: Option<Rotation>,
     /// The byte that imported material repeats.
-    pub(super) byte: u8,
+    pub(super) fill_byte: u8,
     /// Whether imported material is absent from this Region.
     pub(super) is_missing: bool,
     /// When imported material expires or has expired.
     pub(super) expires: Option<u64>,
     pub(super) description: Option<String>,
+}
+
+/// The rotation that made a version current.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rotation {
+    pub(super) at: u64,
+    pub(super) kind: RotationType,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RotationType {
+    Automatic,
+    OnDemand,
+}
+
+impl RotationType {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Automatic => "AUTOMATIC",
+            Self::OnDemand => "ON_DEMAND",
+        }
+    }
 }
 
 /// The settings of automatic rotation.
@@ -65,7 +87,7 @@ pub(super) struct Schedule {
 /// A key. The members of a multi-Region key have the same `id`.
 #[derive(Debug, Clone)]
 pub(super) struct Key {
-    pub(super) region: usize,
+    pub(super) region: RegionIndex,
     pub(super) id: String,
     pub(super) key_type: KeyType,
     pub(super) is_imported: bool,
@@ -88,6 +110,20 @@ pub(super) struct Key {
     pub(super) pending: Option<Version>,
     /// The response of GetParametersForImport.
     pub(super) import_parameters: Option<Value>,
+}
+
+impl Index<KeyIndex> for Vec<Key> {
+    type Output = Key;
+
+    fn index(&self, index: KeyIndex) -> &Key {
+        &self[index.0]
+    }
+}
+
+impl IndexMut<KeyIndex> for Vec<Key> {
+    fn index_mut(&mut self, index: KeyIndex) -> &mut Key {
+        &mut self[index.0]
+    }
 }
 
 impl Key {
@@ -168,7 +204,7 @@ impl Key {
     }
 
     fn family_configuration(&self, family: &[&Self]) -> Value {
-        let related = |key: &&Self| json!({ "Arn": key.arn(), "Region": names::region(key.region).as_str() });
+        let related = |key: &&Self| json!({ "Arn": key.arn(), "Region": key.region.name().as_str() });
         let mut replicas = Vec::from_iter(family.iter().copied().filter(|key| key.is_replica));
         replicas.sort_by_key(|key| key.arn());
         json!({
@@ -206,8 +242,8 @@ impl Key {
                     std::cmp::Ordering::Equal => "CURRENT",
                     std::cmp::Ordering::Greater => pending_state,
                 },
-                "RotationDate": version.rotation.map(|(at, _)| date(at)),
-                "RotationType": version.rotation.map(|(_, kind)| kind),
+                "RotationDate": version.rotation.map(|rotation| date(rotation.at)),
+                "RotationType": version.rotation.map(|rotation| rotation.kind.name()),
                 "KeyMaterialDescription": version.description,
                 "ImportState": self.is_imported.then_some(if is_listed { "IMPORTED" } else { "PENDING_IMPORT" }),
                 "ExpirationModel": is_listed.then(|| expiration_model(version.expires)),
@@ -218,8 +254,8 @@ impl Key {
 }
 
 /// Returns how the ARNs of the account's keys and aliases in a Region begin.
-pub(super) fn arn_prefix(region: usize) -> String {
-    let region = names::region(region);
+pub(super) fn arn_prefix(region: RegionIndex) -> String {
+    let region = region.name();
     format!("arn:{}:kms:{region}:{ACCOUNT}", region.partition())
 }
 

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::expectation::{Errors, sorted, text};
-use super::key::{Key, NOT_FOUND, Schedule, Version, tag_list};
+use super::indexes::{KeyIndex, RegionIndex};
+use super::key::{Key, NOT_FOUND, Rotation, RotationType, Schedule, Version, tag_list};
 use super::requests::Request;
 use super::{DAY_MS, Model, ROUNDS, SETTLING_TIME, Step};
 
@@ -14,39 +15,38 @@ use super::{DAY_MS, Model, ROUNDS, SETTLING_TIME, Step};
 const ROTATION_POLLS_MAX: u32 = 15;
 
 impl Model {
-    /// Returns the indexes of the keys that satisfy a condition.
-    pub(super) fn keys_where(&self, condition: impl Fn(&Key) -> bool) -> Vec<usize> {
-        (0..self.keys.len()).filter(|key| condition(&self.keys[*key])).collect()
+    pub(super) fn keys_where(&self, condition: impl Fn(&Key) -> bool) -> Vec<KeyIndex> {
+        (0..self.keys.len()).map(KeyIndex).filter(|key| condition(&self.keys[*key])).collect()
     }
 
     /// Returns a key that suits a request, except sometimes or if there is none.
-    pub(super) fn pick_key(&mut self, suits: impl Fn(&Key) -> bool) -> usize {
+    pub(super) fn pick_key(&mut self, suits: impl Fn(&Key) -> bool) -> KeyIndex {
         let suitable = self.keys_where(|key| key.exists() && suits(key));
-        let chosen = self.pick_recent(&suitable).filter(|_| self.rng.percent(88));
-        chosen.unwrap_or_else(|| self.rng.index(self.keys.len()))
+        let chosen = self.rng.pick_recent(&suitable).filter(|_| self.rng.percent(88));
+        chosen.unwrap_or_else(|| KeyIndex(self.rng.index(self.keys.len())))
     }
 
-    /// Returns the indexes of a key's members that exist, in all Regions.
-    pub(super) fn family(&self, key: usize) -> Vec<usize> {
+    /// Returns a key's members that exist, in all Regions.
+    pub(super) fn family(&self, key: KeyIndex) -> Vec<KeyIndex> {
         self.keys_where(|member| member.id == self.keys[key].id && member.exists())
     }
 
-    fn members(&self, key: usize) -> Vec<&Key> {
+    fn members(&self, key: KeyIndex) -> Vec<&Key> {
         self.family(key).into_iter().map(|member| &self.keys[member]).collect()
     }
 
-    pub(super) fn metadata(&self, key: usize) -> Value {
+    pub(super) fn metadata(&self, key: KeyIndex) -> Value {
         self.keys[key].metadata(&self.members(key))
     }
 
     /// Waits until a change has reached the other members of a key, if it has any.
-    pub(super) async fn wait_for_family(&self, key: usize) {
+    pub(super) async fn wait_for_family(&self, key: KeyIndex) {
         if self.family(key).len() > 1 {
             sleep(SETTLING_TIME).await;
         }
     }
 
-    pub(super) async fn check_metadata(&mut self, key: usize) -> Step {
+    pub(super) async fn check_metadata(&mut self, key: KeyIndex) -> Step {
         let mut request = Request::new(self.keys[key].region, DescribeKey, json!({ "KeyId": self.keys[key].id }));
         request.errors.when(!self.keys[key].exists(), NOT_FOUND);
         match self.send(request).await? {
@@ -55,22 +55,23 @@ impl Model {
         }
     }
 
-    pub(super) async fn check_tags(&mut self, key: usize) -> Step {
+    pub(super) async fn check_tags(&mut self, key: KeyIndex) -> Step {
         let Key { region, id, tags, .. } = self.keys[key].clone();
         let request = Request::new(region, ListResourceTags, json!({ "KeyId": id }));
         let listed = self.list(request, "Tags", tags.len()).await?;
         self.check(&listed.into(), &tag_list(&tags))
     }
 
-    pub(super) async fn check_policy(&mut self, key: usize) -> Step {
+    pub(super) async fn check_policy(&mut self, key: KeyIndex) -> Step {
         let response = self.read(self.keys[key].region, GetKeyPolicy, json!({ "KeyId": self.keys[key].id })).await?;
         let document = serde_json::from_str(&text(&response["Policy"])).unwrap_or_default();
-        self.check(&document, &self.document(&self.keys[key].policy, Some("*")))
+        self.check(&document, &self.policy_document(&self.keys[key].policy))
     }
 
     /// Checks the rotation settings and the material of a symmetric key.
-    async fn check_material(&mut self, key: usize) -> Step {
-        let (region, mut input) = (self.keys[key].region, json!({ "KeyId": self.keys[key].id }));
+    async fn check_material(&mut self, key: KeyIndex) -> Step {
+        let region = self.keys[key].region;
+        let mut input = json!({ "KeyId": self.keys[key].id });
         let status = self.read(region, GetKeyRotationStatus, input.clone()).await?;
         self.check(&status, &self.keys[key].rotation_status())?;
 
@@ -85,7 +86,7 @@ impl Model {
     }
 
     /// Checks the state and the material of a key in all Regions, after a change that may concern them all.
-    pub(super) async fn check_family(&mut self, key: usize) -> Step {
+    pub(super) async fn check_family(&mut self, key: KeyIndex) -> Step {
         self.wait_for_family(key).await;
         self.pass_deadlines().await?;
         for member in self.family(key) {
@@ -100,7 +101,7 @@ impl Model {
 
     /// Reads every key, and the details of some. After the last round, it reads all details.
     pub(super) async fn check_all_keys(&mut self) -> Step {
-        for key in 0..self.keys.len() {
+        for key in self.keys_where(|_| true) {
             self.check_metadata(key).await?;
             if self.keys[key].exists() && (self.rounds == ROUNDS || self.rng.percent(30)) {
                 self.check_tags(key).await?;
@@ -112,7 +113,7 @@ impl Model {
             }
         }
 
-        for region in 0..self.api.cluster().regions.len() {
+        for region in (0..self.region_count()).map(RegionIndex) {
             let keys = self.keys.iter().filter(|key| key.exists() && key.region == region);
             let expected = Vec::from_iter(keys.map(|key| json!({ "KeyId": key.id, "KeyArn": key.arn() })));
             let listed = self.list(Request::new(region, ListKeys, json!({})), "Keys", expected.len()).await?;
@@ -138,7 +139,8 @@ impl Model {
         for key in self.keys_where(|key| key.state == Some(PendingReplicaDeletion)) {
             if self.family(key).len() == 1 {
                 let key = &mut self.keys[key];
-                (key.state, key.deletion) = (Some(PendingDeletion), now + key.wait_days * DAY_MS);
+                key.state = Some(PendingDeletion);
+                key.deletion = now + key.wait_days * DAY_MS;
             }
         }
 
@@ -158,24 +160,25 @@ impl Model {
             if let Some(Schedule { days, next }) = self.keys[key].schedule.filter(|schedule| schedule.next <= now) {
                 let periods = (now - next) / (days * DAY_MS) + 1;
                 self.set_schedule(key, Some(Schedule { days, next: next + periods * days * DAY_MS }));
-                self.add_generated_version(key, "AUTOMATIC").await?;
+                self.add_generated_version(key, RotationType::Automatic).await?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn set_schedule(&mut self, key: usize, schedule: Option<Schedule>) {
+    pub(super) fn set_schedule(&mut self, key: KeyIndex, schedule: Option<Schedule>) {
         for member in self.family(key) {
             self.keys[member].schedule = schedule;
         }
     }
 
     /// Learns the ID of the material that a rotation has made current.
-    pub(super) async fn add_generated_version(&mut self, key: usize, rotation_type: &'static str) -> Step {
+    pub(super) async fn add_generated_version(&mut self, key: KeyIndex, kind: RotationType) -> Step {
         let mut attempts = 0..ROTATION_POLLS_MAX;
         let id = loop {
             self.wait_for_family(key).await;
-            let (region, input) = (self.keys[key].region, json!({ "KeyId": self.keys[key].id }));
+            let region = self.keys[key].region;
+            let input = json!({ "KeyId": self.keys[key].id });
             let id = text(&self.read(region, DescribeKey, input).await?["KeyMetadata"]["CurrentKeyMaterialId"]);
             if self.keys[key].versions.iter().all(|old| old.id != id) {
                 break id;
@@ -185,7 +188,7 @@ impl Model {
         };
         self.wait_for_family(key).await;
 
-        let version = Version { id, rotation: Some((self.now(), rotation_type)), ..Version::default() };
+        let version = Version { id, rotation: Some(Rotation { at: self.now(), kind }), ..Version::default() };
         for member in self.family(key) {
             self.keys[member].versions.push(version.clone());
         }

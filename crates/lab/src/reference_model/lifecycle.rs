@@ -7,7 +7,10 @@ use keyrum_types::Operation::{self, *};
 use serde_json::{Value, json};
 
 use super::expectation::{Errors, date, text};
-use super::key::{INVALID_STATE, Key, KeyType, Schedule, UNSUPPORTED, VALIDATION, Version, tag_list};
+use super::indexes::{KeyIndex, RegionIndex};
+use super::key::{
+    INVALID_STATE, Key, KeyType, Rotation, RotationType, Schedule, UNSUPPORTED, VALIDATION, Version, tag_list,
+};
 use super::requests::Request;
 use super::statement::Statement;
 use super::{DAY_MS, Model, Step, Topic};
@@ -26,15 +29,46 @@ pub(super) struct Settings {
     pub(super) policy: Vec<Statement>,
 }
 
+#[derive(Clone, Copy)]
+enum KeyChange {
+    Create,
+    Enable,
+    Disable,
+    ScheduleDeletion,
+    CancelDeletion,
+    Description,
+    Tag,
+    Untag,
+    Policy,
+    RotationSchedule,
+    Rotate,
+    InvalidRequest,
+}
+
+const CHANGE_WEIGHTS: &[(KeyChange, u64)] = &[
+    (KeyChange::Create, 10),
+    (KeyChange::Enable, 12),
+    (KeyChange::Disable, 7),
+    (KeyChange::ScheduleDeletion, 7),
+    (KeyChange::CancelDeletion, 6),
+    (KeyChange::Description, 5),
+    (KeyChange::Tag, 10),
+    (KeyChange::Untag, 5),
+    (KeyChange::Policy, 10),
+    (KeyChange::RotationSchedule, 11),
+    (KeyChange::Rotate, 11),
+    (KeyChange::InvalidRequest, 6),
+];
+
 impl Model {
     pub(super) fn draw_description(&mut self) -> String {
         let longest = "é".repeat(8192);
         self.rng.pick(&["", "one", "two", " Two ", "\"a\\b\"\n\t<é>\u{1}😀", &longest]).to_owned()
     }
 
-    fn draw_tags(&mut self, most: u64) -> BTreeMap<String, String> {
+    fn draw_tags(&mut self) -> BTreeMap<String, String> {
         let names = ["team", "team", "Cost", "cost", "é é"];
-        let count = self.rng.between(1, most);
+        let count = self.rng.between(1, 3);
         let mut tag = |_| (self.rng.pick(&names).to_owned(), self.rng.pick(&["a", "a", "b", ""]).to_owned());
         (0..count).map(&mut tag).collect()
     }
@@ -48,19 +82,19 @@ impl Model {
             input["Description"] = json!(settings.description);
         }
         if self.rng.percent(50) {
-            settings.tags = self.draw_tags(3);
+            settings.tags = self.draw_tags();
             input["Tags"] = tag_list(&settings.tags);
         }
         if self.rng.percent(40) {
             settings.policy = self.draw_key_policy();
-            input["Policy"] = json!(self.document(&settings.policy, Some("*")).to_string());
+            input["Policy"] = json!(self.policy_document(&settings.policy).to_string());
         }
         settings
     }
 
     pub(super) async fn create_key(&mut self) -> Step {
         use KeyType::*;
-        let regions = self.api.cluster().regions.len();
+        let regions = self.region_count();
         let wants_import = self.topics.contains(&Topic::Imports) && self.keys.iter().all(|key| !key.is_imported);
         let is_imported = wants_import || self.rng.percent(5);
         let is_symmetric = is_imported || self.keys.len() < 2 || self.rng.percent(45);
@@ -84,7 +118,7 @@ impl Model {
         }
         let Settings { description, tags, policy } = self.draw_settings(&mut input);
 
-        let region = self.rng.index(regions);
+        let region = RegionIndex(self.rng.index(regions));
         let created = self.read(region, CreateKey, input).await?;
         let metadata = &created["KeyMetadata"];
         let first_version = Version { id: text(&metadata["CurrentKeyMaterialId"]), ..Version::default() };
@@ -107,7 +141,7 @@ impl Model {
             import_parameters: None,
         });
 
-        let key = self.keys.len() - 1;
+        let key = KeyIndex(self.keys.len() - 1);
         self.check(metadata, &json!({ "MultiRegion": is_multi_region }))?;
         self.check(metadata, &self.metadata(key))?;
         self.check_tags(key).await?;
@@ -117,29 +151,29 @@ impl Model {
     /// Makes one random change to a key.
     pub(super) async fn change_key(&mut self) -> Step {
         let has_room = self.keys.iter().filter(|key| key.exists() && !key.is_replica).count() < KEYS_MAX;
-        match self.rng.below(100) {
-            0..10 if has_room => self.create_key().await,
-            0..22 => self.set_enabled(true).await,
-            22..29 => self.set_enabled(false).await,
-            29..36 => self.schedule_deletion().await,
-            36..42 => self.cancel_deletion().await,
-            42..47 => self.update_description().await,
-            47..57 => self.tag().await,
-            57..62 => self.untag().await,
-            62..72 => self.put_policy().await,
-            72..83 => self.change_schedule().await,
-            83..94 => {
+        match self.rng.weighted(CHANGE_WEIGHTS) {
+            KeyChange::Create if has_room => self.create_key().await,
+            KeyChange::Create | KeyChange::Enable => self.set_enabled(true).await,
+            KeyChange::Disable => self.set_enabled(false).await,
+            KeyChange::ScheduleDeletion => self.schedule_deletion().await,
+            KeyChange::CancelDeletion => self.cancel_deletion().await,
+            KeyChange::Description => self.update_description().await,
+            KeyChange::Tag => self.tag().await,
+            KeyChange::Untag => self.untag().await,
+            KeyChange::Policy => self.put_policy().await,
+            KeyChange::RotationSchedule => self.change_schedule().await,
+            KeyChange::Rotate => {
                 let key = self.pick_key(|key| key.is_symmetric() && !key.is_replica);
                 let times = if self.rng.percent(5) { ON_DEMAND_ROTATIONS_MAX + 1 } else { 1 };
                 self.rotate(key, times).await
             }
-            _ => self.send_invalid_request().await,
+            KeyChange::InvalidRequest => self.send_invalid_request().await,
         }
     }
 
     async fn set_enabled(&mut self, is_enabled: bool) -> Step {
         let key = self.pick_key(|key| key.state == Some(if is_enabled { Disabled } else { Enabled }));
-        let mut request = self.administer(key, if is_enabled { EnableKey } else { DisableKey }, json!({}));
+        let mut request = self.admin_request(key, if is_enabled { EnableKey } else { DisableKey }, json!({}));
         request.errors.when(!matches!(self.keys[key].state, Some(Enabled | Disabled)), INVALID_STATE);
         if self.send(request).await?.is_some() {
             self.keys[key].state = Some(if is_enabled { Enabled } else { Disabled });
@@ -153,7 +187,7 @@ impl Model {
         let input = days.map_or(json!({}), |days: u64| json!({ "PendingWindowInDays": days }));
         let days = days.unwrap_or(30);
 
-        let mut request = self.administer(key, ScheduleKeyDeletion, input);
+        let mut request = self.admin_request(key, ScheduleKeyDeletion, input);
         request.errors.when(self.keys[key].is_pending_deletion(), INVALID_STATE);
         request.errors.when(!(7..=30).contains(&days), VALIDATION);
         if let Some(response) = self.send(request).await? {
@@ -161,7 +195,9 @@ impl Model {
             let state = if waits_for_replicas { PendingReplicaDeletion } else { PendingDeletion };
             let deletion = self.now() + days * DAY_MS;
             let changed = &mut self.keys[key];
-            (changed.state, changed.wait_days, changed.deletion) = (Some(state), days, deletion);
+            changed.state = Some(state);
+            changed.wait_days = days;
+            changed.deletion = deletion;
 
             let expected = json!({
                 "KeyId": changed.arn(),
@@ -176,7 +212,7 @@ impl Model {
 
     async fn cancel_deletion(&mut self) -> Step {
         let key = self.pick_key(Key::is_pending_deletion);
-        let mut request = self.administer(key, CancelKeyDeletion, json!({}));
+        let mut request = self.admin_request(key, CancelKeyDeletion, json!({}));
         request.errors.when(!self.keys[key].is_pending_deletion(), INVALID_STATE);
         if let Some(response) = self.send(request).await? {
             self.keys[key].state = Some(if self.keys[key].has_all_material() { Disabled } else { PendingImport });
@@ -186,8 +222,9 @@ impl Model {
     }
 
     async fn update_description(&mut self) -> Step {
-        let (key, description) = (self.pick_key(|_| true), self.draw_description());
-        let mut request = self.administer(key, UpdateKeyDescription, json!({ "Description": description }));
+        let key = self.pick_key(|_| true);
+        let description = self.draw_description();
+        let mut request = self.admin_request(key, UpdateKeyDescription, json!({ "Description": description }));
         request.errors.when(self.keys[key].is_pending_deletion(), INVALID_STATE);
         if self.send(request).await?.is_some() {
             self.keys[key].description = description;
@@ -197,9 +234,10 @@ impl Model {
 
     async fn tag(&mut self) -> Step {
         let key = self.pick_key(|_| true);
-        let mut added = self.draw_tags(3);
+        let mut added = self.draw_tags();
         let mut tags = self.keys[key].tags.clone();
         tags.extend(added.clone());
+
         // Sometimes fill the key up to its quota, or one tag beyond it.
         let total = if self.rng.percent(15) { TAGS_MAX + self.rng.index(2) } else { 0 };
         for name in (0..).map(|number| format!("filler-{number}")) {
@@ -210,7 +248,7 @@ impl Model {
             added.insert(name, String::new());
         }
 
-        let mut request = self.administer(key, TagResource, json!({ "Tags": tag_list(&added) }));
+        let mut request = self.admin_request(key, TagResource, json!({ "Tags": tag_list(&added) }));
         request.errors.when(self.keys[key].is_pending_deletion(), INVALID_STATE);
         request.errors.when(tags.len() > TAGS_MAX, "TagException");
         if self.send(request).await?.is_some() {
@@ -221,8 +259,8 @@ impl Model {
 
     async fn untag(&mut self) -> Step {
         let key = self.pick_key(|key| !key.tags.is_empty());
-        let names = Vec::from_iter(self.draw_tags(3).into_keys());
-        let mut request = self.administer(key, UntagResource, json!({ "TagKeys": names }));
+        let names = Vec::from_iter(self.draw_tags().into_keys());
+        let mut request = self.admin_request(key, UntagResource, json!({ "TagKeys": names }));
         request.errors.when(self.keys[key].is_pending_deletion(), INVALID_STATE);
         if self.send(request).await?.is_some() {
             self.keys[key].tags.retain(|name, _| !names.contains(name));
@@ -231,14 +269,15 @@ impl Model {
     }
 
     async fn put_policy(&mut self) -> Step {
-        let (key, mut policy) = (self.pick_key(|_| true), self.draw_key_policy());
+        let key = self.pick_key(|_| true);
+        let mut policy = self.draw_key_policy();
         let locks_out = self.rng.percent(10);
         if locks_out {
             policy[0].actions = vec!["kms:DescribeKey"];
         }
 
-        let input = json!({ "Policy": self.document(&policy, Some("*")).to_string() });
-        let mut request = self.as_owner(key, PutKeyPolicy, input);
+        let input = json!({ "Policy": self.policy_document(&policy).to_string() });
+        let mut request = self.root_request(key, PutKeyPolicy, input);
         request.errors.when(locks_out, "MalformedPolicyDocumentException");
         if self.send(request).await?.is_some() {
             self.keys[key].policy = policy;
@@ -252,7 +291,7 @@ impl Model {
         let days = self.rng.pick(&[None, Some(90), Some(90), Some(91), Some(365), Some(2560)]).filter(|_| enables);
         let input = days.map_or(json!({}), |days: u64| json!({ "RotationPeriodInDays": days }));
 
-        let mut request = self.administer(key, if enables { EnableKeyRotation } else { DisableKeyRotation }, input);
+        let mut request = self.admin_request(key, if enables { EnableKeyRotation } else { DisableKeyRotation }, input);
         let target = &self.keys[key];
         target.require_enabled(&mut request.errors);
         request.errors.when(target.is_imported || target.is_replica || enables && !target.is_symmetric(), UNSUPPORTED);
@@ -267,12 +306,15 @@ impl Model {
     }
 
     /// Calls RotateKeyOnDemand, up to `times` times while it succeeds.
-    pub(super) async fn rotate(&mut self, key: usize, times: usize) -> Step {
+    pub(super) async fn rotate(&mut self, key: KeyIndex, times: usize) -> Step {
         for _ in 0..times {
-            let mut request = self.administer(key, RotateKeyOnDemand, json!({}));
-            let (target, family) = (&self.keys[key], self.family(key));
-            let is_on_demand = |version: &&Version| matches!(version.rotation, Some((_, "ON_DEMAND")));
-            let has_pending = |member: &usize| self.keys[*member].pending.as_ref().is_some_and(|new| !new.is_missing);
+            let mut request = self.admin_request(key, RotateKeyOnDemand, json!({}));
+            let target = &self.keys[key];
+            let family = self.family(key);
+            let is_on_demand =
+                |version: &&Version| matches!(version.rotation, Some(Rotation { kind: RotationType::OnDemand, .. }));
+            let has_pending =
+                |member: &KeyIndex| self.keys[*member].pending.as_ref().is_some_and(|new| !new.is_missing);
             target.require_enabled(&mut request.errors);
             request
                 .errors
@@ -286,11 +328,11 @@ impl Model {
             let Some(response) = self.send(request).await? else { break };
             self.check(&response, &json!({ "KeyId": self.keys[key].arn() }))?;
             if !self.keys[key].is_imported {
-                self.add_generated_version(key, "ON_DEMAND").await?;
+                self.add_generated_version(key, RotationType::OnDemand).await?;
                 continue;
             }
 
-            let rotation = Some((self.now(), "ON_DEMAND"));
+            let rotation = Some(Rotation { at: self.now(), kind: RotationType::OnDemand });
             for member in family {
                 let member = &mut self.keys[member];
                 member.versions.extend(member.pending.take().map(|version| Version { rotation, ..version }));
@@ -325,10 +367,10 @@ impl Model {
         ];
 
         let usable = self.keys_where(|key| key.state == Some(Enabled) && key.is_symmetric() && !key.is_replica);
-        let Some(key) = self.pick_recent(&usable) else { return Ok(()) };
+        let Some(key) = self.rng.pick_recent(&usable) else { return Ok(()) };
         for _ in 0..3 {
             let (operation, input, error) = requests[self.rng.index(requests.len())].clone();
-            let request = Request { errors: Errors::only(error), ..self.as_owner(key, operation, input) };
+            let request = Request { errors: Errors::only(error), ..self.root_request(key, operation, input) };
             self.send(request).await?;
         }
         Ok(())

@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 
 use super::access::{Access, Caller};
-use super::iam::Kind;
+use super::entity::Kind;
+use super::indexes::RegionIndex;
 use super::statement::{Condition, Principal, Statement};
 use super::{ACCOUNT, GUEST_ACCOUNT, Model, aliases};
-use crate::names::{self, iam_arn};
+use crate::names::iam_arn;
 
 /// The actions that statements about keys choose from.
 const KMS_ACTIONS: [&str; 12] = [
@@ -28,7 +29,7 @@ impl Model {
     /// Returns the guest, or a user or role that exists.
     pub(super) fn draw_principal(&mut self) -> Principal {
         let callers = self.entities_where(|entity| matches!(entity.kind, Kind::User | Kind::Role));
-        self.pick_recent(&callers).filter(|_| self.rng.percent(60)).map_or(Principal::Guest, Principal::Entity)
+        self.rng.pick_recent(&callers).filter(|_| self.rng.percent(60)).map_or(Principal::Guest, Principal::Entity)
     }
 
     /// Returns whether a request may name a principal.
@@ -53,7 +54,8 @@ impl Model {
         actions.sort_unstable();
         actions.dedup();
 
-        let (value, alias) = (rng.pick(&["a", "b"]), rng.pick(&aliases::NAMES));
+        let value = rng.pick(&["a", "b"]);
+        let alias = rng.pick(&aliases::NAMES);
         let mut conditions = vec![Context(value), Context(value), CallerTag(value), RequestAlias(alias)];
         // A key policy may not depend on the key's tags or aliases.
         if principal.is_none() {
@@ -93,16 +95,23 @@ impl Model {
         vec![Statement { allows: true, principal: Some(principal), actions, key_id: None, condition }]
     }
 
-    /// Returns a policy as JSON. `resource` is that of the statements which name no key. A trust policy has none.
-    pub(super) fn document(&self, policy: &[Statement], resource: Option<&str>) -> Value {
-        let partition = names::region(0).partition().to_owned();
+    pub(super) fn policy_document(&self, policy: &[Statement]) -> Value {
+        self.document(policy, Some("*"))
+    }
+
+    pub(super) fn trust_document(&self, policy: &[Statement]) -> Value {
+        self.document(policy, None)
+    }
+
+    fn document(&self, policy: &[Statement], default_resource: Option<&str>) -> Value {
+        let partition = RegionIndex::FIRST.name().partition().to_owned();
         let statements = policy.iter().map(|statement| {
             let key_arn = statement.key_id.as_ref().map(|id| format!("arn:{partition}:kms:*:{ACCOUNT}:key/{id}"));
             let mut members = json!({
                 "Effect": if statement.allows { "Allow" } else { "Deny" },
                 "Principal": statement.principal.map(|principal| json!({ "AWS": self.principal_name(principal) })),
                 "Action": if let [action] = statement.actions[..] { json!(action) } else { json!(statement.actions) },
-                "Resource": key_arn.as_deref().or(resource),
+                "Resource": key_arn.as_deref().or(default_resource),
                 "Condition": statement.condition.map(Condition::to_json),
             });
             members.as_object_mut().expect("it was built as an object").retain(|_, member| !member.is_null());

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use serde_json::json;
 
+use super::entity::Kind;
 use super::expectation::{sorted, text};
 use super::{CHECK, Model, Step, xml};
 use crate::experiment::Outcome;
@@ -20,22 +21,26 @@ use crate::workload::recorder::Recorder;
 const ACCOUNT: &str = "222233334444";
 const POLICY_NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// An action and its parameters.
-type Call<'a> = (String, Vec<(&'a str, &'a str)>);
+#[derive(Clone)]
+struct Call<'a> {
+    action: String,
+    parameters: Vec<(&'a str, &'a str)>,
+}
 
 impl Model {
     /// Lets clients race to create an entity, and then to add and delete its inline policies.
     pub(super) async fn race_iam_writes(&mut self) -> Step {
-        let kind = self.rng.pick(&["User", "Role", "Group"]);
-        let (parameter, name) = (format!("{kind}Name"), format!("race-{}", self.rounds));
+        let kind = self.rng.pick(&[Kind::User, Kind::Role, Kind::Group]);
+        let parameter = format!("{kind}Name");
+        let name = format!("race-{}", self.rounds);
         let owner = (&*parameter, &*name);
         let document = |statement| json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
         let policy = document(json!({ "Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*" }));
         let root = iam_arn(ACCOUNT, "root");
         let trust = document(json!({ "Effect": "Allow", "Action": "sts:AssumeRole", "Principal": { "AWS": root } }));
 
-        let mut create = (format!("Create{kind}"), vec![owner]);
-        create.1.extend((kind == "Role").then_some(("AssumeRolePolicyDocument", &*trust)));
+        let mut create = Call { action: format!("Create{kind}"), parameters: vec![owner] };
+        create.parameters.extend((kind == Kind::Role).then_some(("AssumeRolePolicyDocument", &*trust)));
         let created = self.race(&[create.clone(), create], "EntityAlreadyExists").await?;
         if created.iter().flatten().count() != 1 {
             return Err(Finding::new(CHECK, format_args!("not exactly one of two Create{kind} of {name} succeeded")));
@@ -45,9 +50,12 @@ impl Model {
         for _ in 0..2 {
             let toggles = POLICY_NAMES.map(|policy_name| {
                 if expected.contains(policy_name) {
-                    (format!("Delete{kind}Policy"), vec![owner, ("PolicyName", policy_name)])
+                    Call { action: format!("Delete{kind}Policy"), parameters: vec![owner, ("PolicyName", policy_name)] }
                 } else {
-                    (format!("Put{kind}Policy"), vec![owner, ("PolicyName", policy_name), ("PolicyDocument", &*policy)])
+                    Call {
+                        action: format!("Put{kind}Policy"),
+                        parameters: vec![owner, ("PolicyName", policy_name), ("PolicyDocument", &*policy)],
+                    }
                 }
             });
             let responses = self.race(&toggles, "ConcurrentModification").await?;
@@ -61,7 +69,11 @@ impl Model {
             }
 
             let action = format!("List{kind}Policies");
-            let response = self.race(&[(action.clone(), vec![owner])], "").await?.remove(0).unwrap_or_default();
+            let response = self
+                .race(&[Call { action: action.clone(), parameters: vec![owner] }], "")
+                .await?
+                .remove(0)
+                .unwrap_or_default();
             let names = xml::result_of(&action, &response)["PolicyNames"].as_array().cloned().unwrap_or_default();
             let listed = sorted(names, "");
             if listed != json!(expected) {
@@ -77,7 +89,7 @@ impl Model {
     /// lost the race.
     async fn race(&mut self, calls: &[Call<'_>], losers_error: &str) -> Result<Vec<Option<String>>, Finding> {
         let nodes = self.host.cluster.nodes_of(0);
-        let calls = calls.iter().map(|(action, parameters)| {
+        let calls = calls.iter().map(|Call { action, parameters }| {
             let unused_client_number = 0;
             let mut api = RecordingClient::new(self.host.clone(), Recorder::disabled(), unused_client_number);
             api.caller.account = Some(ACCOUNT.to_owned());

@@ -4,40 +4,40 @@ use keyrum_types::KeyState::*;
 use keyrum_types::Operation::*;
 use serde_json::json;
 
+use super::indexes::{KeyIndex, RegionIndex};
 use super::key::{INVALID_STATE, Key, UNSUPPORTED, VALIDATION, tag_list};
 use super::lifecycle::Settings;
 use super::{Model, Step};
-use crate::names;
 
 impl Model {
     /// Replicates a key or moves its primary, usually to a Region for which that can succeed.
     pub(super) async fn change_family(&mut self) -> Step {
         let key = self.pick_key(|key| key.is_multi_region() && !key.is_replica && key.state == Some(Enabled));
-        let regions = self.api.cluster().regions.len();
+        let regions = self.region_count();
         let steps = if self.rng.percent(5) { 0 } else { 1 + self.rng.index(regions - 1) };
-        let region = (self.keys[key].region + steps) % regions;
-        let member = self.family(key).into_iter().find(|member| self.keys[*member].region == region);
+        let region = RegionIndex((self.keys[key].region.0 + steps) % regions);
+        let existing = self.family(key).into_iter().find(|member| self.keys[*member].region == region);
 
-        if member.is_none() == self.rng.percent(88) {
-            self.replicate(key, region, member).await?;
+        let should_succeed = self.rng.percent(88);
+        if existing.is_none() == should_succeed {
+            self.replicate(key, region, existing).await?;
         } else {
-            self.move_primary(key, region, member).await?;
+            self.move_primary(key, region, existing).await?;
         }
         self.check_family(key).await
     }
 
-    /// `member` is the member that the Region has already, if any.
-    async fn replicate(&mut self, key: usize, region: usize, member: Option<usize>) -> Step {
-        let mut input = json!({ "ReplicaRegion": names::region(region).as_str() });
+    async fn replicate(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Step {
+        let mut input = json!({ "ReplicaRegion": region.name().as_str() });
         let Settings { description, tags, policy } = self.draw_settings(&mut input);
-        let mut request = self.as_owner(key, ReplicateKey, input);
+        let mut request = self.root_request(key, ReplicateKey, input);
         let primary = self.keys[key].clone();
         primary.require_enabled(&mut request.errors);
         request
             .errors
             .when(!primary.is_multi_region() || primary.is_replica, UNSUPPORTED)
             .when(region == primary.region, VALIDATION)
-            .when(member.is_some(), "AlreadyExistsException");
+            .when(existing.is_some(), "AlreadyExistsException");
         let Some(response) = self.send(request).await? else { return Ok(()) };
 
         let mut replica = Key {
@@ -53,7 +53,8 @@ impl Model {
         // Imported bytes never cross Regions.
         if replica.is_imported {
             for version in replica.versions.iter_mut().chain(&mut replica.pending) {
-                (version.is_missing, version.expires) = (true, None);
+                version.is_missing = true;
+                version.expires = None;
             }
             replica.lose_material();
         }
@@ -64,31 +65,36 @@ impl Model {
         self.check(&response, &expected)?;
 
         // A replica that is created again takes the place of the deleted one, whose ARN it has.
-        let index = self.keys.iter().position(|old| old.arn() == replica.arn()).unwrap_or(self.keys.len());
-        self.keys.splice(index..self.keys.len().min(index + 1), [replica]);
+        let index = if let Some(&deleted) = self.keys_where(|old| old.arn() == replica.arn()).first() {
+            self.keys[deleted] = replica;
+            deleted
+        } else {
+            self.keys.push(replica);
+            KeyIndex(self.keys.len() - 1)
+        };
+
         self.wait_for_family(key).await;
         self.check_tags(index).await?;
         self.check_policy(index).await?;
         self.check_grants(index).await
     }
 
-    /// `member` is the member in the new primary Region, if there is one.
-    async fn move_primary(&mut self, key: usize, region: usize, member: Option<usize>) -> Step {
-        let input = json!({ "PrimaryRegion": names::region(region).as_str() });
-        let mut request = self.as_owner(key, UpdatePrimaryRegion, input);
+    async fn move_primary(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Step {
+        let input = json!({ "PrimaryRegion": region.name().as_str() });
+        let mut request = self.root_request(key, UpdatePrimaryRegion, input);
         let primary = &self.keys[key];
         request
             .errors
             .when(!primary.is_multi_region(), UNSUPPORTED)
             .when(primary.is_replica, INVALID_STATE)
-            .when(member.is_none(), VALIDATION);
-        if let Some(member) = member.filter(|member| *member != key) {
+            .when(existing.is_none(), VALIDATION);
+        if let Some(member) = existing.filter(|member| *member != key) {
             primary.require_enabled(&mut request.errors);
             self.keys[member].require_enabled(&mut request.errors);
         }
 
         if self.send(request).await?.is_some()
-            && let Some(member) = member
+            && let Some(member) = existing
         {
             self.keys[key].is_replica = true;
             self.keys[member].is_replica = false;

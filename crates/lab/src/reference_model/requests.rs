@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::access::Caller;
 use super::expectation::{Errors, difference, text};
+use super::indexes::RegionIndex;
 use super::{ACCOUNT, CHECK, GUEST_ACCOUNT, Model, Step, xml};
 use crate::experiment::Outcome;
 use crate::state_checks::Finding;
@@ -22,8 +23,7 @@ const PAGES_MAX: usize = 100;
 
 /// A request to KMS, with the errors that it may get.
 pub(super) struct Request {
-    /// The index of the Region.
-    pub(super) region: usize,
+    pub(super) region: RegionIndex,
     pub(super) caller: Caller,
     pub(super) operation: Operation,
     pub(super) input: Value,
@@ -32,7 +32,7 @@ pub(super) struct Request {
 
 impl Request {
     /// Returns a request of the account's root user that must succeed.
-    pub(super) fn new(region: usize, operation: Operation, input: Value) -> Self {
+    pub(super) fn new(region: RegionIndex, operation: Operation, input: Value) -> Self {
         Self { region, caller: Caller::Root, operation, input, errors: Errors::default() }
     }
 }
@@ -54,11 +54,11 @@ impl Model {
     }
 
     /// Takes on a caller's credentials, and chooses a node.
-    fn prepare(&mut self, region: usize, caller: &Caller) -> NodeLocation {
+    fn prepare(&mut self, region: RegionIndex, caller: &Caller) -> NodeLocation {
         let account = if matches!(caller, Caller::Guest) { GUEST_ACCOUNT } else { ACCOUNT };
         self.api.caller.account = Some(account.to_owned());
         self.api.credentials = caller.credentials().map(|credentials| credentials.session.clone());
-        NodeLocation { region, node: self.rng.pick(&self.api.cluster().nodes_of(region)) }
+        NodeLocation { region: region.0, node: self.rng.pick(&self.api.cluster().nodes_of(region.0)) }
     }
 
     fn judge(&mut self, call: String, outcome: Outcome, errors: &Errors) -> Result<Option<Value>, Finding> {
@@ -83,7 +83,7 @@ impl Model {
     }
 
     /// Like [`Self::send`], but the request is sometimes a dry run, which must fail as the real one would.
-    pub(super) async fn send_or_rehearse(&mut self, mut request: Request) -> Result<Option<Value>, Finding> {
+    pub(super) async fn send_or_dry_run(&mut self, mut request: Request) -> Result<Option<Value>, Finding> {
         if self.rng.percent(12) {
             request.input["DryRun"] = json!(true);
             let would_succeed = !request.errors.must_fail();
@@ -93,7 +93,12 @@ impl Model {
     }
 
     /// Sends a request of the root user that must succeed.
-    pub(super) async fn read(&mut self, region: usize, operation: Operation, input: Value) -> Result<Value, Finding> {
+    pub(super) async fn read(
+        &mut self,
+        region: RegionIndex,
+        operation: Operation,
+        input: Value,
+    ) -> Result<Value, Finding> {
         Ok(self.send(Request::new(region, operation, input)).await?.unwrap_or_default())
     }
 
@@ -136,7 +141,8 @@ impl Model {
     /// Sends a request to IAM or STS in the first Region. Returns its result, or `None` for an allowed error.
     pub(super) async fn query(
         &mut self,
-        (service, caller): (QueryService, &Caller),
+        service: QueryService,
+        caller: &Caller,
         action: &str,
         input: &Value,
         errors: &Errors,
@@ -148,7 +154,7 @@ impl Model {
         }));
         let parameters = Vec::from_iter(values.iter().map(|(name, value)| (name.as_str(), value.as_str())));
 
-        let node = self.prepare(0, caller);
+        let node = self.prepare(RegionIndex::FIRST, caller);
         let credentials = self.api.credentials.take();
         let outcome = self.api.call_query(service, credentials.as_ref(), Some(node), action, &parameters).await;
         let call = format!("{action} {} by {} at {node}", summary(input), self.describe(caller));
@@ -157,7 +163,7 @@ impl Model {
 
     /// Sends an IAM request of the root user that must succeed.
     pub(super) async fn read_iam(&mut self, action: &str, input: &Value) -> Result<Value, Finding> {
-        Ok(self.query((QueryService::Iam, &Caller::Root), action, input, &Errors::default()).await?.unwrap_or_default())
+        Ok(self.query(QueryService::Iam, &Caller::Root, action, input, &Errors::default()).await?.unwrap_or_default())
     }
 
     /// Like [`Self::list`], for IAM.

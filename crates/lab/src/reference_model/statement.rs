@@ -2,14 +2,15 @@
 
 use serde_json::{Value, json};
 
+use super::indexes::EntityIndex;
+
 /// Someone that a key policy, a trust policy or a grant names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Principal {
     /// The root user of the model's account, which stands for the whole account.
     Root,
     Guest,
-    /// The user or role with this index.
-    Entity(usize),
+    Entity(EntityIndex),
 }
 
 /// A condition key, with the value that it must have.

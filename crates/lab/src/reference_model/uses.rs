@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::access::{Access, Caller};
 use super::expectation::text;
+use super::indexes::KeyIndex;
 use super::key::{Context, KeyType, UNSUPPORTED};
 use super::requests::Request;
 use super::{Model, Step};
@@ -21,10 +22,9 @@ const INVALID_USAGE: &str = "InvalidKeyUsageException";
 /// The length of a P-256 point, with which a public key's encoding ends.
 const POINT_BYTES: usize = 65;
 
-/// A ciphertext of the symmetric key with the index `key`.
 #[derive(Clone)]
 pub(super) struct Ciphertext {
-    key: usize,
+    key: KeyIndex,
     material_id: String,
     context: Context,
     blob: Value,
@@ -32,6 +32,44 @@ pub(super) struct Ciphertext {
     plaintext: Option<Value>,
     plaintext_bytes: Option<usize>,
 }
+
+#[derive(Clone, Copy)]
+enum KeyUse {
+    Decrypt,
+    ReEncrypt,
+    Describe,
+    ByKeyType,
+}
+
+const USE_WEIGHTS: &[(KeyUse, u64)] =
+    &[(KeyUse::Decrypt, 25), (KeyUse::ReEncrypt, 15), (KeyUse::Describe, 10), (KeyUse::ByKeyType, 50)];
+
+#[derive(Clone, Copy)]
+enum Payload {
+    Aes128Key,
+    Aes256Key,
+    SizedKey,
+    KeyPair,
+    Message,
+}
+
+const PAYLOAD_WEIGHTS: &[(Payload, u64)] = &[
+    (Payload::Aes128Key, 1),
+    (Payload::Aes256Key, 1),
+    (Payload::SizedKey, 2),
+    (Payload::KeyPair, 1),
+    (Payload::Message, 4),
+];
+
+#[derive(Clone, Copy)]
+enum SourceKeyId {
+    Wrong,
+    Correct,
+    Omitted,
+}
+
+const SOURCE_KEY_WEIGHTS: &[(SourceKeyId, u64)] =
+    &[(SourceKeyId::Wrong, 10), (SourceKeyId::Correct, 40), (SourceKeyId::Omitted, 50)];
 
 fn decode(blob: &Value) -> Vec<u8> {
     STANDARD.decode(text(blob)).unwrap_or_default()
@@ -45,12 +83,12 @@ impl Model {
     }
 
     /// Returns a context as a request's member. An empty one is usually omitted.
-    fn context_member(&mut self, context: &Context) -> Value {
+    fn draw_context_value(&mut self, context: &Context) -> Value {
         if context.is_empty() && self.rng.percent(70) { Value::Null } else { json!(context) }
     }
 
     /// Returns an access to a key, sometimes through one of its aliases.
-    fn draw_access(&mut self, key: usize, action: &str, context: Context) -> Access<'static> {
+    fn draw_access(&mut self, key: KeyIndex, action: &str, context: Context) -> Access<'static> {
         let aliases = self.aliases_of(key);
         let alias = aliases.get(self.rng.index(2 * aliases.len() + 1)).cloned();
         Access { alias, context, ..Access::to_key(key, action) }
@@ -59,20 +97,21 @@ impl Model {
     /// Returns a request by any caller that needs an enabled key of one type.
     fn use_request(
         &mut self,
-        key: usize,
+        key: KeyIndex,
         needed: KeyType,
         operation: Operation,
         mut input: Value,
         context: Context,
     ) -> Request {
         if !context.is_empty() || needed == KeyType::Symmetric {
-            input["EncryptionContext"] = self.context_member(&context);
+            input["EncryptionContext"] = self.draw_context_value(&context);
         }
         if let Some(grant) = self.grants.iter().rfind(|grant| grant.key == key).filter(|_| self.rng.percent(20)) {
             input["GrantTokens"] = json!([grant.token]);
         }
 
-        let (caller, access) = (self.draw_caller(Some(key), 35), self.draw_access(key, operation.name(), context));
+        let caller = self.draw_caller(Some(key), 35);
+        let access = self.draw_access(key, operation.name(), context);
         let mut request = self.request(caller, &access, operation, input);
         self.keys[key].require_enabled(request.errors.when(self.keys[key].key_type != needed, INVALID_USAGE));
         request
@@ -81,43 +120,45 @@ impl Model {
     /// Sends a request of [`Self::use_request`] without a context, and checks the key in its response.
     async fn use_as(
         &mut self,
-        key: usize,
+        key: KeyIndex,
         needed: KeyType,
         operation: Operation,
         input: Value,
     ) -> Result<Option<Value>, Finding> {
         let request = self.use_request(key, needed, operation, input, Context::new());
-        let response = self.send_or_rehearse(request).await?;
+        let response = self.send_or_dry_run(request).await?;
         response.iter().try_for_each(|response| self.check(response, &json!({ "KeyId": self.keys[key].arn() })))?;
         Ok(response)
     }
 
     /// Makes one random use of a key, with the requests that verify its result.
     pub(super) async fn use_key(&mut self) -> Step {
-        let ciphertexts = Vec::from_iter(0..self.ciphertexts.len());
         let ciphertext = if self.rng.percent(40) {
-            ciphertexts.get(self.rng.index(ciphertexts.len() + 1)).copied()
+            self.ciphertexts.get(self.rng.index(self.ciphertexts.len() + 1)).cloned()
         } else {
-            self.pick_recent(&ciphertexts)
+            self.rng.pick_recent(&self.ciphertexts)
         };
         let key = self.pick_key(|key| key.state == Some(Enabled) || !key.policy[1..].is_empty());
         let other = self.pick_key(|_| true);
         let key_type = self.keys[if self.rng.percent(92) { key } else { other }].key_type;
 
-        match (self.rng.below(100), ciphertext.map(|index| self.ciphertexts[index].clone()), key_type) {
-            (0..25, Some(ciphertext), _) => self.decrypt(&ciphertext).await,
-            (25..40, Some(ciphertext), _) => self.re_encrypt(&ciphertext).await,
-            (40..50, ..) => self.describe_as_anyone(other).await,
-            (.., KeyType::Symmetric) => self.encrypt(key).await,
-            (.., KeyType::Mac) => self.compute_mac(key).await,
-            (.., KeyType::Signing) => self.sign(key).await,
-            (.., KeyType::Agreement) => self.agree(key).await,
-            (.., KeyType::Encapsulation) => self.encapsulate(key).await,
+        match (self.rng.weighted(USE_WEIGHTS), ciphertext) {
+            (KeyUse::Decrypt, Some(ciphertext)) => self.decrypt(&ciphertext).await,
+            (KeyUse::ReEncrypt, Some(ciphertext)) => self.re_encrypt(&ciphertext).await,
+            (KeyUse::Describe, _) => self.describe_as_anyone(other).await,
+            (KeyUse::ByKeyType, _) | (_, None) => match key_type {
+                KeyType::Symmetric => self.encrypt(key).await,
+                KeyType::Mac => self.compute_mac(key).await,
+                KeyType::Signing => self.sign(key).await,
+                KeyType::Agreement => self.agree(key).await,
+                KeyType::Encapsulation => self.encapsulate(key).await,
+            },
         }
     }
 
-    async fn describe_as_anyone(&mut self, key: usize) -> Step {
-        let (caller, access) = (self.draw_caller(Some(key), 20), self.draw_access(key, "DescribeKey", Context::new()));
+    async fn describe_as_anyone(&mut self, key: KeyIndex) -> Step {
+        let caller = self.draw_caller(Some(key), 20);
+        let access = self.draw_access(key, "DescribeKey", Context::new());
         let request = self.request(caller, &access, DescribeKey, json!({}));
         let response = self.send(request).await?;
         response.map_or(Ok(()), |response| self.check(&response["KeyMetadata"], &self.metadata(key)))
@@ -128,20 +169,23 @@ impl Model {
         self.rng.bytes(length)
     }
 
-    async fn encrypt(&mut self, key: usize) -> Step {
-        let (message, bytes) = (self.draw_message(), self.rng.pick(&[1, 31, 1024]));
+    async fn encrypt(&mut self, key: KeyIndex) -> Step {
+        let message = self.draw_message();
+        let bytes = self.rng.pick(&[1, 31, 1024]);
         let data_key = self.rng.pick(&[GenerateDataKey, GenerateDataKeyWithoutPlaintext]);
         let pair = self.rng.pick(&[GenerateDataKeyPair, GenerateDataKeyPairWithoutPlaintext]);
-        let (operation, input, plaintext_bytes) = match self.rng.below(9) {
-            0 => (data_key, json!({ "KeySpec": "AES_128" }), Some(16)),
-            1 => (data_key, json!({ "KeySpec": "AES_256" }), Some(32)),
-            2 | 3 => (data_key, json!({ "NumberOfBytes": bytes }), Some(bytes)),
-            4 => (pair, json!({ "KeyPairSpec": "ECC_NIST_P256" }), None),
-            _ => (Encrypt, json!({ "Plaintext": STANDARD.encode(&message) }), Some(message.len())),
+        let (operation, input, plaintext_bytes) = match self.rng.weighted(PAYLOAD_WEIGHTS) {
+            Payload::Aes128Key => (data_key, json!({ "KeySpec": "AES_128" }), Some(16)),
+            Payload::Aes256Key => (data_key, json!({ "KeySpec": "AES_256" }), Some(32)),
+            Payload::SizedKey => (data_key, json!({ "NumberOfBytes": bytes }), Some(bytes)),
+            Payload::KeyPair => (pair, json!({ "KeyPairSpec": "ECC_NIST_P256" }), None),
+            Payload::Message => (Encrypt, json!({ "Plaintext": STANDARD.encode(&message) }), Some(message.len())),
         };
-        let (given, context) = (input.get("Plaintext").cloned(), self.draw_context());
+
+        let given = input.get("Plaintext").cloned();
+        let context = self.draw_context();
         let request = self.use_request(key, KeyType::Symmetric, operation, input, context.clone());
-        let Some(response) = self.send_or_rehearse(request).await? else { return Ok(()) };
+        let Some(response) = self.send_or_dry_run(request).await? else { return Ok(()) };
 
         let material_id = self.current_material(key);
         let expected =
@@ -155,7 +199,7 @@ impl Model {
         self.keep(Ciphertext { key, material_id, context, blob, plaintext: given.or(shown), plaintext_bytes }).await
     }
 
-    fn current_material(&self, key: usize) -> String {
+    fn current_material(&self, key: KeyIndex) -> String {
         self.keys[key].versions.last().map(|version| version.id.clone()).unwrap_or_default()
     }
 
@@ -166,42 +210,49 @@ impl Model {
     }
 
     /// Returns a request that decrypts a ciphertext with some member of its key, and that member. The request is
-    /// sometimes wrong. `members` are the names of its key and its context.
-    fn decryption(&mut self, ciphertext: &Ciphertext, operation: Operation, members: [&str; 2]) -> (Request, usize) {
-        let family = self.family(ciphertext.key);
-        let key = self.pick_recent(&family).unwrap_or(ciphertext.key);
+    /// sometimes wrong.
+    fn decryption(&mut self, ciphertext: &Ciphertext, operation: Operation) -> (Request, KeyIndex) {
+        let key_member = if operation == Decrypt { "KeyId" } else { "SourceKeyId" };
+        let context_member = if operation == Decrypt { "EncryptionContext" } else { "SourceEncryptionContext" };
+
+        let key = self.any_member(ciphertext.key);
         let context = if self.rng.percent(15) { self.draw_context() } else { ciphertext.context.clone() };
         let mut blob = decode(&ciphertext.blob);
-        let is_damaged = self.rng.percent(5);
-        if let Some(last) = blob.last_mut().filter(|_| is_damaged) {
+        let is_corrupt = self.rng.percent(5);
+        if let Some(last) = blob.last_mut().filter(|_| is_corrupt) {
             *last ^= 1;
         }
 
-        let input = json!({ "CiphertextBlob": STANDARD.encode(blob), members[1]: self.context_member(&context) });
+        let input =
+            json!({ "CiphertextBlob": STANDARD.encode(blob), context_member: self.draw_context_value(&context) });
         let mut request = Request::new(self.keys[key].region, operation, input);
         request.caller = self.draw_caller(Some(key), 45);
         self.keys[key]
-            .require_enabled(request.errors.when(is_damaged || context != ciphertext.context, INVALID_CIPHERTEXT));
+            .require_enabled(request.errors.when(is_corrupt || context != ciphertext.context, INVALID_CIPHERTEXT));
 
         let mut access = self.draw_access(key, if operation == Decrypt { "Decrypt" } else { "ReEncryptFrom" }, context);
         let others =
             self.keys_where(|other| other.exists() && other.region == request.region && other.id != self.keys[key].id);
-        match (self.rng.below(100), self.pick_recent(&others), &request.caller) {
-            (0..10, Some(other), Caller::Root) => {
-                request.input[members[0]] = json!(self.keys[other].id);
+        let key_id = self.rng.weighted(SOURCE_KEY_WEIGHTS);
+        let other = self.rng.pick_recent(&others);
+        match (key_id, other, &request.caller) {
+            (SourceKeyId::Wrong, Some(other), Caller::Root) => {
+                request.input[key_member] = json!(self.keys[other].id);
                 request.errors.when(true, "IncorrectKeyException");
                 self.keys[other].require_enabled(&mut request.errors);
             }
-            (0..50, ..) => request.input[members[0]] = json!(self.key_name(&request.caller, &access)),
-            _ => access.alias = None,
+            (SourceKeyId::Wrong | SourceKeyId::Correct, ..) => {
+                request.input[key_member] = json!(self.key_name(&request.caller, &access))
+            }
+            (SourceKeyId::Omitted, ..) => access.alias = None,
         }
         self.authorize(&request.caller, &access, &mut request.errors);
         (request, key)
     }
 
     async fn decrypt(&mut self, ciphertext: &Ciphertext) -> Step {
-        let (request, key) = self.decryption(ciphertext, Decrypt, ["KeyId", "EncryptionContext"]);
-        let Some(response) = self.send_or_rehearse(request).await? else { return Ok(()) };
+        let (request, key) = self.decryption(ciphertext, Decrypt);
+        let Some(response) = self.send_or_dry_run(request).await? else { return Ok(()) };
 
         let plaintext = ciphertext.plaintext.as_ref().unwrap_or(&response["Plaintext"]);
         let expected =
@@ -213,17 +264,17 @@ impl Model {
     }
 
     async fn re_encrypt(&mut self, ciphertext: &Ciphertext) -> Step {
-        let (mut request, source) = self.decryption(ciphertext, ReEncrypt, ["SourceKeyId", "SourceEncryptionContext"]);
+        let (mut request, source) = self.decryption(ciphertext, ReEncrypt);
         let key = self.pick_key(|key| key.region == request.region && key.is_symmetric());
         let key = if self.keys[key].region == request.region { key } else { source };
         let context = self.draw_context();
         let access = self.draw_access(key, "ReEncryptTo", context.clone());
         request.input["DestinationKeyId"] = json!(self.key_name(&request.caller, &access));
-        request.input["DestinationEncryptionContext"] = self.context_member(&context);
+        request.input["DestinationEncryptionContext"] = self.draw_context_value(&context);
 
         self.authorize(&request.caller, &access, &mut request.errors);
         self.keys[key].require_enabled(request.errors.when(!self.keys[key].is_symmetric(), INVALID_USAGE));
-        let Some(response) = self.send_or_rehearse(request).await? else { return Ok(()) };
+        let Some(response) = self.send_or_dry_run(request).await? else { return Ok(()) };
 
         let material_id = self.current_material(key);
         let expected = json!({
@@ -238,18 +289,18 @@ impl Model {
     }
 
     /// Returns any member of a key, because all of them must verify what one has produced.
-    fn any_member(&mut self, key: usize) -> usize {
+    fn any_member(&mut self, key: KeyIndex) -> KeyIndex {
         let family = self.family(key);
-        self.pick_recent(&family).unwrap_or(key)
+        self.rng.pick_recent(&family).unwrap_or(key)
     }
 
-    /// Sends Verify or VerifyMac, sometimes for a damaged `proof`, which is the name of the signature's member.
-    async fn verify(&mut self, key: usize, operation: Operation, mut input: Value, proof: &str) -> Step {
+    /// Sends Verify or VerifyMac, sometimes for a corrupt `proof`, which is the name of the signature's member.
+    async fn verify(&mut self, key: KeyIndex, operation: Operation, mut input: Value, proof: &str) -> Step {
         let mut bytes = decode(&input[proof]);
-        let is_damaged = self.rng.percent(35);
-        if is_damaged && operation == VerifyMac && self.rng.percent(30) {
+        let is_corrupt = self.rng.percent(35);
+        if is_corrupt && operation == VerifyMac && self.rng.percent(30) {
             bytes.pop();
-        } else if let Some(last) = bytes.last_mut().filter(|_| is_damaged) {
+        } else if let Some(last) = bytes.last_mut().filter(|_| is_corrupt) {
             *last ^= 1;
         }
         input[proof] = json!(STANDARD.encode(bytes));
@@ -257,12 +308,12 @@ impl Model {
         let key = self.any_member(key);
         let mut request = self.use_request(key, self.keys[key].key_type, operation, input, Context::new());
         let error = if operation == Verify { "KMSInvalidSignatureException" } else { "KMSInvalidMacException" };
-        request.errors.when(is_damaged, error);
-        let response = self.send_or_rehearse(request).await?;
+        request.errors.when(is_corrupt, error);
+        let response = self.send_or_dry_run(request).await?;
         response.map_or(Ok(()), |response| self.check(&response, &json!({ format!("{proof}Valid"): true })))
     }
 
-    async fn compute_mac(&mut self, key: usize) -> Step {
+    async fn compute_mac(&mut self, key: KeyIndex) -> Step {
         let mut input = json!({ "Message": STANDARD.encode(self.draw_message()), "MacAlgorithm": "HMAC_SHA_384" });
         let Some(response) = self.use_as(key, KeyType::Mac, GenerateMac, input.clone()).await? else { return Ok(()) };
         input["Mac"] = response["Mac"].clone();
@@ -270,8 +321,8 @@ impl Model {
     }
 
     /// Returns an asymmetric key's public key, which a disabled key shows too.
-    async fn public_key(&mut self, key: usize) -> Result<Option<Value>, Finding> {
-        let mut request = self.as_owner(key, GetPublicKey, json!({}));
+    async fn public_key(&mut self, key: KeyIndex) -> Result<Option<Value>, Finding> {
+        let mut request = self.root_request(key, GetPublicKey, json!({}));
         let target = &self.keys[key];
         request.errors.when(matches!(target.key_type, KeyType::Symmetric | KeyType::Mac), UNSUPPORTED);
         if target.state != Some(Disabled) {
@@ -280,17 +331,20 @@ impl Model {
         Ok(self.send(request).await?.map(|response| response["PublicKey"].clone()))
     }
 
+    fn draw_signing_input(&mut self, message: &[u8]) -> Value {
+        let message_type = self.rng.pick(&[None, Some("RAW"), Some("DIGEST")]);
+        let encoded = match message_type {
+            Some("DIGEST") => STANDARD.encode(digest(&SHA256, message)),
+            _ => STANDARD.encode(message),
+        };
+        json!({ "Message": encoded, "MessageType": message_type, "SigningAlgorithm": "ECDSA_SHA_256" })
+    }
+
     /// Signs a message or its digest, and verifies the signature both here and in KMS, again in either form.
-    async fn sign(&mut self, key: usize) -> Step {
-        let (message, algorithm) = (self.draw_message(), "ECDSA_SHA_256");
-        let [mut input, mut verification] =
-            [(); 2].map(|()| match self.rng.pick(&[None, Some("RAW"), Some("DIGEST")]) {
-                Some("DIGEST") => {
-                    json!({ "Message": STANDARD.encode(digest(&SHA256, &message)), "MessageType": "DIGEST" })
-                }
-                message_type => json!({ "Message": STANDARD.encode(&message), "MessageType": message_type }),
-            });
-        input["SigningAlgorithm"] = json!(algorithm);
+    async fn sign(&mut self, key: KeyIndex) -> Step {
+        let message = self.draw_message();
+        let input = self.draw_signing_input(&message);
+        let mut verification = self.draw_signing_input(&message);
         let Some(response) = self.use_as(key, KeyType::Signing, Sign, input).await? else { return Ok(()) };
 
         let public_key = decode(&self.public_key(key).await?.unwrap_or_default());
@@ -299,15 +353,14 @@ impl Model {
             UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, point).verify(&message, &decode(&response["Signature"]));
         self.require(verified.is_ok(), "the signature does not fit the public key")?;
 
-        verification["SigningAlgorithm"] = json!(algorithm);
         verification["Signature"] = response["Signature"].clone();
         self.verify(key, Verify, verification, "Signature").await
     }
 
     /// Lets two keys derive a secret from each other's public key.
-    async fn agree(&mut self, key: usize) -> Step {
+    async fn agree(&mut self, key: KeyIndex) -> Step {
         let peers = self.keys_where(|peer| peer.key_type == KeyType::Agreement);
-        let peer = self.pick_recent(&peers).expect("the type was drawn from a key");
+        let peer = self.rng.pick_recent(&peers).expect("the type was drawn from a key");
         let mut secrets = Vec::new();
         for (own, other) in [(key, peer), (peer, key)] {
             let Some(public_key) = self.public_key(other).await? else { return Ok(()) };
@@ -320,7 +373,7 @@ impl Model {
         self.require(secrets[0] == secrets[1] && !secrets[0].is_empty(), "the two sides derive different secrets")
     }
 
-    async fn encapsulate(&mut self, key: usize) -> Step {
+    async fn encapsulate(&mut self, key: KeyIndex) -> Step {
         let mut input = json!({ "EncapsulationAlgorithm": "ML_KEM" });
         let Some(sent) = self.use_as(key, KeyType::Encapsulation, Encapsulate, input.clone()).await? else {
             return Ok(());

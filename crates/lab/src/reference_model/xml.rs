@@ -10,7 +10,8 @@ pub(super) fn result_of(action: &str, response: &str) -> Value {
 
 /// Reads an element's contents and its end tag.
 fn contents(rest: &mut &str) -> Value {
-    let (mut members, mut items) = (Map::new(), Vec::new());
+    let mut members = Map::new();
+    let mut items = Vec::new();
     while let Some((text, tail)) = rest.split_once('<')
         && let Some((tag, tail)) = tail.split_once('>')
     {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_peers::{CallError, Links, NodeName, PeerClient, Purpose, RpcHandler, RpcKind, codec, serve};
 use keyrum_runtime::{Blocking, BoxFuture, BoxStream, Listener, Network, World, lock, spawn};
-use keyrum_types::Switches;
+use keyrum_types::{NodeId, Switches};
 use serde::{Deserialize, Serialize};
 use tokio::io::{copy_bidirectional, duplex};
 use tokio::sync::oneshot;
@@ -30,41 +30,67 @@ const RECOVERY_CALLS_MAX: u64 = 8;
 /// The capacity of a connection in each direction. Large frames do not fit, and so arrive in parts.
 const BUFFER_BYTES: usize = 4_096;
 
+const CLIENT_NODE: NodeId = 1;
+const SERVER_NODE: NodeId = 2;
+
+#[derive(Clone, Copy)]
+enum LinkFault {
+    Reset,
+    Silence,
+    Delay,
+}
+
+const FAULT_WEIGHTS: &[(LinkFault, u64)] = &[(LinkFault::Reset, 3), (LinkFault::Silence, 1), (LinkFault::Delay, 6)];
+
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Request {
     id: u64,
     kind: u8,
-    /// How long the server works on it, and whether it then fails.
     work_ms: u64,
-    fails: bool,
+    should_fail: bool,
     padding: String,
 }
 
-/// What the callers, the network and the server share.
-struct Record {
+struct TrialState {
     rng: SeededRng,
     has_faults: bool,
     executed: BTreeSet<u64>,
     reported_unsent: BTreeSet<u64>,
-    problem: Option<String>,
+    first_problem: Option<String>,
 }
 
 /// The server, and the network that leads to it.
 #[derive(Clone)]
-struct Peer {
+struct EchoServer {
     in_order: bool,
-    record: Arc<Mutex<Record>>,
+    state: Arc<Mutex<TrialState>>,
 }
 
-impl Peer {
+impl EchoServer {
     fn require(&self, holds: bool, id: u64, otherwise: &str) {
         if !holds {
-            lock(&self.record).problem.get_or_insert_with(|| format!("request {id} {otherwise}"));
+            lock(&self.state).first_problem.get_or_insert_with(|| format!("request {id} {otherwise}"));
         }
     }
 
     fn draw_ms(&self, choices: &[u64]) -> Duration {
-        Duration::from_millis(lock(&self.record).rng.pick(choices))
+        Duration::from_millis(lock(&self.state).rng.pick(choices))
+    }
+
+    fn draw_fault(&self) -> Option<LinkFault> {
+        let mut state = lock(&self.state);
+        state.has_faults.then(|| state.rng.weighted(FAULT_WEIGHTS))
+    }
+
+    fn draw_request(&self, id: u64, kind: RpcKind) -> Request {
+        let rng = &mut lock(&self.state).rng;
+        Request {
+            id,
+            kind: kind as u8,
+            work_ms: rng.pick(&[0, 0, 0, 3, 30, 120]),
+            padding: "x".repeat(rng.pick(&[0, 0, 100, 10_000])),
+            should_fail: rng.percent(10),
+        }
     }
 
     /// Carries a connection's data, with pauses, until it is closed or a fault ends it.
@@ -74,14 +100,10 @@ impl Peer {
             if timeout(self.draw_ms(&[5, 40, 300, 1_000]), &mut copy).await.is_ok() {
                 return;
             }
-            let fault = {
-                let mut record = lock(&self.record);
-                record.has_faults.then(|| record.rng.below(10))
-            };
-            match fault {
-                Some(0..3) => return,
-                Some(3) => std::future::pending().await,
-                Some(_) => sleep(self.draw_ms(&[5, 60, 250])).await,
+            match self.draw_fault() {
+                Some(LinkFault::Reset) => return,
+                Some(LinkFault::Silence) => std::future::pending().await,
+                Some(LinkFault::Delay) => sleep(self.draw_ms(&[5, 60, 250])).await,
                 None => {}
             }
         }
@@ -89,48 +111,48 @@ impl Peer {
 
     /// Makes one call, and returns whether it got a response.
     async fn call(&self, client: &PeerClient, id: u64, kind: RpcKind) -> bool {
-        let request = {
-            let rng = &mut lock(&self.record).rng;
-            let (work_ms, size) = (rng.pick(&[0, 0, 0, 3, 30, 120]), rng.pick(&[0, 0, 100, 10_000]));
-            Request { id, kind: kind as u8, work_ms, fails: rng.percent(10), padding: "x".repeat(size) }
-        };
-        let (limit, patience) = if lock(&self.record).has_faults {
-            (self.draw_ms(&[20, 100, 400, 1_500]), self.draw_ms(&[10, 9_000, 9_000, 9_000, 9_000]))
-        } else {
-            (Duration::from_secs(2), Duration::from_secs(9))
-        };
+        let request = self.draw_request(id, kind);
+        let has_faults = lock(&self.state).has_faults;
+        let rpc_timeout = if has_faults { self.draw_ms(&[20, 100, 400, 1_500]) } else { Duration::from_secs(2) };
+        let cancel_after =
+            if has_faults { self.draw_ms(&[10, 9_000, 9_000, 9_000, 9_000]) } else { Duration::from_secs(9) };
 
         let began = Instant::now();
-        let result = timeout(patience, client.call::<_, Request>(kind, &request, limit)).await;
-        self.require(began.elapsed() <= limit + Duration::from_millis(5), id, "has outlasted its timeout");
+        let result = timeout(cancel_after, client.call::<_, Request>(kind, &request, rpc_timeout)).await;
+        self.require(began.elapsed() <= rpc_timeout + Duration::from_millis(5), id, "has outlasted its timeout");
+
         match &result {
-            Ok(Ok(response)) => self.require(*response == request && !request.fails, id, "got a wrong response"),
+            Ok(Ok(response)) => self.require(*response == request && !request.should_fail, id, "got a wrong response"),
             Ok(Err(CallError::Failed { reason, .. })) => {
-                self.require(*reason == id.to_string() && request.fails, id, "got a wrong error");
+                self.require(*reason == id.to_string() && request.should_fail, id, "got a wrong error");
             }
-            Ok(Err(CallError::Unreachable { .. })) => drop(lock(&self.record).reported_unsent.insert(id)),
+            Ok(Err(CallError::Unreachable { .. })) => drop(lock(&self.state).reported_unsent.insert(id)),
             Ok(Err(CallError::NoResponse { .. })) | Err(_) => {}
         }
         matches!(result, Ok(Ok(_) | Err(CallError::Failed { .. })))
     }
 }
 
-impl Network for Peer {
+impl Network for EchoServer {
     fn listen<'a>(&'a self, _addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 
     fn connect<'a>(&'a self, _addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
-        let mut record = lock(&self.record);
-        if record.has_faults && record.rng.percent(15) {
+        let mut state = lock(&self.state);
+        if state.has_faults && state.rng.percent(15) {
             return Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) });
         }
 
-        let ((client, near), (far, server)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
+        let (client, near) = duplex(BUFFER_BYTES);
+        let (far, server) = duplex(BUFFER_BYTES);
         spawn(self.clone().relay(Box::new(near), Box::new(far)));
+
         let handler = Arc::new(self.clone());
         spawn(async move {
-            if let Ok((stream, ..)) = Links::simulated(CLUSTER, &cluster::region(0), 2).accept(Box::new(server)).await {
+            if let Ok((stream, ..)) =
+                Links::simulated(CLUSTER, &cluster::region(0), SERVER_NODE).accept(Box::new(server)).await
+            {
                 serve(stream, handler.in_order, handler, std::future::pending()).await;
             }
         });
@@ -138,7 +160,7 @@ impl Network for Peer {
     }
 }
 
-impl RpcHandler for Peer {
+impl RpcHandler for EchoServer {
     type Session = ();
 
     fn open(&self) {}
@@ -151,15 +173,18 @@ impl RpcHandler for Peer {
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         Box::pin(async move {
             let request: Request = codec::decode(&body).map_err(|error| error.to_string())?;
-            let (is_new, turn) = (lock(&self.record).executed.insert(request.id), session.try_lock());
+            let is_new = lock(&self.state).executed.insert(request.id);
             self.require(is_new, request.id, "was executed twice");
             self.require(request.kind == kind as u8, request.id, "arrived as another kind");
-            self.require(turn.is_ok() || !self.in_order, request.id, "began before its predecessor had ended");
+
+            // Held until the response, so that an overlapping request finds the session locked.
+            let session_guard = session.try_lock();
+            self.require(session_guard.is_ok() || !self.in_order, request.id, "began before its predecessor had ended");
 
             if request.work_ms > 0 {
                 sleep(Duration::from_millis(request.work_ms)).await;
             }
-            if request.fails { Err(request.id.to_string()) } else { Ok(codec::encode(&request)) }
+            if request.should_fail { Err(request.id.to_string()) } else { Ok(codec::encode(&request)) }
         })
     }
 }
@@ -182,40 +207,43 @@ pub(super) fn compare(seed: u64) -> Result<(), String> {
 }
 
 async fn test_client(seed: u64, callers: u64, purpose: Purpose) -> Result<(), String> {
-    let record = Record {
+    let state = TrialState {
         rng: SeededRng::new(seed, &format!("rpc {callers}")),
         has_faults: true,
         executed: BTreeSet::new(),
         reported_unsent: BTreeSet::new(),
-        problem: None,
+        first_problem: None,
     };
-    let peer = Peer { in_order: purpose != Purpose::Requests, record: Arc::new(Mutex::new(record)) };
-    let (clock, entropy) = (SimClock::new(SimTime::default()), SeededEntropy::new(seed, "rpc"));
+    let server = EchoServer { in_order: purpose != Purpose::Requests, state: Arc::new(Mutex::new(state)) };
+
+    let clock = SimClock::new(SimTime::default());
+    let entropy = SeededEntropy::new(seed, "rpc");
     let blocking = Blocking::Slowed(Box::leak(Box::default()));
-    let world = World::simulated(Arc::new(clock), Arc::new(entropy), Arc::new(peer.clone()), blocking, Switches::NONE);
-    let (links, target) =
-        (Links::simulated(CLUSTER, &cluster::region(0), 1), NodeName { region: cluster::region(0), id: 2 });
+    let world =
+        World::simulated(Arc::new(clock), Arc::new(entropy), Arc::new(server.clone()), blocking, Switches::NONE);
+    let links = Links::simulated(CLUSTER, &cluster::region(0), CLIENT_NODE);
+    let target = NodeName { region: cluster::region(0), id: SERVER_NODE };
     let client = PeerClient::new(target, || Some("peer:1".to_owned()), purpose, links, world);
 
     let caller = async |first_id: u64| {
         for id in (first_id..CALLS_PER_CLIENT).step_by(callers as usize) {
-            let kind = lock(&peer.record).rng.pick(&[RpcKind::Append, RpcKind::Propose, RpcKind::ReadIndex]);
-            peer.call(&client, id, kind).await;
-            sleep(peer.draw_ms(&[0, 0, 2, 50])).await;
+            let kind = lock(&server.state).rng.pick(&[RpcKind::Append, RpcKind::Propose, RpcKind::ReadIndex]);
+            server.call(&client, id, kind).await;
+            sleep(server.draw_ms(&[0, 0, 2, 50])).await;
         }
     };
     join_all((0..callers).map(caller)).await;
 
-    lock(&peer.record).has_faults = false;
+    lock(&server.state).has_faults = false;
     let mut has_recovered = false;
     for id in CALLS_PER_CLIENT..=CALLS_PER_CLIENT + RECOVERY_CALLS_MAX {
-        has_recovered = peer.call(&client, id, RpcKind::Append).await;
+        has_recovered = server.call(&client, id, RpcKind::Append).await;
     }
-    peer.require(has_recovered, CALLS_PER_CLIENT + RECOVERY_CALLS_MAX, "got no response, long after the last fault");
+    server.require(has_recovered, CALLS_PER_CLIENT + RECOVERY_CALLS_MAX, "got no response, long after the last fault");
 
-    let mut record = lock(&peer.record);
-    if let Some(id) = record.reported_unsent.intersection(&record.executed).next() {
+    let mut state = lock(&server.state);
+    if let Some(id) = state.reported_unsent.intersection(&state.executed).next() {
         return Err(format!("request {id} was executed, although its caller was told that it had not been sent"));
     }
-    record.problem.take().map_or(Ok(()), Err)
+    state.first_problem.take().map_or(Ok(()), Err)
 }

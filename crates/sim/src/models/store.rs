@@ -22,13 +22,18 @@ type Rows = BTreeMap<LogIndex, Vec<u8>>;
 #[derive(Clone, Default, PartialEq)]
 struct Log {
     rows: Rows,
-    /// The index and the log ID of the last purged row.
-    purged: Option<(LogIndex, Vec<u8>)>,
+    last_purged: Option<PurgedRow>,
+}
+
+#[derive(Clone, PartialEq)]
+struct PurgedRow {
+    index: LogIndex,
+    id: Vec<u8>,
 }
 
 impl Log {
     fn begin(&self) -> LogIndex {
-        self.purged.as_ref().map_or(0, |(index, _)| index + 1)
+        self.last_purged.as_ref().map_or(0, |row| row.index + 1)
     }
 
     fn end(&self) -> LogIndex {
@@ -37,12 +42,19 @@ impl Log {
 
     /// Returns the log ID of the last row, which is that row's first bytes.
     fn last_id(&self) -> Option<Vec<u8>> {
-        self.rows.values().last().map(|row| id_of(row)).or_else(|| Some(self.purged.clone()?.1))
+        self.rows.values().last().map(|row| id_of(row)).or_else(|| Some(self.last_purged.clone()?.id))
     }
 }
 
 fn id_of(row: &[u8]) -> Vec<u8> {
     row[..8].to_vec()
+}
+
+#[derive(Clone, PartialEq)]
+struct Snapshot {
+    index: LogIndex,
+    meta: Vec<u8>,
+    chunks: Vec<Vec<u8>>,
 }
 
 /// Everything that a store holds.
@@ -52,8 +64,7 @@ struct Contents {
     committed: Option<LogIndex>,
     vote: Option<Vec<u8>>,
     named: [Option<Vec<u8>>; 2],
-    /// The snapshot's index, and its metadata followed by its chunks.
-    snapshot: Option<(LogIndex, Vec<Vec<u8>>)>,
+    snapshot: Option<Snapshot>,
     history: Rows,
     missing: Ranges,
 }
@@ -70,17 +81,17 @@ impl Contents {
     fn read(store: &Store) -> Result<Self, StoreError> {
         let mut snapshot = None;
         if let Some(mut reader) = store.latest_snapshot()? {
-            let mut parts = vec![reader.meta().to_vec()];
+            let mut chunks = Vec::new();
             while let Some(chunk) = reader.next_chunk()? {
-                parts.push(chunk);
+                chunks.push(chunk);
             }
-            snapshot = Some((reader.index(), parts));
+            snapshot = Some(Snapshot { index: reader.index(), meta: reader.meta().to_vec(), chunks });
         }
 
         Ok(Self {
             log: Log {
                 rows: to_map(store.read_log(0, u64::MAX, usize::MAX)?),
-                purged: store.log_range().purged.zip(store.purged_id()),
+                last_purged: store.log_range().purged.zip(store.purged_id()).map(|(index, id)| PurgedRow { index, id }),
             },
             committed: store.committed()?.map(|bytes| u64::from_le_bytes(bytes.try_into().unwrap_or([u8::MAX; 8]))),
             vote: store.vote()?,
@@ -93,7 +104,7 @@ impl Contents {
 
     /// Names a part that is neither as in `old` nor as in `new`. The history may lack the rows from `buffered_from` on.
     fn unexpected_part(&self, old: &Self, new: &Self, buffered_from: LogIndex) -> Option<&'static str> {
-        let is_truncated_partly = self.log.purged == old.log.purged
+        let is_truncated_partly = self.log.last_purged == old.log.last_purged
             && self.log.end() > new.log.end()
             && self.log.rows.iter().eq(old.log.rows.iter().take(self.log.rows.len()));
         let has_history_of = |model: &Self| {
@@ -130,6 +141,21 @@ enum Request {
     FillHistory,
 }
 
+const REQUEST_WEIGHTS: &[(Request, u64)] = &[
+    (Request::Append, 5),
+    (Request::Truncate, 2),
+    (Request::Purge, 2),
+    (Request::Reset, 1),
+    (Request::Commit, 1),
+    (Request::Vote, 2),
+    (Request::Name, 1),
+    (Request::Snapshot, 2),
+    (Request::AddHistory, 3),
+    (Request::TrimHistory, 1),
+    (Request::SkipHistory, 1),
+    (Request::FillHistory, 1),
+];
+
 /// One store and its model.
 struct Trial {
     rng: SeededRng,
@@ -144,17 +170,10 @@ struct Trial {
 
 /// Tests several stores with different limits. Fails with a description of the first difference.
 pub(super) fn compare(seed: u64) -> Result<(), String> {
-    use Request::*;
-    #[rustfmt::skip]
-    let requests = [
-        Append, Append, Append, Append, Append, Truncate, Truncate, Purge, Purge, Reset, Commit, Vote, Vote, Name,
-        Snapshot, Snapshot, AddHistory, AddHistory, AddHistory, TrimHistory, SkipHistory, FillHistory,
-    ];
-
     for number in 0..STORES {
         let mut trial = Trial::new(SeededRng::new(seed, &format!("store {number}")))?;
         for step in 0..REQUESTS_PER_STORE {
-            let request = trial.rng.pick(&requests);
+            let request = trial.rng.weighted(REQUEST_WEIGHTS);
             trial
                 .test(request)
                 .map_err(|problem| format!("{problem} (store {number}, request {step}, {request:?})"))?;
@@ -236,20 +255,23 @@ impl Trial {
         if let Some(part) = actual.unexpected_part(old, &self.model, self.buffered_from) {
             return Err(format!("{part} differs from the model"));
         }
-        (self.model, self.buffered_from) = (actual, self.history_end);
+        self.model = actual;
+        self.buffered_from = self.history_end;
         self.check_reads()
     }
 
     /// Compares the log's end and some random ranges with the model.
     fn check_reads(&mut self) -> Result<(), String> {
-        let (store, Contents { log, history, vote, .. }) = (&self.store, &self.model);
+        let store = &self.store;
+        let Contents { log, history, vote, .. } = &self.model;
         let from = self.rng.between(log.begin(), log.end());
         let to = self.rng.between(from, log.end() + 1);
         let bytes_max = self.rng.pick(&[1, 1_000, usize::MAX]);
         let rows = to_map(store.read_log(from, to, bytes_max).map_err(|error| error.to_string())?);
         let count = if bytes_max == usize::MAX { usize::MAX } else { rows.len().max(1) };
 
-        let (history_from, limit) = (self.rng.below(self.history_end), self.rng.pick(&[1, 5, usize::MAX]));
+        let history_from = self.rng.below(self.history_end);
+        let limit = self.rng.pick(&[1, 5, usize::MAX]);
         let history_rows = to_map(store.read_history(history_from, limit).map_err(|error| error.to_string())?);
 
         let reads = [
@@ -278,10 +300,13 @@ impl Trial {
 
     /// Changes the model as a request should, and then sends it. Does nothing if the request does not apply.
     fn send(&mut self, request: Request) -> Result<(), StoreError> {
-        let (begin, end) = (self.model.log.begin(), self.model.log.end());
+        let begin = self.model.log.begin();
+        let end = self.model.log.end();
         let index = self.rng.between(begin, end.saturating_sub(1).max(begin));
         let bytes = self.draw_bytes();
-        let (store, model) = (&self.store.clone(), &mut self.model);
+        let store = &self.store.clone();
+        let model = &mut self.model;
+
         match request {
             Request::Append => {
                 let count = self.rng.between(1, 12);
@@ -316,22 +341,22 @@ impl Trial {
             Request::Purge if begin < end => {
                 let id = id_of(&model.log.rows[&index]);
                 model.log.rows.retain(|kept, _| *kept > index);
-                model.log.purged = Some((index, id.clone()));
+                model.log.last_purged = Some(PurgedRow { index, id: id.clone() });
                 store.purge_through(index, id)?;
             }
             Request::Reset => {
                 let index = end + self.rng.below(20);
-                model.log = Log { rows: Rows::new(), purged: Some((index, id_of(&bytes))) };
+                model.log = Log { rows: Rows::new(), last_purged: Some(PurgedRow { index, id: id_of(&bytes) }) };
                 store.reset_log_to_snapshot(index, id_of(&bytes))?;
             }
-            Request::Snapshot if model.snapshot.as_ref().is_none_or(|(latest, _)| *latest <= index) => {
+            Request::Snapshot if model.snapshot.as_ref().is_none_or(|latest| latest.index <= index) => {
                 // Two snapshots of the same entry are the same.
-                let parts = match model.snapshot.take() {
-                    Some((latest, parts)) if latest == index => parts,
-                    _ => vec![id_of(&bytes), bytes, self.draw_bytes()],
+                let snapshot = match model.snapshot.take() {
+                    Some(latest) if latest.index == index => latest,
+                    _ => Snapshot { index, meta: id_of(&bytes), chunks: vec![bytes, self.draw_bytes()] },
                 };
-                self.model.snapshot = Some((index, parts.clone()));
-                store.write_snapshot(index, &parts[0], &mut parts[1..].iter().cloned())?;
+                self.model.snapshot = Some(snapshot.clone());
+                store.write_snapshot(index, &snapshot.meta, &mut snapshot.chunks.into_iter())?;
                 store.remove_old_snapshots(index + self.rng.below(2))?;
             }
             _ => return self.send_history_request(request),
@@ -343,7 +368,8 @@ impl Trial {
     }
 
     fn send_history_request(&mut self, request: Request) -> Result<(), StoreError> {
-        let (from, count) = (self.history_end, self.rng.between(1, 16));
+        let from = self.history_end;
+        let count = self.rng.between(1, 16);
         match (request, self.model.missing.first()) {
             (Request::AddHistory, _) => {
                 // Not every entry has a row. A restarted node adds its last row again.
@@ -368,7 +394,7 @@ impl Trial {
                 self.store.skip_history(Some(from - 1), from + count - 1)?;
             }
             (Request::FillHistory, Some((first, last))) => {
-                let (first, last) = (self.rng.between(first, last).saturating_sub(count).max(first), last);
+                let first = self.rng.between(first, last).saturating_sub(count).max(first);
                 let rows = self.draw_rows((first..=last).step_by(2));
                 self.model.history.extend(rows.clone());
                 self.model.missing = self.model.missing.without(&Ranges::of(first, last));
@@ -385,7 +411,8 @@ impl Trial {
         self.store.close();
         let deletions = ["log", "mark", "snapshots", "history"].map(Some);
         for prefix in deletions.into_iter().chain([None; 12]) {
-            let (copy, dir) = (self.disk.copy(), Path::new(DIR));
+            let copy = self.disk.copy();
+            let dir = Path::new(DIR);
             let damage = match prefix {
                 Some(prefix) => copy.delete_files(dir, prefix).then(|| format!("the deletion of `{prefix}`")),
                 None => copy.flip_bit(dir, "", self.rng.number()).map(|place| format!("a flipped bit in {place}")),
