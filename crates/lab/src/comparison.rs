@@ -110,7 +110,8 @@ impl Comparison {
 
     /// Returns the outcome as a sentence.
     pub(crate) fn headline(&self) -> String {
-        let (name, skips) = (self.mechanism, describe_skips(self.skips()));
+        let name = self.mechanism;
+        let skips = describe_skips(self.skips());
         match self.outcome() {
             Outcome::Prevented if self.is_built_in => {
                 format!("Confirmed: without {name}, {}.", self.profile().failure)
@@ -217,7 +218,8 @@ pub(crate) fn main_violations(run: &Experiment) -> Vec<&Violation> {
         all.retain(|violation| !is_final_read(violation));
     }
     all.sort_by_key(|violation| violation.finding.check == "script");
-    let (mut checks, mut offenders) = (BTreeSet::new(), BTreeSet::new());
+    let mut checks = BTreeSet::new();
+    let mut offenders = BTreeSet::new();
     all.retain(|violation| {
         checks.insert(violation.finding.check.clone())
             && violation.offender.is_none_or(|offender| offenders.insert(offender))
@@ -227,7 +229,8 @@ pub(crate) fn main_violations(run: &Experiment) -> Vec<&Violation> {
 
 /// Returns the main reasons why a run did not pass.
 pub(crate) fn main_reasons(run: &Experiment) -> Vec<Finding> {
-    let (conclusion, violations) = (run.conclusion(), main_violations(run));
+    let conclusion = run.conclusion();
+    let violations = main_violations(run);
     if conclusion.status == Status::Failed && !violations.is_empty() && run.expected.is_empty() {
         Vec::from_iter(violations.into_iter().map(|violation| violation.finding.clone()))
     } else {

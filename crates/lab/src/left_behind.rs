@@ -66,7 +66,8 @@ pub async fn inspect(world: &World, cluster_map: &Rc<ClusterMap>, recorder: &Rec
 pub fn inspector_client(context: &WorkloadContext) -> (ClientTask, Rc<ClientProgress>) {
     let progress = Rc::new(ClientProgress::default());
     progress.is_idle.set(true);
-    let (context, own_progress) = (context.clone(), progress.clone());
+    let context = context.clone();
+    let own_progress = progress.clone();
     let task = Box::pin(async move {
         while context.phase.get() < Phase::FinalReads {
             sleep(RETRY_INTERVAL).await;

@@ -155,7 +155,8 @@ pub(super) fn timelines<'e>(
                 |call: &LogicalCall<'_>| routes.contains(&call.node) && context.blocks_both_kinds(call, needs_leader);
             Vec::from_iter(calls.iter().copied().filter(|call| call.is_write == is_write || is_evidence(call)))
         };
-        let (reads, writes) = (select(false), select(true));
+        let reads = select(false);
+        let writes = select(true);
 
         let reads = Builder::new(&context, &reads, false).build();
         let writes = Builder::new(&context, &writes, true).build();
@@ -283,7 +284,8 @@ impl<'b, 'e> Builder<'b, 'e> {
     }
 
     fn build(mut self) -> Timeline {
-        let (calls, measured) = (self.calls, self.context.measured);
+        let calls = self.calls;
+        let measured = self.context.measured;
         let mut events = Vec::new();
         for (index, call) in calls.iter().enumerate() {
             events.extend([(call.start_us.max(measured.from_us), false, index), (call.end_us, true, index)]);
@@ -407,7 +409,8 @@ impl<'b, 'e> Builder<'b, 'e> {
         let mut previous_us = 0;
         for (at_us, count, step) in changes {
             if counts[REGION_SERVES] > 0 && at_us > previous_us {
-                let (served, blocked) = (f64::from(counts[SERVED_CLIENTS]), f64::from(counts[BLOCKED_CLIENTS]));
+                let served = f64::from(counts[SERVED_CLIENTS]);
+                let blocked = f64::from(counts[BLOCKED_CLIENTS]);
                 let share = if blocked > 0.0 { served / (served + blocked) } else { 1.0 };
                 available_us += share * (at_us - previous_us) as f64;
             }

@@ -51,7 +51,8 @@ pub fn svg(sweep: &Sweep) -> String {
     let metrics: Vec<&Metric> = plotted_metrics(sweep).collect();
     // Reserve three more lines above the plots, for the title and the explanation.
     let header_height = LEGEND_ROW_HEIGHT * (legend_row_count(sweep) as f64 + 3.0);
-    let (width, height) = (WIDTH * COLUMNS as f64, header_height + HEIGHT * metrics.len().div_ceil(COLUMNS) as f64);
+    let width = WIDTH * COLUMNS as f64;
+    let height = header_height + HEIGHT * metrics.len().div_ceil(COLUMNS) as f64;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" {TEXT_ATTRIBUTES}><title>{title}</title>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
          <text x=\"{LEFT}\" y=\"22\" font-size=\"16\" font-weight=\"600\" fill=\"#1c2127\">{title}</text>\n\
@@ -60,7 +61,8 @@ pub fn svg(sweep: &Sweep) -> String {
         title = Html(&sweep.title),
     );
     for (nth, metric) in metrics.into_iter().enumerate() {
-        let (x, y) = (WIDTH * (nth % COLUMNS) as f64, header_height + HEIGHT * (nth / COLUMNS) as f64);
+        let x = WIDTH * (nth % COLUMNS) as f64;
+        let y = header_height + HEIGHT * (nth / COLUMNS) as f64;
         let _ = writeln!(svg, "<g transform=\"translate({x} {y})\">{}</g>", plot_shapes(sweep, metric));
     }
     svg + "</svg>\n"

@@ -82,7 +82,9 @@ fn table(sweep: &Sweep) -> String {
         let _ = write!(html, "<th scope=\"col\">{}</th>", Html(&axis.name));
     }
     for answer in &lines {
-        let (text, name, line) = (Html(&answer.text), answer.name(), answer.line);
+        let text = Html(&answer.text);
+        let name = answer.name();
+        let line = answer.line;
         let _ = write!(html, "<th scope=\"col\" title=\"{text}\">{}<small>line {line}</small></th>", Html(&name));
         if !answer.earlier_results.is_empty() {
             let _ = write!(html, "<th scope=\"col\" title=\"{text}\">before that<small>line {line}</small></th>");

@@ -50,7 +50,7 @@ pub(super) struct TimelineData<'a> {
     has_truncated_text: bool,
     faults: Vec<Fault<'a>>,
     leaders: Vec<Leader<'a>>,
-    members: Vec<Member<'a>>,
+    members: Vec<FamilyMember<'a>>,
     motion: &'a Animation,
 }
 
@@ -146,9 +146,9 @@ impl<'a> Leader<'a> {
 
 /// The state of a multi-Region key in one Region: the time, key ID, Region, key state, and whether it is the primary.
 #[derive(Serialize)]
-struct Member<'a>(u64, &'a str, &'a str, Option<&'a str>, bool);
+struct FamilyMember<'a>(u64, &'a str, &'a str, Option<&'a str>, bool);
 
-impl<'a> Member<'a> {
+impl<'a> FamilyMember<'a> {
     fn of(view: &'a MemberObservation) -> Self {
         let state = view.state.as_deref();
         Self(view.at_us, &view.key, &view.region, state, view.primary)
@@ -229,7 +229,7 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
         faults: experiment.faults.iter().map(Fault::of).collect(),
         motion: &experiment.animation,
         leaders: experiment.leaders.iter().map(Leader::of).collect(),
-        members: experiment.members.iter().map(Member::of).collect(),
+        members: experiment.members.iter().map(FamilyMember::of).collect(),
     }
 }
 

@@ -28,7 +28,8 @@ pub(super) fn application_output(experiment: &Experiment) -> String {
     );
     for line in &experiment.printed {
         let class = if line.error { " class=\"error\"" } else { "" };
-        let (at, line) = (format_time(line.at_us), Html(&line.line));
+        let at = format_time(line.at_us);
+        let line = Html(&line.line);
         let _ = writeln!(html, "<tr{class}><th scope=\"row\">{at}</th><td>{line}</td></tr>");
     }
     html + "</table></div>\n</section>\n"
@@ -44,7 +45,9 @@ pub(super) fn script_timeline(experiment: &Experiment) -> String {
     let cells = rows.iter().map(|row| row.split_once(" s  ").unwrap_or(("", row)));
     let row = |(at, text): (&str, &str)| {
         let (statement, result) = text.split_at(text.find("  => ").unwrap_or(text.len()));
-        let (at, statement, result) = (Html(at.trim()), Html(statement), Html(result));
+        let at = Html(at.trim());
+        let statement = Html(statement);
+        let result = Html(result);
         format!("<tr><th scope=\"row\">{at}</th><td>{statement}<b>{result}</b></td></tr>\n")
     };
     let rows: String = cells.map(row).collect();

@@ -135,7 +135,8 @@ impl Scenario {
         let known: Vec<&str> = checkers().iter().map(|checker| checker.name).chain(LIVE_CHECKS).collect();
         let mut seen = BTreeSet::new();
         for expectation in &self.expectations {
-            let (name, offset) = (&expectation.get_ref().checker, expectation.span().start);
+            let name = &expectation.get_ref().checker;
+            let offset = expectation.span().start;
             if !known.contains(&name.as_str()) {
                 return Err((offset, format!("there is no checker {name:?}; the checkers are {}", list(known))));
             }

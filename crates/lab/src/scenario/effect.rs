@@ -13,7 +13,7 @@ use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, FaultScope, Rate};
 use keyrum_types::Region;
 use keyrum_xks::KeyStoreFault;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// One change that a fault makes to the cluster.
 #[derive(Debug, Clone)]
@@ -74,7 +74,7 @@ pub enum FileDamage {
 }
 
 /// Some of the files in a node's store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreFiles {
     /// The Raft log, which also holds the vote.

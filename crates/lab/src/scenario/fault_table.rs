@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use keyrum_peers::faults::PartitionShape;
 use keyrum_types::UnixMillis;
-use serde::Deserialize;
 use serde::de::{self, Deserializer};
+use serde::{Deserialize, Serialize};
 
 use super::effect::StoreFiles;
 use super::{Direction, Event, FaultKind, NodeChoice, Origin, Rate, Setting, fault_names, some_time, time};
@@ -177,8 +177,8 @@ impl FaultTable {
         fn text(value: Option<impl ToString>) -> Option<String> {
             value.map(|value| value.to_string())
         }
-        fn lowercase_variant(value: Option<impl fmt::Debug>) -> Option<String> {
-            value.map(|value| format!("{value:?}").to_lowercase())
+        fn serde_name(value: Option<impl Serialize>) -> Option<String> {
+            serde_json::json!(value).as_str().map(str::to_owned)
         }
         let time = |value: Option<Duration>| value.map(compact_duration);
 
@@ -186,10 +186,10 @@ impl FaultTable {
             (Setting::Node, text(self.node)),
             (Setting::To, self.to.clone().or(text(self.peer))),
             (Setting::Rate, text(self.rate).map(|rate| rate.replace(' ', ""))),
-            (Setting::Direction, lowercase_variant(self.direction)),
+            (Setting::Direction, serde_name(self.direction)),
             (Setting::Clients, text(self.clients)),
             (Setting::Client, text(self.client)),
-            (Setting::Unsynced, lowercase_variant(self.unsynced)),
+            (Setting::Unsynced, serde_name(self.unsynced)),
             (Setting::AfterSyncs, text(self.after_syncs)),
             (Setting::Latency, time(self.latency)),
             (Setting::By, text(self.by)),
@@ -201,7 +201,7 @@ impl FaultTable {
             (Setting::BetweenRegions, text(self.between_regions)),
             (Setting::Times, text(self.times)),
             (Setting::Speed, text(self.speed)),
-            (Setting::File, lowercase_variant(self.file)),
+            (Setting::File, serde_name(self.file)),
             (Setting::For, time(self.lasts)),
         ];
         all.into_iter().filter_map(|(setting, value)| Some((setting, value?))).collect()
@@ -290,7 +290,7 @@ impl FaultTable {
 }
 
 /// The `unsynced` setting determines what a crash does to disk writes that were not yet synced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Unsynced {
     /// The writes survive, because only the process is killed.

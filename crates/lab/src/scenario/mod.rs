@@ -514,7 +514,8 @@ impl Scenario {
     /// Validates every table of the scenario, except the script. `faults` are its parsed `[[fault]]` tables.
     fn check(&self, faults: &[Spanned<ParsedFault>], execution_mode: ExecutionMode) -> Result<(), ValidationError> {
         if !MINUTES.contains(self.minutes.get_ref()) {
-            let (min, max) = (MINUTES.start(), MINUTES.end());
+            let min = MINUTES.start();
+            let max = MINUTES.end();
             let message = format!("`minutes` must be from {min} to {max}");
             return Err((self.minutes.span().start, message));
         }

@@ -383,7 +383,9 @@ mod tests {
 
     fn standard(seed: u64, regions: usize) -> Vec<FaultPlan> {
         let names = REGIONS[..regions].iter().map(|name| (*name).to_owned());
-        let (nodes, until_ms, has_stores) = (3, 30_000, false);
+        let nodes = 3;
+        let until_ms = 30_000;
+        let has_stores = false;
         standard_plan(seed, names.collect(), nodes, until_ms, has_stores)
     }
 

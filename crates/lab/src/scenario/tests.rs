@@ -89,7 +89,9 @@ fn all_settings_are_parsed() {
     let times = (one_way.at, one_way.lasts);
     assert_eq!(times, (Duration::from_secs(5), Some(Duration::from_millis(1_500))));
     assert_eq!(one_way.to_string(), "one-way eu-west-1/follower direction=out clients=true for=1500ms");
-    let (change, direction, traffic) = (LinkChange::Cut, Direction::Out, Traffic::NodesAndClients);
+    let change = LinkChange::Cut;
+    let direction = Direction::Out;
+    let traffic = Traffic::NodesAndClients;
     assert_eq!(one_way.action, Action::Links { change, direction, traffic });
     assert_eq!(sever.when, Some(Event::PrimaryMoves));
     assert_eq!(clock.action, Action::Clock(ClockChange::Offset(-5_000)));

@@ -4,7 +4,7 @@
 use keyrum_server::protocol::model::{Kind, Model};
 use serde_json::Value;
 
-use super::values::{Member, Scope, Template, unknown_name_error};
+use super::values::{MemberPath, Scope, Template, unknown_name_error};
 use crate::experiment::Outcome;
 
 /// The name under which a script compares an error's message.
@@ -43,7 +43,7 @@ const OUTCOME_CLASSES: [(&str, OutcomeClass); 5] = [
 /// A comparison of a response member with a value, such as `KeyState=Enabled`.
 #[derive(Debug, PartialEq)]
 pub(super) struct Condition {
-    pub(super) member: Member,
+    pub(super) member: MemberPath,
     pub(super) comparison: Comparison,
     pub(super) value: Template,
 }
@@ -76,7 +76,7 @@ impl OutcomePattern {
     /// Parses one of the alternatives that `or` separates: `ok`, a class of outcomes, an error's name with conditions on
     /// its message, or conditions on the response of `operation`. `scope` has the variables that conditions may use.
     pub(super) fn parse(words: &[String], operation: &str, scope: &Scope) -> Result<Self, String> {
-        let of_response = |path: &str| Member::of_response(operation, path);
+        let of_response = |path: &str| MemberPath::of_response(operation, path);
         let errors: Vec<&str> = keyrum_server::kms_error_names().collect();
         match words {
             [] => Err("an expected result is missing; write ok, an error's name or Member=value".to_owned()),
@@ -132,20 +132,20 @@ pub(super) fn error_message(outcome: &Outcome) -> Option<&str> {
 }
 
 /// Returns the only member of an error, its message.
-fn error_member(path: &str) -> Result<Member, String> {
+fn error_member(path: &str) -> Result<MemberPath, String> {
     if path != ERROR_MESSAGE {
         return Err(format!(
             "an error has no member `{path}`; write {ERROR_MESSAGE}=\"TEXT\" or {ERROR_MESSAGE}~\"PART\""
         ));
     }
-    Ok(Member { path: vec![path.to_owned()], shape: None })
+    Ok(MemberPath { path: vec![path.to_owned()], shape: None })
 }
 
 impl Condition {
     /// Parses words of the form `Member=value`. `find_member` resolves the left side.
     fn parse_all(
         words: &[String],
-        find_member: impl Fn(&str) -> Result<Member, String>,
+        find_member: impl Fn(&str) -> Result<MemberPath, String>,
         scope: &Scope,
     ) -> Result<Vec<Self>, String> {
         let parse = |word: &String| {
@@ -195,7 +195,7 @@ impl Comparison {
     }
 
     /// Parses the value that a member is compared with. Fails if the member's type does not support this comparison.
-    pub(super) fn parse_operand(self, word: &str, member: &Member, scope: &Scope) -> Result<Template, String> {
+    pub(super) fn parse_operand(self, word: &str, member: &MemberPath, scope: &Scope) -> Result<Template, String> {
         if word.starts_with(['!', '<', '>', '=', '~']) {
             return Err(format!("`{}{}` is not a sign; use =, !=, <, <=, >, >= or ~", self.sign(), &word[..1]));
         }

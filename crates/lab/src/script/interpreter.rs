@@ -321,7 +321,8 @@ impl ScriptRun {
         let mut steps = self.steps.borrow_mut();
         let index = steps.iter().position(|step| step.line == statement.line).unwrap_or(steps.len());
         if index == steps.len() {
-            let (line, text) = (statement.line, statement.text.clone());
+            let line = statement.line;
+            let text = statement.text.clone();
             steps.push(ScriptStep { line, text, start_us, role: statement.role(), ..ScriptStep::default() });
         }
         let step = &mut steps[index];

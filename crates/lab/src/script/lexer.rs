@@ -15,9 +15,11 @@ pub(super) struct Line {
 /// file. The error is a line number and a message.
 pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>, (usize, String)> {
     let mut lines = Vec::new();
-    let (mut line_number, mut word) = (first_number, String::new());
+    let mut line_number = first_number;
+    let mut word = String::new();
     let mut line = Line { number: line_number, words: Vec::new() };
-    let (mut quote, mut bracket_depth) = (None, 0_usize);
+    let mut quote = None;
+    let mut bracket_depth = 0_usize;
     let mut chars = source.chars().chain(['\n']).peekable();
     // `quote` is the quotation mark that is currently open. Each arm either lets `c` be appended to the current word,
     // or skips that with `continue`.

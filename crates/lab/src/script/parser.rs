@@ -186,7 +186,8 @@ impl Parser<'_> {
                 _ => None,
             };
             if let Action::Repeat(_, body) | Action::Clients(_, body) = &mut statement.action {
-                let (outer_scope, is_repeat) = (self.scope.clone(), words[0] == "repeat");
+                let outer_scope = self.scope.clone();
+                let is_repeat = words[0] == "repeat";
                 let counter = if is_repeat { "i" } else { "client" };
                 self.scope.insert(counter.to_owned(), VariableType::Number);
                 self.blocks.push(Block { counter, count });

@@ -5,7 +5,7 @@ use keyrum_server::protocol::model::Model;
 use serde_json::json;
 
 use super::expectation::Comparison;
-use super::values::{Member, Scope, Template, VariableType, Variables};
+use super::values::{MemberPath, Scope, Template, VariableType, Variables};
 use crate::scenario::{ExecutionMode, Scenario};
 
 /// Parses a scenario with two Regions, whose script saves a new key as `$key` and then continues with `script`, at line
@@ -126,7 +126,8 @@ fn values_get_the_type_of_their_parameter() {
         Scope::from([("key".to_owned(), VariableType::Response("CreateKey")), ("i".to_owned(), VariableType::Number)]);
     let saved = json!({ "KeyMetadata": { "KeyId": "k1", "Arn": "arn:k1" } });
     let variables = Variables::from([("key".to_owned(), saved), ("i".to_owned(), json!(7))]);
-    let (is_response, now_s) = (false, 1_000);
+    let is_response = false;
+    let now_s = 1_000;
     // Columns: operation, parameter, value in the script, value in the JSON request.
     for (operation, path, word, expected) in [
         ("CreateAlias", "TargetKeyId", "$key", json!("k1")),
@@ -141,7 +142,7 @@ fn values_get_the_type_of_their_parameter() {
         ("ImportKeyMaterial", "ValidTo", "+1h", json!(now_s + 3_600)),
     ] {
         let request_shape = Model::get().operation(operation).unwrap().input;
-        let member = Member::of(request_shape, path, is_response).unwrap();
+        let member = MemberPath::of(request_shape, path, is_response).unwrap();
         let template = Template::parse(word, &member, &scope).unwrap();
         let (value, _) = template.evaluate(&variables, now_s).unwrap();
         assert_eq!(value, expected, "{word}");
@@ -155,7 +156,7 @@ fn a_condition_on_a_list_holds_if_any_item_matches() {
     // `text` is a member's path followed by a comparison sign, where `~` means "contains".
     let holds = |text: &str, expected| {
         let (path, comparison, _) = Comparison::split(text).unwrap();
-        comparison.holds(&Member::of_response("ListAliases", path).unwrap().select(&response), &expected)
+        comparison.holds(&MemberPath::of_response("ListAliases", path).unwrap().select(&response), &expected)
     };
     assert!(holds("AliasName=", json!("alias/b")) && !holds("AliasName!=", json!("alias/b")));
     assert!(holds("AliasName!=", json!("alias/c")) && !holds("Aliases.0.AliasName=", json!("alias/b")));

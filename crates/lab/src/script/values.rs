@@ -64,13 +64,13 @@ pub(super) fn unknown_name_error<'k>(category: &str, name: &str, known: impl Int
 
 /// A member of a request or response.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Member {
+pub(super) struct MemberPath {
     pub(super) path: Vec<String>,
     /// The member's type, or `None` if the model has none for it, as for the length of a list or a whole variable.
     pub(super) shape: Option<ShapeId>,
 }
 
-impl Member {
+impl MemberPath {
     /// Returns the member of an operation's response that a dotted path names. The path may omit leading structures, so
     /// that `KeyState` means `KeyMetadata.KeyState`.
     pub(super) fn of_response(operation: &str, path: &str) -> Result<Self, String> {
@@ -81,7 +81,8 @@ impl Member {
         // Search breadth-first for the path's first segment, so that the least deeply nested member of that name is
         // chosen.
         let mut queue = vec![(String::new(), output)];
-        let (mut next, mut names) = (0, Vec::new());
+        let mut next = 0;
+        let mut names = Vec::new();
         while let Some((prefix, shape)) = queue.get(next).cloned() {
             next += 1;
             for member in model.members(shape) {
@@ -210,7 +211,7 @@ pub(super) struct Template {
 #[derive(Debug, Clone, PartialEq)]
 enum TemplatePart {
     Text(String),
-    Variable { name: String, member: Member, is_blob: bool },
+    Variable { name: String, member: MemberPath, is_blob: bool },
 }
 
 /// Finds the first `$name.path` or `${name.path}` in a text. Returns the text before it, the reference without `$` and
@@ -261,8 +262,9 @@ pub(crate) fn expand_constants(mut text: &str, constants: &BTreeMap<String, Stri
 impl Template {
     /// Parses a word as the value of the member `target`. A variable that holds a whole response stands for the
     /// response's member with the same name as `target`, so `KeyId=$key` means `KeyId=$key.KeyId`.
-    pub(super) fn parse(word: &str, target: &Member, scope: &Scope) -> Result<Self, String> {
-        let (text, mut parts) = (unquote(word)?, Vec::new());
+    pub(super) fn parse(word: &str, target: &MemberPath, scope: &Scope) -> Result<Self, String> {
+        let text = unquote(word)?;
+        let mut parts = Vec::new();
         let literal = |text: &str| (!text.is_empty()).then(|| TemplatePart::Text(text.replace("$$", "$")));
         let mut rest = text.as_str();
         while let Some((before, reference, after)) = next_variable(rest) {
@@ -316,7 +318,7 @@ impl Template {
     }
 
     /// Returns the member that the template refers to, if the template consists of exactly one variable.
-    pub(super) fn member(&self) -> Option<&Member> {
+    pub(super) fn member(&self) -> Option<&MemberPath> {
         if let [TemplatePart::Variable { member, .. }] = &self.parts[..] { Some(member) } else { None }
     }
 
@@ -328,7 +330,8 @@ impl Template {
                 return None;
             };
             let saved = variables.get(&error_variable(name)).filter(|_| variables.get(name) == Some(&Value::Null))?;
-            let (error, message) = (saved["error"].as_str()?, saved["message"].as_str()?);
+            let error = saved["error"].as_str()?;
+            let message = saved["message"].as_str()?;
             Some(if member.path.is_empty() { format!("{error}: {message}") } else { error.to_owned() })
         })
     }
@@ -336,7 +339,7 @@ impl Template {
     /// Returns the template's JSON value and, if the value was converted from text, that text. `now_s` is the Unix time
     /// from which an offset such as `+1h` counts.
     pub(super) fn evaluate(&self, variables: &Variables, now_s: u64) -> Result<(Value, Option<String>), String> {
-        let variable_value = |name: &String, member: &Member| match variables.get(name) {
+        let variable_value = |name: &String, member: &MemberPath| match variables.get(name) {
             Some(Value::Null) | None => {
                 Err(format!("${name} has no value, because the call that sets it did not succeed"))
             }
@@ -369,18 +372,18 @@ impl Template {
 
 impl TemplatePart {
     /// Parses a reference such as `key` or `key.Arn`, which is used in the value of the member `target`.
-    fn parse_variable(reference: &str, target: &Member, scope: &Scope) -> Result<Self, String> {
+    fn parse_variable(reference: &str, target: &MemberPath, scope: &Scope) -> Result<Self, String> {
         let (name, path) = reference.split_once('.').map_or((reference, None), |(name, path)| (name, Some(path)));
-        let whole_variable = Member { path: Vec::new(), shape: None };
+        let whole_variable = MemberPath { path: Vec::new(), shape: None };
         let member = match (scope.get(name), path) {
             (None, _) => {
                 return Err(unknown_name_error("variable", name, scope.keys().map(String::as_str)));
             }
             (Some(VariableType::Response(_)), Some(path @ ("error" | "message"))) => {
-                let member = Member { path: vec![path.to_owned()], shape: None };
+                let member = MemberPath { path: vec![path.to_owned()], shape: None };
                 return Ok(Self::Variable { name: error_variable(name), member, is_blob: false });
             }
-            (Some(VariableType::Response(operation)), Some(path)) => Member::of_response(operation, path)?,
+            (Some(VariableType::Response(operation)), Some(path)) => MemberPath::of_response(operation, path)?,
             (Some(VariableType::Response(_)), None) if target.path.is_empty() => whole_variable,
             (Some(VariableType::Response(operation)), None) => {
                 // Some parameters have a different name than the response member that supplies them.
@@ -395,7 +398,7 @@ impl TemplatePart {
                         "${name} holds a {operation} response, which has no {member_name}; name its member, as in ${name}.Member"
                     )
                 };
-                Member::of_response(operation, member_name).map_err(missing_member_error)?
+                MemberPath::of_response(operation, member_name).map_err(missing_member_error)?
             }
             (Some(VariableType::Fault), _) => {
                 return Err(format!("${name} is a fault, which only `fault heal` accepts"));

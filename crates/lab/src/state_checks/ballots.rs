@@ -28,7 +28,8 @@ impl BallotCheck {
             return Ok(());
         }
         let describe = |ballot: Ballot| format!("node {} in term {}", ballot.candidate, ballot.term);
-        let (previous, current) = (describe(*last), describe(ballot));
+        let previous = describe(*last);
+        let current = describe(ballot);
         let message = format_args!("node {node} voted for {previous}, but later reported an older vote, for {current}");
         Err(Finding::new(CHECK, message))
     }
@@ -43,7 +44,8 @@ mod tests {
     #[test]
     fn a_vote_regression_is_detected() {
         let mut ballots = BallotCheck::default();
-        let (voter, other_voter) = (1, 2);
+        let voter = 1;
+        let other_voter = 2;
         let mut accepts = |node, ballot| ballots.observe(node, ballot).is_ok();
         assert!(accepts(voter, Ballot { term: 2, candidate: 3 }));
         assert!(accepts(voter, Ballot { term: 2, candidate: 3 }));

@@ -218,7 +218,8 @@ where
     let empty_outbox = Outbox::default();
     let none_applied = Vec::new();
     for (sender, receiver) in region_pairs(final_states) {
-        let (from, to) = (sender.region(), receiver.region());
+        let from = sender.region();
+        let to = receiver.region();
         let (Some(sender_history), Some(receiver_history)) = (channel_histories.get(from), channel_histories.get(to))
         else {
             continue;
@@ -285,7 +286,8 @@ mod tests {
 
     /// Returns the messages of the findings for these events of a sending and a receiving Region.
     fn finding_messages(sender: Vec<Event>, receiver: Vec<Event>) -> Vec<String> {
-        let (sender_region, receiver_region) = (region("us-east-1"), region("eu-west-1"));
+        let sender_region = region("us-east-1");
+        let receiver_region = region("eu-west-1");
         let mut outbox = Outbox::default();
         for event in &sender {
             if let Event::MessagesSent { sent } = event {
@@ -307,14 +309,18 @@ mod tests {
     fn a_channel_is_quiescent_once_nothing_can_be_sent_or_is_missing() {
         let apply =
             |state: &mut State, command: Command| drop(apply_command(state, None, UnixMillis(1), &command).unwrap());
-        let (from, to) = (region("us-east-1"), region("eu-west-1"));
-        let (empty_sender, empty_receiver) = (State::new(from.clone()), State::new(to.clone()));
-        let (mut sender, mut receiver) = (empty_sender.clone(), empty_receiver.clone());
+        let from = region("us-east-1");
+        let to = region("eu-west-1");
+        let empty_sender = State::new(from.clone());
+        let empty_receiver = State::new(to.clone());
+        let mut sender = empty_sender.clone();
+        let mut receiver = empty_receiver.clone();
         for state in [&mut sender, &mut receiver] {
             apply(state, RaiseFeatureLevel { level: FEATURE_LEVEL_SUPPORTED }.into());
         }
 
-        let (account, created) = (key(1).account, UnixMillis(0));
+        let account = key(1).account;
+        let created = UnixMillis(0);
         let identity =
             Identity::Account(Account { account, alias: None, access_keys: Vec::new(), created, organization: None });
         apply(&mut sender, PutIdentity { identity, expected: None }.into());

@@ -124,7 +124,8 @@ mod tests {
             events: vec![Event::KeyTagged { key, tags: vec![("n".into(), "x".into())] }],
             origin: None,
         };
-        let (succeeded, unknown) = (Outcome::Done(Value::Null), Outcome::Unknown(String::new()));
+        let succeeded = Outcome::Done(Value::Null);
+        let unknown = Outcome::Unknown(String::new());
         // Returns the names of the checks that fail if the history contains the tagging event `times` times.
         let failed_checks = |calls: &[Call], times| {
             Vec::from_iter(check(calls, vec![&tagged; times]).into_iter().map(|finding| finding.check))

@@ -55,6 +55,23 @@ pub(super) struct Schedule {
     rng: SeededRng,
 }
 
+#[derive(Clone, Copy)]
+enum Pattern {
+    FailoversOrTriggered,
+    Failovers,
+    Triggered,
+    SteadyThenLiveness,
+    Steady,
+}
+
+const PATTERN_WEIGHTS: &[(Pattern, u64)] = &[
+    (Pattern::FailoversOrTriggered, 15),
+    (Pattern::Failovers, 23),
+    (Pattern::Triggered, 20),
+    (Pattern::SteadyThenLiveness, 18),
+    (Pattern::Steady, 24),
+];
+
 impl Schedule {
     pub(super) fn draw(seed: u64, focus: Focus, cluster: Cluster, workloads: &[WorkloadKind]) -> Self {
         let mut schedule = Self {
@@ -92,11 +109,12 @@ impl Schedule {
     fn add_pattern(&mut self) -> bool {
         let cluster = self.cluster;
         let has_spare_nodes = cluster.nodes >= 3;
-        match self.rng.below(100) {
-            0..38 if has_spare_nodes => self.add_failovers(),
-            // Without spare nodes, the failovers' share is divided between this pattern and the last.
-            0..15 | 38..58 if cluster.nodes > 1 || cluster.is_multi_region() => self.add_triggered(),
-            58..76 if has_spare_nodes || cluster.is_multi_region() => {
+        match self.rng.weighted(PATTERN_WEIGHTS) {
+            Pattern::FailoversOrTriggered | Pattern::Failovers if has_spare_nodes => self.add_failovers(),
+            Pattern::FailoversOrTriggered | Pattern::Triggered if cluster.nodes > 1 || cluster.is_multi_region() => {
+                self.add_triggered()
+            }
+            Pattern::SteadyThenLiveness if has_spare_nodes || cluster.is_multi_region() => {
                 self.begin("steady", 3_000);
                 self.add_steady();
                 return true;

@@ -111,7 +111,8 @@ impl Sweep {
         let settings = self.setting_columns();
         let mut text = String::new();
         for topic in &TOPICS {
-            let (mut columns, mut constants) = (Vec::new(), Vec::new());
+            let mut columns = Vec::new();
+            let mut constants = Vec::new();
             for metric in topic.metrics().filter(|metric| self.has_measured(metric)) {
                 let column = Column::of_metric(self, metric);
                 match column.common_value() {

@@ -51,9 +51,9 @@ const CALLS_MAX: usize = 400_000;
 
 /// Records calls in a history that all of its clones share. A disabled recorder, which is the default, records nothing.
 #[derive(Clone, Default)]
-pub struct Recorder(Option<Arc<Inner>>);
+pub struct Recorder(Option<Arc<RecorderState>>);
 
-struct Inner {
+struct RecorderState {
     /// Returns the microseconds since the start of the run.
     now_us: Box<dyn Fn() -> u64 + Send + Sync>,
     fingerprint_key: hmac::Key,
@@ -102,7 +102,7 @@ impl Recorder {
     pub fn new(now_us: impl Fn() -> u64 + Send + Sync + 'static, entropy: &dyn Entropy) -> Self {
         let mut key = [0; 32];
         entropy.fill(&mut key);
-        Self(Some(Arc::new(Inner {
+        Self(Some(Arc::new(RecorderState {
             now_us: Box::new(now_us),
             fingerprint_key: hmac::Key::new(hmac::HMAC_SHA256, &key),
             recording: Mutex::default(),
@@ -326,7 +326,7 @@ fn for_trace(value: &Value) -> Cow<'_, Value> {
     Cow::Owned(fields.into())
 }
 
-impl Inner {
+impl RecorderState {
     fn recording(&self) -> MutexGuard<'_, Recording> {
         lock(&self.recording)
     }

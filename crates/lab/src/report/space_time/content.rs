@@ -156,7 +156,8 @@ impl<'c> PanelBuilder<'c> {
             if lanes.is_empty() {
                 continue;
             }
-            let (from_ms, until_ms) = (fault.from_us / 1_000, fault.until_us.map_or(u64::MAX, |us| us / 1_000));
+            let from_ms = fault.from_us / 1_000;
+            let until_ms = fault.until_us.map_or(u64::MAX, |us| us / 1_000);
             self.label(from_ms, None, LabelKind::Fault, format!("fault: {}", fault.description));
             if until_ms > from_ms && until_ms < self.panel.ends_ms {
                 self.label(until_ms, None, LabelKind::Fault, format!("fault ends: {}", fault.description));

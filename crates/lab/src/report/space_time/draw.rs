@@ -83,7 +83,8 @@ struct Placed<'p> {
 impl<'p> Placed<'p> {
     fn new(label: &'p Label, lanes: &Lanes) -> Self {
         let text = truncate(&label.text, TEXT_CHARS_MAX);
-        let (width, x) = (text.chars().count() as f64 * CHAR_WIDTH, lanes.x(label.lane.unwrap_or(CLIENT_LANE)));
+        let width = text.chars().count() as f64 * CHAR_WIDTH;
+        let x = lanes.x(label.lane.unwrap_or(CLIENT_LANE));
         let is_left_of_lane = label.lane == Some(CLIENT_LANE) || x + 10.0 + width > lanes.panel_width;
         let (rows, left, right) = match (label.kind.is_banner(), is_left_of_lane) {
             (true, _) => (wrap(&text, (lanes.panel_width / CHAR_WIDTH) as usize), 0.0, lanes.panel_width),
@@ -259,7 +260,8 @@ fn write_band(svg: &mut String, band: &Band, lanes: &Lanes, (top, bottom): (f64,
         BandKind::Lease => ("lease", -7.0, 4.0),
     };
     if bottom > top {
-        let (x, height) = (lanes.x(band.lane) + offset, bottom - top);
+        let x = lanes.x(band.lane) + offset;
+        let height = bottom - top;
         let _ = writeln!(
             svg,
             "<rect class=\"{class}\" x=\"{x:.0}\" y=\"{top:.1}\" width=\"{width}\" height=\"{height:.1}\"/>"
@@ -280,7 +282,8 @@ fn line_ys(line: &Line, labels: &[Placed<'_>], scale: &Scale) -> (f64, Option<f6
 fn write_line(svg: &mut String, line: &Line, lanes: &Lanes, (from_y, arrived_y): (f64, Option<f64>)) {
     let client = if line.from == CLIENT_LANE || line.to == CLIENT_LANE { " client" } else { "" };
     let response = if line.is_response { " response" } else { "" };
-    let (from_x, to_x) = (lanes.x(line.from), lanes.x(line.to));
+    let from_x = lanes.x(line.from);
+    let to_x = lanes.x(line.to);
     let (x, y) = match arrived_y {
         Some(y) => (to_x - 3.0 * (to_x - from_x).signum(), y),
         None => (to_x - lanes.distance / 2.0 * (to_x - from_x).signum(), from_y + 7.0),

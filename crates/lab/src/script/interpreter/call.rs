@@ -32,7 +32,8 @@ impl ScriptClient<'_> {
         statement: &Statement,
         call: &Call,
     ) -> Result<(Value, LineResult), LineError> {
-        let (run, region) = (self.run, call.target.region);
+        let run = self.run;
+        let region = call.target.region;
         let mut input = json!({});
         let operation =
             Model::get().operation(call.operation).expect("the parser accepts only operations of the service model");
@@ -44,7 +45,8 @@ impl ScriptClient<'_> {
         // A script does not know about random faults, so the call is retried until they have passed. A `within` line
         // has its own retries.
         let retries_through_faults = run.has_random_faults && statement.within.is_none();
-        let (deadline, mut has_unknown_write) = (Instant::now() + run.wait_limit, false);
+        let deadline = Instant::now() + run.wait_limit;
+        let mut has_unknown_write = false;
         loop {
             let node = self.resolve_node(&call.target).await?;
             let request = Request {

@@ -46,7 +46,8 @@ pub(super) struct ScriptClient<'s> {
 
 impl<'s> ScriptClient<'s> {
     pub(super) fn new(run: &'s ScriptRun, name: &str, variables: Variables) -> Self {
-        let (name, recorder) = (format!("script/{name}"), &run.context.recorder);
+        let name = format!("script/{name}");
+        let recorder = &run.context.recorder;
         let number = recorder.register_client(&name);
         Self {
             run,
@@ -81,7 +82,8 @@ impl<'s> ScriptClient<'s> {
                     Action::Repeat(limit, body) => {
                         // The block counts its repetitions in `$i`, so an enclosing block's `$i` is restored
                         // afterwards.
-                        let (started_at, outer_counter) = (Instant::now(), self.variables.get("i").cloned());
+                        let started_at = Instant::now();
+                        let outer_counter = self.variables.get("i").cloned();
                         for i in 1_u64.. {
                             self.variables.insert("i".to_owned(), json!(i));
                             self.execute_block(body, new_clients).await?;
@@ -129,7 +131,8 @@ impl<'s> ScriptClient<'s> {
     /// Executes a statement that is not a block, saves its value and records its result. Returns `None` if the
     /// statement fails.
     async fn execute_statement(&mut self, statement: &Statement) -> Option<()> {
-        let (run, start_us) = (self.run, self.run.context.recorder.now_us());
+        let run = self.run;
+        let start_us = self.run.context.recorder.now_us();
         let result = match statement.within {
             None => self.execute_action(statement).await,
             Some(limit) => self.execute_within(limit, statement).await,
@@ -355,7 +358,8 @@ impl<'s> ScriptClient<'s> {
     /// leader as `REGION/ID`.
     async fn await_leader(&self, region: usize) -> Result<String, LineError> {
         let run = self.run;
-        let (mut api, mut limit) = (self.probe_client(), PROBE_TIMEOUT);
+        let mut api = self.probe_client();
+        let mut limit = PROBE_TIMEOUT;
         let confirmed = run
             .retry_until_wait_limit(async || {
                 let node = (run.context.leader_of)(region).ok_or("the Region has no leader")?;
@@ -392,7 +396,8 @@ impl<'s> ScriptClient<'s> {
     /// Returns the node that a target refers to, or `None` if the target is a whole Region. If the target names a role,
     /// such as `leader`, waits until a node has that role.
     pub(super) async fn resolve_node(&self, target: &Target) -> Result<Option<NodeId>, LineError> {
-        let (run, cluster) = (self.run, self.api.cluster());
+        let run = self.run;
+        let cluster = self.api.cluster();
         Ok(match &target.node {
             None => None,
             Some(NodeRef::Choice(NodeChoice::Number(node))) => Some(*node),

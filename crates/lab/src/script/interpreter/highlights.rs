@@ -9,7 +9,7 @@ use keyrum_server::protocol::model::Model;
 use serde_json::Value;
 
 use super::ScriptRun;
-use crate::script::values::Member;
+use crate::script::values::MemberPath;
 
 /// The members that say what state a key or a key store is in, or what a call found. They are written as in a
 /// script's expected results.
@@ -35,9 +35,9 @@ const HIGHLIGHTS: [&str; 18] = [
 ];
 
 /// The highlights that each operation's response has.
-static MEMBERS: LazyLock<BTreeMap<&str, Vec<(&str, Member)>>> = LazyLock::new(|| {
+static MEMBERS: LazyLock<BTreeMap<&str, Vec<(&str, MemberPath)>>> = LazyLock::new(|| {
     let members_of = |operation: &'static str| {
-        let find = |path: &'static str| Some((path, Member::of_response(operation, path).ok()?));
+        let find = |path: &'static str| Some((path, MemberPath::of_response(operation, path).ok()?));
         (operation, HIGHLIGHTS.into_iter().filter_map(find).collect())
     };
     Model::get().operations().iter().map(|operation| members_of(operation.name)).collect()
@@ -46,7 +46,7 @@ static MEMBERS: LazyLock<BTreeMap<&str, Vec<(&str, Member)>>> = LazyLock::new(||
 impl ScriptRun {
     /// Returns the members that matter in a response of this operation, each as `Name=value`.
     pub(super) fn highlights(&self, operation: &str, response: &Value) -> Vec<String> {
-        let describe = |(path, member): &(&str, Member)| {
+        let describe = |(path, member): &(&str, MemberPath)| {
             let value = member.select(response);
             let text = match (*path, value) {
                 (_, Value::Null) | ("Truncated", Value::Bool(false)) => return None,

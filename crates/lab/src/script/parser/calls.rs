@@ -7,7 +7,7 @@ use keyrum_types::WrappingAlgorithm;
 use super::{Parser, parse_count, parse_setting};
 use crate::script::callers::NamedCaller;
 use crate::script::expectation::OutcomePattern;
-use crate::script::values::{Member, Template, unknown_name_error};
+use crate::script::values::{MemberPath, Template, unknown_name_error};
 use crate::script::{Action, Call};
 use crate::workload::api::SDK_ATTEMPTS;
 
@@ -21,7 +21,8 @@ impl Parser<'_> {
     pub(super) fn parse_call(&mut self, words: &[String]) -> Result<Call, String> {
         let target = self.parse_target(&words[0])?;
         let arrow_index = words.iter().position(|word| word == "=>").unwrap_or(words.len());
-        let (request, expected) = (&words[1..arrow_index], words.get(arrow_index + 1..));
+        let request = &words[1..arrow_index];
+        let expected = words.get(arrow_index + 1..);
         let operation_index = request.iter().position(|word| !word.contains('='));
         let operation_index =
             operation_index.ok_or_else(|| format!("an operation is missing, as in `{} CreateKey`", words[0]))?;
@@ -61,7 +62,7 @@ impl Parser<'_> {
                 ("as", caller) => call.caller = NamedCaller::parse(caller)?,
                 (path, value) => {
                     let is_response = false;
-                    let member = Member::of(operation.input, path, is_response)
+                    let member = MemberPath::of(operation.input, path, is_response)
                         .map_err(|message| format!("{}: {message}", operation.name))?;
                     let value =
                         Template::parse(value, &member, &self.scope).map_err(|message| format!("{path}: {message}"))?;
@@ -101,8 +102,8 @@ impl Parser<'_> {
         let algorithm = WrappingAlgorithm::from_name(algorithm).filter(|_| algorithm.starts_with("RSA"));
         // A value is parsed as a *member*, a typed field of a request or response. The material has no member of its
         // own, so it is parsed as a `Plaintext` with the public key's type, a blob.
-        let public_key = Member::of_response("GetParametersForImport", "PublicKey")?;
-        let plaintext = Member { path: vec!["Plaintext".to_owned()], shape: public_key.shape };
+        let public_key = MemberPath::of_response("GetParametersForImport", "PublicKey")?;
+        let plaintext = MemberPath { path: vec!["Plaintext".to_owned()], shape: public_key.shape };
         Ok(Action::Wrap {
             public_key: Template::parse(parameters, &public_key, &self.scope)?,
             material: Template::parse(material, &plaintext, &self.scope)?,

@@ -7,7 +7,7 @@ use keyrum_types::Region;
 use super::{Parser, parse_script_duration};
 use crate::formatting::compact_duration;
 use crate::script::lexer::unquote;
-use crate::script::values::{Member, Template};
+use crate::script::values::{MemberPath, Template};
 use crate::script::{Action, FaultWord};
 
 const PLACEHOLDER_KEY: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";
@@ -15,14 +15,16 @@ const PLACEHOLDER_KEY: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";
 impl Parser<'_> {
     /// Parses and validates the words after `fault`.
     pub(super) fn parse_fault(&mut self, line: &[&str]) -> Result<Action, String> {
-        let (mut words, mut example, mut nodes) = (Vec::new(), Vec::<String>::new(), Vec::new());
+        let mut words = Vec::new();
+        let mut example = Vec::<String>::new();
+        let mut nodes = Vec::new();
         let written = unquoted_words(line)?;
         for text in written.iter().cloned() {
             let is_variable = text.starts_with('$') && !text.contains(['.', '{']);
             let is_node =
                 is_variable || text.split_once('/').is_some_and(|(region, _)| region.parse::<Region>().is_ok());
             if example.last().is_some_and(|last| last == "--key") && text.contains('$') {
-                let member = Member { path: vec!["KeyId".into()], shape: None };
+                let member = MemberPath { path: vec!["KeyId".into()], shape: None };
                 words.push(FaultWord::Key(Template::parse(&text, &member, &self.scope)?));
                 example.push(PLACEHOLDER_KEY.to_owned());
             } else if is_node {

@@ -6,7 +6,7 @@
 use super::Parser;
 use crate::scenario::NodeChoice;
 use crate::script::expectation::{Comparison, OutcomePattern};
-use crate::script::values::{Member, Template, VariableType, unknown_name_error};
+use crate::script::values::{MemberPath, Template, VariableType, unknown_name_error};
 use crate::script::{Action, NodeRef, Operand, RaftMember, Target};
 
 impl Parser<'_> {
@@ -55,7 +55,8 @@ impl Parser<'_> {
             let name = self.split_raft_member(word).map(|(_, name)| name);
             name.map(RaftMember::parse).transpose()
         });
-        let (one, other) = (one?, other?);
+        let one = one?;
+        let other = other?;
         let member = one.or(other).expect("the caller found a member");
         let parse = |word: &str, own_member: Option<RaftMember>| match own_member {
             Some(own) if own != member => Err(format!("{left} and {right} are different members")),
@@ -131,7 +132,8 @@ impl Parser<'_> {
 
     /// Checks that a Region can have this node by the current line, including the nodes that faults add.
     fn check_node(&self, region: usize, node: NodeChoice) -> Result<(), String> {
-        let (topology, highest) = (&self.scenario.topology, self.highest_node_ids[region]);
+        let topology = &self.scenario.topology;
+        let highest = self.highest_node_ids[region];
         let faults_add_nodes = highest > topology.nodes();
         match node {
             NodeChoice::Number(node) if faults_add_nodes && node > 0 => {
@@ -167,7 +169,7 @@ impl Parser<'_> {
             ["count", ..] => Err("expected `count NAME RESULT`, such as `count alias ok`".to_owned()),
             _ if self.is_node_literal(text) => self.parse_target(text).map(Operand::Node),
             _ => {
-                let untyped = Member { path: Vec::new(), shape: None };
+                let untyped = MemberPath { path: Vec::new(), shape: None };
                 Template::parse(text, &untyped, &self.scope).map(Operand::Value)
             }
         }

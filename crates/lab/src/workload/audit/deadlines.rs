@@ -339,7 +339,9 @@ mod tests {
     /// Catches an audit that accepts a missed or an early deadline, or rejects one that was kept.
     #[test]
     fn missed_and_early_deadlines_are_problems() {
-        let (now_ms, past, future) = (100 * DAY_MS, 99 * 86_400, 101 * 86_400);
+        let now_ms = 100 * DAY_MS;
+        let past = 99 * 86_400;
+        let future = 101 * 86_400;
         let key = |state: &str, material: &str, member: &str, date: u64| {
             json!({
                 "KeyState": state,
@@ -353,7 +355,8 @@ mod tests {
         for (state, member) in
             [("PendingDeletion", "DeletionDate"), ("Enabled", "ValidTo"), ("Enabled", "NextRotationDate")]
         {
-            let (overdue, waiting) = (key(state, "a", member, past), key(state, "a", member, future));
+            let overdue = key(state, "a", member, past);
+            let waiting = key(state, "a", member, future);
             assert!(is_problem(&overdue, &overdue), "{member}");
             assert!(!is_problem(&waiting, &waiting), "{member}");
         }

@@ -64,6 +64,38 @@ struct FamilyClient {
     ciphertexts: Vec<(usize, Value)>,
 }
 
+#[derive(Clone, Copy)]
+enum Action {
+    Replicate,
+    MovePrimary,
+    Rotate,
+    DisableRotation,
+    EnableRotation,
+    Encrypt,
+    Decrypt,
+    EnableOrDisable,
+    Deletion,
+    Race,
+    Describe,
+}
+
+fn action_weights(lacks_replica: bool) -> [(Action, u64); 12] {
+    [
+        (Action::Replicate, 3),
+        (Action::MovePrimary, 19),
+        (Action::Rotate, 9),
+        (Action::DisableRotation, 2),
+        (Action::EnableRotation, 4),
+        (Action::Encrypt, 17),
+        (Action::Decrypt, 18),
+        (Action::EnableOrDisable, 11),
+        (Action::Deletion, 6),
+        (Action::Race, 5),
+        (Action::Describe, 6),
+        (Action::Replicate, if lacks_replica { 30 } else { 0 }),
+    ]
+}
+
 /// Runs one client, from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, client: WorkloadClient, rival: WorkloadClient) {
     let mut family_client = FamilyClient { client, rival, families: Vec::new(), ciphertexts: Vec::new() };
@@ -187,40 +219,38 @@ impl FamilyClient {
         if !exists || self.client.rng.percent(2) {
             return self.create(worker).await;
         }
-        let (client, family) = (&mut self.client, &mut self.families[index]);
+        let client = &mut self.client;
+        let family = &mut self.families[index];
         let primary = family.primary;
         let member_region = family.pick_region(client, |_, state| state != KnownState::Absent);
-        // The ranges are the weights of the requests. While some Region lacks a replica, ReplicateKey gets the extra
-        // range from 100 to 130.
         let lacks_replica = family.members.contains(&KnownState::Absent);
-        let total_weight = if lacks_replica { 130 } else { 100 };
-        let request = match client.rng.below(total_weight) {
-            0..3 | 100.. => {
+        let request = match client.rng.weighted(&action_weights(lacks_replica)) {
+            Action::Replicate => {
                 let to = family.pick_region(client, |_, state| state == KnownState::Absent);
                 let to = if to == primary { (to + 1) % client.region_count() } else { to };
                 family.request(primary, Operation::ReplicateKey, Some(("ReplicaRegion", json!(client.region_name(to)))))
             }
-            3..22 => family.move_request(client).1,
-            22..31 => family.request(primary, Operation::RotateKeyOnDemand, None),
-            31..33 => family.request(primary, Operation::DisableKeyRotation, None),
-            33..37 => {
+            Action::MovePrimary => family.move_request(client).1,
+            Action::Rotate => family.request(primary, Operation::RotateKeyOnDemand, None),
+            Action::DisableRotation => family.request(primary, Operation::DisableKeyRotation, None),
+            Action::EnableRotation => {
                 let days = json!(client.rng.pick(&[90, 90, 91, 365]));
                 family.request(primary, Operation::EnableKeyRotation, Some(("RotationPeriodInDays", days)))
             }
-            37..54 => {
+            Action::Encrypt => {
                 let length = 1 + client.rng.index(64);
                 let plaintext = json!(STANDARD.encode(client.rng.bytes(length)));
                 family.request(member_region, Operation::Encrypt, Some(("Plaintext", plaintext)))
             }
-            54..72 if !self.ciphertexts.is_empty() => return self.decrypt(worker).await,
-            72..83 => {
+            Action::Decrypt if !self.ciphertexts.is_empty() => return self.decrypt(worker).await,
+            Action::EnableOrDisable => {
                 let region = family.pick_region(client, |_, state| state == KnownState::Disabled);
                 let disables = family.members[region] == KnownState::Usable && client.rng.percent(10);
                 family.request(region, if disables { Operation::DisableKey } else { Operation::EnableKey }, None)
             }
-            83..89 => family.deletion_request(client, member_region),
-            89..94 => return self.race(index).await,
-            _ => family.request(member_region, Operation::DescribeKey, None),
+            Action::Deletion => family.deletion_request(client, member_region),
+            Action::Race => return self.race(index).await,
+            Action::Decrypt | Action::Describe => family.request(member_region, Operation::DescribeKey, None),
         };
         let outcome = request.send(client).await;
         family.update(&request, &outcome, client);
@@ -264,7 +294,8 @@ impl FamilyClient {
 
     /// Moves the primary while the second client sends a request that may conflict with the move.
     async fn race(&mut self, index: usize) {
-        let (family, client) = (&mut self.families[index], &mut self.client);
+        let family = &mut self.families[index];
+        let client = &mut self.client;
         let (to, move_request) = family.move_request(client);
         let rival_request = match client.rng.below(6) {
             0 | 1 => {

@@ -12,6 +12,15 @@ use crate::workload::client::WorkloadClient;
 /// allow it too.
 const GRANTS_MAX: usize = 6;
 
+#[derive(Clone, Copy)]
+enum Action {
+    Create,
+    Revoke,
+    List,
+}
+
+const ACTION_WEIGHTS: &[(Action, u64)] = &[(Action::Create, 40), (Action::Revoke, 40), (Action::List, 20)];
+
 /// Makes one call. A guest encrypts, and an owner creates, revokes or lists grants.
 pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_guest: bool) {
     let key_index = client.rng.index(shared.key_count());
@@ -23,11 +32,10 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
     }
 
     let home = client.home;
-    // Clients publish values for each other as *artifacts*. In this workload, those are the IDs of the live grants.
+    // This workload's artifacts are the IDs of the live grants.
     let grant_count = shared.artifacts.borrow().len();
-    // 40% of the calls create a grant, 40% revoke one, and 20% list them. At the limit, creations become revocations.
-    match client.rng.below(100) {
-        0..40 if grant_count < GRANTS_MAX => {
+    match client.rng.weighted(ACTION_WEIGHTS) {
+        Action::Create if grant_count < GRANTS_MAX => {
             let input = json!({
                 "KeyId": arn, "Operations": ["Encrypt"],
                 "GranteePrincipal": iam_arn(guest_account(), "root"),
@@ -39,7 +47,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
                 shared.publish(key_index, id);
             }
         }
-        0..80 => {
+        Action::Create | Action::Revoke => {
             let Some(grant) = shared.random_artifact(&mut client.rng) else {
                 return;
             };
@@ -50,6 +58,6 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
                 live_grants.retain(|other| other.text != grant.text);
             }
         }
-        _ => drop(client.call(Operation::ListGrants, json!({ "KeyId": arn })).await),
+        Action::List => drop(client.call(Operation::ListGrants, json!({ "KeyId": arn })).await),
     }
 }

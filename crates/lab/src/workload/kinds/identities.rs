@@ -49,7 +49,8 @@ struct Expectation {
 impl Expectation {
     /// Returns `None` if there is no way to call as the principal.
     fn of(principal: &Principal) -> Option<Self> {
-        let (name, is_allowed) = (&principal.name, principal.is_allowed());
+        let name = &principal.name;
+        let is_allowed = principal.is_allowed();
         if principal.is_user {
             let credentials = Some(principal.credentials.clone()?);
             return Some(Self { description: format!("the user {name}"), role: None, credentials, is_allowed });
@@ -108,7 +109,8 @@ impl IdentityClient<'_> {
             return;
         }
 
-        let (worker, client) = (self.worker, &mut self.client);
+        let worker = self.worker;
+        let client = &mut self.client;
         let region = client.home;
         let has_revoked = self.revoked.len() > revoked_before;
         let decision = match (self.revoked.last(), Expectation::of(&principal)) {
@@ -146,7 +148,8 @@ impl IdentityClient<'_> {
                 true
             }
             Outcome::Refused { error, message } if !TRANSIENT_ERRORS.contains(&&*error) => {
-                let (action, name) = (&write.action, &principal.name);
+                let action = &write.action;
+                let name = &principal.name;
                 let message = format!(
                     "{action} for {name} was rejected, which no acknowledged write explains: {error}: {message}"
                 );
@@ -193,7 +196,8 @@ async fn final_call_as(
             Ok(finding) => return finding,
             Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             Err(cause) => {
-                let (region, caller) = (client.region_name(region), &expectation.description);
+                let region = client.region_name(region);
+                let caller = &expectation.description;
                 let message = format!("{region} has recovered, but neither allows nor denies {caller}: {cause}");
                 return Some(Finding::new(CHECK, message));
             }

@@ -28,25 +28,53 @@ pub(crate) const EXPECTED_ERRORS: [&str; 8] = [
 /// The most grants that are known to be live. With many, a guest's success proves little.
 const GRANTS_MAX: usize = 4;
 
+#[derive(Clone, Copy)]
+enum Action {
+    Lifecycle,
+    Alias,
+    Policy,
+    CreateGrant,
+    RemoveGrant,
+    EncryptAsGuest,
+    ListRetirableGrants,
+    ListKeys,
+    Other,
+}
+
+const ACTION_WEIGHTS: &[(Action, u64)] = &[
+    (Action::Lifecycle, 24),
+    (Action::Alias, 14),
+    (Action::Policy, 4),
+    (Action::CreateGrant, 9),
+    (Action::RemoveGrant, 6),
+    (Action::EncryptAsGuest, 13),
+    (Action::ListRetirableGrants, 3),
+    (Action::ListKeys, 2),
+    (Action::Other, 25),
+];
+
 /// Makes one random call or listing. Replaces a key that turns out to be deleted.
 pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, workload_name: &str) {
     let key = shared.key(client.rng.index(shared.key_count()));
     let owner = iam_arn(&account().to_string(), "root");
 
-    // The width of each range is the call's probability in percent.
-    match client.rng.below(100) {
-        0..24 => drop(key_lifecycle::step(client, shared, workload_name).await),
-        24..38 => alias_moves::step(client, shared, workload_name).await,
-        38..42 => {
+    match client.rng.weighted(ACTION_WEIGHTS) {
+        Action::Lifecycle => drop(key_lifecycle::step(client, shared, workload_name).await),
+        Action::Alias => alias_moves::step(client, shared, workload_name).await,
+        Action::Policy => {
             let is_guest = false;
             policy_races::step(client, shared, is_guest).await
         }
-        42..51 if shared.follow_ups.borrow().len() < GRANTS_MAX => create_grant(client, shared, &key, &owner).await,
-        42..57 => remove_grant(client, shared).await,
-        57..70 => encrypt_as_guest(client, shared, &key).await,
-        70..73 => drop(client.call(ListRetirableGrants, json!({ "RetiringPrincipal": owner })).await),
-        73..75 => lists::paginate(client, ListKeys, client.reads).await,
-        _ => call_on_key(client, shared, &key).await,
+        Action::CreateGrant if shared.follow_ups.borrow().len() < GRANTS_MAX => {
+            create_grant(client, shared, &key, &owner).await
+        }
+        Action::CreateGrant | Action::RemoveGrant => remove_grant(client, shared).await,
+        Action::EncryptAsGuest => encrypt_as_guest(client, shared, &key).await,
+        Action::ListRetirableGrants => {
+            drop(client.call(ListRetirableGrants, json!({ "RetiringPrincipal": owner })).await)
+        }
+        Action::ListKeys => lists::paginate(client, ListKeys, client.reads).await,
+        Action::Other => call_on_key(client, shared, &key).await,
     }
 
     let is_deleted = |(_, outcome): &(Operation, Outcome)| matches!(outcome, Outcome::Refused { error, message } if error == "NotFoundException" && message.contains(&key));

@@ -345,7 +345,8 @@ impl StoreClient<'_> {
     /// call did not succeed.
     async fn decrypt_and_verify(&mut self, ciphertext_index: usize) -> Result<(), Outcome> {
         let Ciphertext { key, blob, plaintext } = &self.ciphertexts[ciphertext_index];
-        let (key, plaintext) = (*key, plaintext.clone());
+        let key = *key;
+        let plaintext = plaintext.clone();
         let input = json!({ "CiphertextBlob": blob });
         let outcome = self.call(Operation::Decrypt, input).await;
         let Some(response) = self.check_key_use(key, outcome.clone()) else {
@@ -361,7 +362,8 @@ impl StoreClient<'_> {
     /// Tries to decrypt a ciphertext with a different KMS key that uses the same external key, which must fail.
     async fn decrypt_with_wrong_key(&mut self) {
         let share_external_key = |one: &Ciphertext, other: &Ciphertext| {
-            let (one, other) = (&self.keys[one.key], &self.keys[other.key]);
+            let one = &self.keys[one.key];
+            let other = &self.keys[other.key];
             one.id != other.id && one.external_key.is_some() && one.external_key == other.external_key
         };
         let pairs: Vec<_> = (self.ciphertexts.iter())
@@ -456,7 +458,8 @@ impl StoreClient<'_> {
 /// Returns a ciphertext that combines the header of `to`, which names its key, with the outer layer of `from`.
 fn splice_outer_layer(from: &str, to: &str) -> String {
     let decode = |text| STANDARD.decode(text).unwrap_or_default();
-    let (from, mut to) = (decode(from), decode(to));
+    let from = decode(from);
+    let mut to = decode(to);
     to.truncate(OUTER_LAYER_OFFSET);
     to.extend(from.get(OUTER_LAYER_OFFSET..).unwrap_or_default());
     STANDARD.encode(to)

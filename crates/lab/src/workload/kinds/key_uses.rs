@@ -60,6 +60,27 @@ pub(crate) struct KeyType {
     algorithm: &'static str,
 }
 
+#[derive(Clone, Copy)]
+enum Action {
+    Disable,
+    Enable,
+    GenerateRandom,
+    Rotate,
+    UseKey,
+    FollowUp,
+    SpoiledFollowUp,
+}
+
+const ACTION_WEIGHTS: &[(Action, u64)] = &[
+    (Action::Disable, 2),
+    (Action::Enable, 8),
+    (Action::GenerateRandom, 3),
+    (Action::Rotate, 5),
+    (Action::UseKey, 37),
+    (Action::FollowUp, 35),
+    (Action::SpoiledFollowUp, 10),
+];
+
 impl KeyType {
     /// Draws the type of the key that follows the `earlier` ones.
     fn draw(rng: &mut SeededRng, earlier: &[Self]) -> Self {
@@ -116,14 +137,13 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
     let id = json!({ "KeyId": shared.key(key) });
     let is_symmetric = shared.key_types.borrow()[key].purpose == Purpose::Symmetric;
 
-    // The width of each range is the call's probability in percent.
-    let (operation, input) = match (rng.below(100), shared.random_follow_up(rng)) {
-        (0..2, _) => (DisableKey, id),
-        (2..10, _) => (EnableKey, id),
-        (10..13, _) => (GenerateRandom, json!({ "NumberOfBytes": rng.between(16, 64) })),
-        (13..18, _) if is_symmetric => (RotateKeyOnDemand, id),
-        (55..90, Some(follow_up)) => follow_up,
-        (90.., Some((operation, input))) => (operation, spoil(input)),
+    let (operation, input) = match (rng.weighted(ACTION_WEIGHTS), shared.random_follow_up(rng)) {
+        (Action::Disable, _) => (DisableKey, id),
+        (Action::Enable, _) => (EnableKey, id),
+        (Action::GenerateRandom, _) => (GenerateRandom, json!({ "NumberOfBytes": rng.between(16, 64) })),
+        (Action::Rotate, _) if is_symmetric => (RotateKeyOnDemand, id),
+        (Action::FollowUp, Some(follow_up)) => follow_up,
+        (Action::SpoiledFollowUp, Some((operation, input))) => (operation, spoil(input)),
         _ => use_of_key(rng, shared, key),
     };
 

@@ -59,7 +59,6 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
             if let Outcome::Done(response) = client.call_in(region, Operation::Encrypt, input).await
                 && let Some(blob) = response["CiphertextBlob"].as_str()
             {
-                // The ciphertext becomes an *artifact*, a value that all clients of the workload can use.
                 shared.publish(key, blob);
             }
         }

@@ -23,6 +23,17 @@ const EXPECTED_ERRORS: [&str; 6] = [
     "NotFoundException",
 ];
 
+#[derive(Clone, Copy, PartialEq)]
+enum Action {
+    Rotate,
+    CreateKey,
+    UseAlias,
+    UseKey,
+}
+
+const ACTION_WEIGHTS: &[(Action, u64)] =
+    &[(Action::Rotate, 30), (Action::CreateKey, 8), (Action::UseAlias, 16), (Action::UseKey, 46)];
+
 /// Runs one client, from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
     // `own` has the keys in use, and is not shared with other clients. `retired_keys` are read only in the final reads.
@@ -34,9 +45,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
 
     while client.is_working() {
         worker.choose_read_mode(&mut client);
-        // Once the policy key exists, 30% of the steps rotate it, 8% create a key, 16% use an alias, and the rest use a
-        // key.
-        match (client.rng.below(100), policy_key.clone()) {
+        match (client.rng.weighted(ACTION_WEIGHTS), policy_key.clone()) {
             (_, None) => {
                 policy_key = create_key(&mut client, &own, &name).await;
                 // Encrypt immediately, so that the final reads have a ciphertext to decrypt however short the run is.
@@ -44,13 +53,13 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                     encrypt(&mut client, &own, key).await;
                 }
             }
-            (0..30, Some(key)) => {
+            (Action::Rotate, Some(key)) => {
                 let can_rotate_again = rotate(&mut client, &key).await;
                 if !can_rotate_again {
                     retired_keys.extend(policy_key.take());
                 }
             }
-            (choice, _) if choice < 38 || own.key_count() == 0 => {
+            (choice, _) if choice == Action::CreateKey || own.key_count() == 0 => {
                 let key = create_key(&mut client, &own, &name).await;
                 let mut keys = own.keys.borrow_mut();
                 keys.extend(key);
@@ -58,7 +67,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                     retired_keys.push(keys.remove(0));
                 }
             }
-            (..54, _) => alias_moves::step(&mut client, &own, &name).await,
+            (Action::UseAlias, _) => alias_moves::step(&mut client, &own, &name).await,
             _ => {
                 let key = key_lifecycle::step(&mut client, &own, &name).await;
                 if client.rng.percent(25) {
