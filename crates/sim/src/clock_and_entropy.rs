@@ -5,8 +5,6 @@
 //! and timeouts use Tokio's monotonic clock, which `hosts.rs` advances.
 //!
 //! Each user of entropy has a stream of its own, so one node's draws never change the numbers that another node gets.
-//!
-//! A `World` is the bundle of clock, entropy and network through which production code reaches its environment.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,4 @@
-//! The Regions and nodes of the simulated cluster, and their host names and addresses. The whole simulator uses this
-//! module to convert between the ways of naming a node.
+//! The Regions and nodes of the simulated cluster, and their host names and addresses.
 //!
 //! The simulator identifies a Region by its index among the deployment's Regions. If `eu-west-1` has the index 1, its
 //! node 2 has these names:
@@ -8,8 +7,8 @@
 //! - The *host* `eu-west-1-2`, on the network and in the trace. In the first Region, it would be `node-2`.
 //! - The `NodeName` `eu-west-1/2`, in production code and in reports.
 //!
-//! The *deployment* is the cluster's configuration, and a *scenario* is the TOML file that describes a run. `region`
-//! and `region_index` need no deployment as an argument, because `keyrum_lab::names` keeps the run's in a thread-local.
+//! `region` and `region_index` need no deployment as an argument, because `keyrum_lab::names` keeps the run's in a
+//! thread-local.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};

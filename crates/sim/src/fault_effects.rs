@@ -1,11 +1,8 @@
 //! Counts how often each fault of a run took effect. For example, a partition has one effect for each segment that it
-//! drops or holds. The network, the nodes and fault injection add to the counts, and the end of the run reads them.
+//! drops or holds.
 //!
 //! A run is inconclusive if a fault that its scenario file lists never took effect, because the run then proves nothing
 //! about that fault.
-//!
-//! A *segment* is the data of one write to a connection. The *plan* is the list of a run's faults, and a fault's
-//! *number* is its index there. An *inconclusive* run has failed no check, but does not pass either.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,6 @@
 //! Runs a scripted scenario from a Rust test, which can also inspect the nodes.
 //!
-//! A *scenario* is the TOML text that describes a run, and its *script* lists requests, faults and expectations, one on
-//! each line. For example, the closure below is called when the script reaches the line `inspect elected`:
+//! The closure below is called when the script reaches the line `inspect elected`:
 //!
 //! ```text
 //! SimOptions::scenario(seed, text)

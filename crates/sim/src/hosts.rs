@@ -1,8 +1,7 @@
 //! Runs the software of the simulated machines, one time step after another.
 //!
 //! A *host* is one simulated machine. It runs a node, some clients, or the *operator*, which performs admin procedures
-//! such as adding a node. A simulation adds each host with a function that creates its main task, and calls
-//! `Hosts::step` to let 2 ms pass. Fault injection calls `kill` and `restart`.
+//! such as adding a node.
 //!
 //! All machines share one Tokio runtime with a paused clock, so a step costs nothing for a machine that is idle. Only
 //! if clocks must run at different rates does each machine get a runtime of its own. A crash drops the tasks of the

@@ -1,5 +1,4 @@
-//! The backends of a simulated cluster's custom key stores: a mock external key store (XKS) proxy and a mock HSM. The
-//! run's setup creates them, every node's settings point to them, and fault injection breaks them.
+//! The backends of a simulated cluster's custom key stores: a mock external key store (XKS) proxy and a mock HSM.
 //!
 //! The mocks exist only in runs whose clients use custom key stores. They run in the simulator's process, without TLS,
 //! and draw their random numbers from the run's random seed. Clock faults do not affect the mocks, so the proxy rejects

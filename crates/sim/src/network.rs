@@ -9,10 +9,9 @@
 //! 3. At the receiver, `inbound` applies packet loss, duplication and reordering.
 //! 4. The receiver's `SimStream` enforces bandwidth limits, with the same code as `keyrum fault bandwidth`.
 //!
-//! A *link* is the path between two hosts, and a *segment* is the data of one write. A fault is identified by its
-//! *number*, which is its index in the run's list of faults. `link_faults` translates the active faults into the
-//! `LinkEffect`s that configure stages 3 and 4. It configures stage 2 directly, so the effects `Dropped`, `Held` and
-//! `Slow` serve only to count the traffic that they affect.
+//! A *link* is the path between two hosts, and a *segment* is the data of one write. `link_faults` translates the
+//! active faults into the `LinkEffect`s that configure stages 3 and 4. It configures stage 2 directly, so the effects
+//! `Dropped`, `Held` and `Slow` serve only to count the traffic that they affect.
 
 mod arrow_recorder;
 pub(crate) mod certificates;

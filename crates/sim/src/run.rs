@@ -1,18 +1,17 @@
 //! The main loop of a simulation.
 //!
 //! A `Run` holds all state of one simulation. It advances simulated time in *steps* of 2 ms. After each step it checks
-//! the *invariants*, which are rules about the nodes' internal state, such as that no vote goes back. The submodule
-//! `entry` creates the `Run` and concludes from it, and the others add setup, fault injection and the checks.
+//! the *invariants*, which are rules about the nodes' internal state, such as that no vote goes back.
 //!
-//! A run may follow a *scenario*, a TOML file whose optional *script* lists requests, faults and expectations. Without
-//! one, the seed draws the faults. Either way, the *plan* is the list of faults, and the run has three phases:
+//! The [crate documentation](crate) defines the other terms. Without a scenario, the seed draws the faults. A run has
+//! three phases:
 //!
 //! 1. In the *fault phase*, clients send requests while the faults are injected and cleared.
 //! 2. All faults are cleared, and the cluster must *heal*, which means recover fully.
 //! 3. In the *final reads*, the clients read back their data. The checks of the final state follow. A scenario may
 //!    end with the *final audit*, which restarts every node and reads everything back.
 //!
-//! A violated check produces a `Finding`. The *trace* is a text log of everything that happened.
+//! A violated check produces a [`Finding`], which fails the run.
 
 mod clocks;
 mod conformance;

@@ -40,8 +40,8 @@ pub struct Series {
 }
 
 impl Series {
-    /// Adds the verdict of a run. If it has *findings* (reasons why the run did not pass), returns a line to print with
-    /// the first one and the command that replays the run.
+    /// Adds the verdict of a run. If it has findings, returns a line to print with the first one and the command that
+    /// replays the run.
     pub fn add_verdict(&mut self, verdict: &Verdict) -> Option<String> {
         self.regions_max = self.regions_max.max(verdict.regions);
         self.possibilities.add(verdict);

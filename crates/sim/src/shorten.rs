@@ -1,4 +1,4 @@
-//! Shrinks a failing run to a small subset of its faults, by delta debugging. `keyrum lab sim --shorten` calls it.
+//! Shrinks a failing run to a small subset of its faults, by delta debugging.
 //!
 //! For example, a run has the faults 0 to 3, and fails whenever it has fault 3. The search first tries no faults at
 //! all, which passes. It then omits the first half, and `{2, 3}` still fails. It omits the first half of that, and
@@ -6,9 +6,6 @@
 //!
 //! This relies on the plan being derived from the seed before the run starts, so that omitting one fault does not
 //! change the others.
-//!
-//! The *plan* is the list of a run's faults, and a fault's *number* is its index there. A *verdict* is the result of
-//! one run, and a *finding* is a reason why it did not pass.
 
 use std::collections::BTreeSet;
 use std::future::Future;

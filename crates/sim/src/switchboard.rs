@@ -8,9 +8,9 @@
 //! holds as `Switches`. That code asks whether a mechanism is off, and reports each skip. It also asks for the size
 //! limits of batches, such as the entries in one AppendEntries RPC, which a run may lower.
 //!
-//! A run may have a *script*, a fixed sequence of requests and faults. The mechanisms then stay on until the script
-//! begins, so that it finds the same cluster with and without `--without`. The state machine's mechanisms are off from
-//! the start, because nodes apply an entry at different times and must decide it alike.
+//! In a run with a script, the mechanisms stay on until the script begins, so that it finds the same cluster with and
+//! without `--without`. The state machine's mechanisms are off from the start, because nodes apply an entry at
+//! different times and must decide it alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

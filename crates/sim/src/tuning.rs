@@ -1,11 +1,8 @@
-//! Chooses the settings that a run's scenario leaves open. The run's setup calls `Tuning::choose` once, and all nodes
-//! and clients use the result.
+//! Chooses the settings that a run's scenario leaves open.
 //!
 //! A search for bugs varies the settings by seed, because some bugs show only with frequent snapshots or under light
 //! traffic. For example, one seed takes a snapshot every 20 log entries, and another every 2,000. A run that *measures*
 //! (`--measure`) uses the settings of real nodes instead, so that its results predict theirs.
-//!
-//! A *scenario* is the TOML file that describes a run, and a *workload* is a group of its clients.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,10 @@
 //! The result of one run, and its text report.
 //!
-//! `run.rs` fills in a [`Verdict`]. `keyrum lab sim` prints it, or passes it as JSON to the process that combines many
-//! runs. A *finding* is a reason why the run did not pass. A run is *inconclusive* if no check failed, but it did not
-//! test what it should have, for example because a fault never took effect.
+//! A *finding* is a reason why the run did not pass. A run is *inconclusive* if no check failed, but it did not test
+//! what it should have, for example because a fault never took effect.
 //!
-//! A run's setup comes from one of three sources: a *scenario*, which is a TOML file whose *script* lists requests,
-//! faults and expectations; a scenario that the seed draws, in a *swarm* run; or command-line options alone. The *plan*
-//! lists the run's faults, which are injected during the *fault phase*. The cluster must recover afterwards.
+//! A run's setup comes from one of three sources: a scenario file, a scenario that the seed draws (a *swarm* run), or
+//! command-line options alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -81,7 +79,7 @@ pub struct Verdict {
     /// One line for each checker of which the scenario expects a verdict.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expectations: Vec<String>,
-    /// The number of lines in the *trace*, which is the run's log of events, and their checksum. A replay has the same.
+    /// The number of lines in the trace, and their checksum. A replay has the same.
     pub trace: (u64, u64),
     /// Simulated time from the end of the last fault until all Regions had recovered, in milliseconds. `None` if the
     /// run ended before they had.

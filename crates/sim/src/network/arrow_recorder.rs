@@ -1,10 +1,9 @@
 //! Turns a simulated run's network traffic into the arrows of a space-time diagram. It records the clients' requests,
-//! the RPCs of the chosen topics, and the responses to both. `message_recorder.rs` calls it as hosts write and read.
+//! the RPCs of the chosen topics, and the responses to both.
 //!
-//! A *space-time diagram* has a line for each node, along which time passes, and an *arrow* for each message between
-//! them. A *topic* is the purpose of an RPC, and each diagram shows only some topics, to stay readable.
-//! For example, a vote request from node 1 to node 2 becomes one arrow, and is remembered as *open*. The frame that
-//! later travels back on that connection with the same RPC number becomes the arrow of its response.
+//! A *topic* is the purpose of an RPC, and each diagram shows only some topics, to stay readable. For example, a vote
+//! request from node 1 to node 2 becomes one arrow, and is remembered as *open*. The frame that later travels back on
+//! that connection with the same RPC number becomes the arrow of its response.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

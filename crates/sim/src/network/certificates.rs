@@ -5,8 +5,8 @@
 //! Clearing the first fault renews them until 40 s, and clearing the second one renews them for the default period.
 //!
 //! Only a run with such a fault uses TLS between its nodes, because the seed cannot control the random numbers of TLS.
-//! The *trace*, the run's log, omits what depends on them, so that one seed still gives one trace. A signature's length
-//! varies too, which can change a run with a bandwidth limit.
+//! The trace omits what depends on them, so that one seed still gives one trace. A signature's length varies too, which
+//! can change a run with a bandwidth limit.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,4 @@
-//! The receiving end of a simulated connection, which applies packet loss, duplication and reordering. The connection's
-//! stream in `network.rs` passes the bytes that TCP delivers to `Inbound::receive`. When the node or client reads from
-//! the stream, it gets its bytes from `Inbound::read_due`.
+//! The receiving end of a simulated connection, which applies packet loss, duplication and reordering.
 //!
 //! A *segment* is the bytes of one such delivery, and a *frame* is one RPC or response between nodes. For example,
 //! frames 1 and 2 arrive together, and a reordering fault picks frame 1. The reader then gets frame 2 at once, and
@@ -48,8 +46,7 @@ const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum number of consecutive times that one segment is lost.
 const CONSECUTIVE_LOSSES_MAX: u32 = 6;
 
-/// The faults that apply to incoming data. Each is a pair of the fault's *number*, which is its index in the
-/// simulation's list of faults, and its probability.
+/// The faults that apply to incoming data. Each is a pair of the fault's number and its probability.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InboundFaults {
     /// Loses segments. The probability is in millionths.
@@ -290,7 +287,8 @@ mod tests {
         let mut inbound = connection();
         let now = Instant::now();
         // `ordinary_kind` has no special treatment, and `snapshot_kind` is in `SNAPSHOT`.
-        let (ordinary_kind, snapshot_kind) = (8, 6);
+        let ordinary_kind = 8;
+        let snapshot_kind = 6;
 
         // Without faults, frames that arrive in pieces are delivered unchanged.
         let calls: Vec<u8> = (1..=40).flat_map(|number| frame(number, ordinary_kind)).collect();

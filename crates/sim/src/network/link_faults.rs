@@ -1,6 +1,4 @@
-//! Computes the state of every simulated network link from the active faults, which can overlap. A *link* is the path
-//! between two hosts. The run adds each fault to the `LinkFaultTable` and later removes it, and the checks that the
-//! cluster makes progress read the table to learn who can reach whom.
+//! Computes the state of every simulated network link from the active faults, which can overlap.
 //!
 //! For example, one fault delays the link between two nodes by 50 ms, and a second one drops its traffic. The link then
 //! carries nothing. Once the second fault is cleared, the link is slow again, and not healthy. That is why every change

@@ -1,6 +1,5 @@
 //! Records each node's Raft role over time, and when each network message was sent and read. The HTML report of a
-//! simulation animates the run from this data. The streams of `network.rs` report their writes and reads, and the
-//! simulator's main loop reports the roles.
+//! simulation animates the run from this data.
 //!
 //! A *message* is one write to a connection. It has arrived once the receiver has read its last byte. For example, a
 //! node writes 20 bytes at 12 ms and 23 more at 14 ms. Its peer reads 25 bytes at 16 ms, and the rest at 40 ms. The
@@ -385,7 +384,9 @@ mod tests {
         recorder.enable(None);
 
         // Send four messages: the handshake, a vote in two writes, and two frames in one write.
-        let (append_kind, vote_kind, deliver_kind) = (1, 2, 13);
+        let append_kind = 1;
+        let vote_kind = 2;
+        let deliver_kind = 13;
         let handshake = [0, 0, 0, 2, 7, 7];
         let vote = frame(vote_kind, 30);
         send(10, &handshake);

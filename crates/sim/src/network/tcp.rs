@@ -1,5 +1,4 @@
-//! TCP between simulated machines: connections, and the links that carry their segments. The streams of `network.rs`
-//! send and read through it, and the main loop calls `Tcp::deliver` at the beginning of every step of simulated time.
+//! TCP between simulated machines: connections, and the links that carry their segments.
 //!
 //! A *segment* is one write, connection request or reset. Each has its own latency, and the receiver restores the order
 //! of the writes. For example, a client writes `a` and then `b`, and the seed gives them latencies of 7 ms and 1 ms.

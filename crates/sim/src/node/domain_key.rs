@@ -1,5 +1,4 @@
-//! Rotates a Region's domain key, the root key that encrypts its secrets, and destroys old versions, as an operator
-//! would. A node calls this when a fault sends it `AdminAction::TurnDomainKey`.
+//! Rotates a Region's domain key and destroys old versions, as an operator would.
 //!
 //! A rotation creates a version and *retires* the previous one. A request to destroy a retired version *withdraws* it,
 //! and the destruction follows once no node's log or snapshots need it. Repeated faults thus take versions through

@@ -1,6 +1,5 @@
 //! Detects the moments in Raft that a simulated fault can wait for, as in "crash the next node that wins an election".
-//! Such a moment is an *event* here, which is not the glossary's change to the state. `run/triggers.rs` polls each
-//! running node after each step of simulated time.
+//! Such a moment is an *event* here, which is not the glossary's change to the state.
 //!
 //! Production code reports no events, so they are inferred from two consecutive polls. For example, a node that leads
 //! now, and did not lead at the previous poll, has won a vote. A *ballot* is a node's vote: a term and a candidate.

@@ -1,4 +1,4 @@
-//! The `fresh-reads` check, for which `run/stress.rs` makes a node read from its Raft group.
+//! The `fresh-reads` check, in which a node reads from its Raft group.
 
 use keyrum_consensus::{Group, ReadMode};
 use keyrum_lab::state_checks::Finding;

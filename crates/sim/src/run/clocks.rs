@@ -1,5 +1,4 @@
-//! Applies the clock faults, which need an update in every simulation step while they are active. The main loop calls
-//! `skew_clocks` after each step, and clearing a fault calls `set_wall_clocks`.
+//! Applies the clock faults, which need an update in every simulation step while they are active.
 //!
 //! A machine has two clocks. Offsets, jumps and drift change its *wall clock*, which dates keys and signatures. A rate
 //! changes the speed of its *monotonic clock*, which drives timeouts and leases. For example, a step is 2 ms of
@@ -8,8 +7,7 @@
 //! If faults overlap on one machine, their offsets add up, and the newest rate applies. Rates that multiplied could leave
 //! the range that leases tolerate.
 //!
-//! A fault's *number* is its index in the run's list of faults. A *Region's clock* is the time in its replicated state,
-//! which `AdminAction::AdvanceClock` moves ahead.
+//! A *Region's clock* is the time in its replicated state, which `AdminAction::AdvanceClock` moves ahead.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -11,10 +11,9 @@
 //!
 //! The Region that the first two strike, and that `region-removal` removes, is the *victim*.
 //!
-//! A disaster can lose acknowledged writes, so `entry.rs` calls `run_disaster` only after the run's other checks have
-//! passed. Its own checks are the guides' promises: all nodes and Regions agree, key material that outlived the disaster
-//! is kept, ciphertexts still decrypt, and revoked access stays revoked. A violation is returned as a `Finding`, which
-//! fails the run.
+//! A disaster can lose acknowledged writes, so it begins only after the run's other checks have passed. Its own checks
+//! are the guides' promises: all nodes and Regions agree, key material that outlived the disaster is kept, ciphertexts
+//! still decrypt, and revoked access stays revoked.
 
 mod backup;
 mod checks;

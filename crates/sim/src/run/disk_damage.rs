@@ -1,6 +1,5 @@
 //! Faults that change a node's stored data: a bit flips, files are deleted, an old copy of the disk is restored, or the
-//! disk is wiped. Fault injection calls `flip_bit`, `damage_files` or `swap_disk`, and the main loop calls
-//! `check_damaged_nodes` after each step. Only `damage_files` leaves the node running.
+//! disk is wiped. Only `damage_files` leaves the node running.
 //!
 //! The node must then fail to start, or stop as soon as it detects the damage, with an error that names the damage. The
 //! simulator then replaces it, as an operator would. A node may also keep running if the damage is harmless, and its
@@ -16,9 +15,6 @@
 //!
 //! A fault *swaps* a disk for an empty one or an old copy. The operator *replaces* a node that has exited on any kind
 //! of damage.
-//!
-//! A fault's *number* is its index in the run's plan. A *random* fault is drawn from the seed, and not written in a
-//! scenario. A `Finding` reports a violated check, and fails the run.
 
 use std::path::Path;
 
@@ -160,7 +156,8 @@ impl Run {
 
     /// Deletes these files, if there are any.
     fn delete_files(&self, location: NodeLocation, files: StoreFiles) -> Option<DamageKind> {
-        let (host, prefix) = (location.host(), path_prefix(files));
+        let host = location.host();
+        let prefix = path_prefix(files);
         if !self.machine(location).disk.borrow().delete_files(Path::new(&host), prefix) {
             return None;
         }

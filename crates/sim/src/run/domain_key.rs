@@ -1,10 +1,8 @@
-//! Checks that every rotation and destruction of a domain key has completed on every node. Once a run's faults are
-//! cleared, the main loop waits for `check_domain_keys_settled` to pass, and fails the run if it does not in time.
+//! Checks that every rotation and destruction of a domain key has completed on every node.
 //!
-//! The domain key is the versioned root key under which a Region's secrets are encrypted (*sealed*). A version is
-//! `Announced` until all nodes have stored it, then `Active`, and `Retired` after the next rotation. If it is to be
-//! destroyed, it is `Withdrawn` until no node's log or snapshots need it, and then `Destroyed`. No version may remain
-//! `Announced` or `Withdrawn`.
+//! A version is `Announced` until all nodes have stored it, then `Active`, and `Retired` after the next rotation. If it
+//! is to be destroyed, it is `Withdrawn` until no node's log or snapshots need it, and then `Destroyed`. No version may
+//! remain `Announced` or `Withdrawn`.
 
 use keyrum_crypto::DomainKeyStore as _;
 use keyrum_lab::formatting::list;

@@ -1,12 +1,12 @@
 //! The entry points of a simulation, which turn its options into a verdict.
 //!
-//! `keyrum lab sim` and the tests call [`run`] or [`record`]. Both take these steps:
+//! [`run`] and [`record`] take these steps:
 //!
 //! 1. Bring the options within their limits, and add the workloads.
 //! 2. Create a `Run`, and take it through its phases. This produces an `Experiment`, the record of all requests and
 //!    faults, which the HTML report shows.
 //! 3. Run the *checkers*, which look for inconsistent responses in that record.
-//! 4. Collect the *findings*, one for each violated check, in the `Verdict`.
+//! 4. Collect the findings in the `Verdict`.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ pub fn record(options: SimOptions) -> (Verdict, Experiment) {
     run_and_check(options, records_messages)
 }
 
-/// Runs a simulation and its checkers. `records_messages` enables the recording of network messages for the report.
+/// Runs a simulation and its checkers.
 fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, Experiment) {
     if !CAN_RUN {
         panic!("the simulation is deterministic only when built with `--cfg tokio_unstable`");
@@ -67,8 +67,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     let trace = Trace::new(time.clone(), options.trace.take());
     let mut verdict = initial_verdict(&options);
 
-    // A planted bug is a deliberate defect that the checks must detect. Its switches turn on the defective code for as
-    // long as the guard lives.
+    // The planted bug's code is on for as long as the guard lives.
     let switches = options.planted_bug.map(PlantedBug::switches).unwrap_or_default();
     let planted_bug_guard = planted::plant(&switches);
     if planted_bug_guard.is_none() && !switches.is_empty() {
@@ -77,8 +76,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         return (verdict, Experiment::default());
     }
 
-    // Gather the run's inputs. The deployment names the Regions, the account, and the initial keys and identities,
-    // which `provision` installs. `adopt` makes this thread use the deployment's Regions and account.
+    // `adopt` makes this thread use the deployment's Regions and account.
     let deployment = seeding::deployment_of(&options);
     keyrum_lab::names::adopt(&deployment);
     let setup = RunSetup {
@@ -119,7 +117,6 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         verdict.impacts = impacts(&experiment);
     }
 
-    // Label the experiment for its report.
     experiment.title = match scenario {
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
         None => format!("Seed {seed}, simulated"),
@@ -148,7 +145,6 @@ fn resolve_options(options: &mut SimOptions) {
     options.regions = regions.clamp(1, REGIONS_MAX);
     options.nodes = nodes.clamp(1, NODES_MAX);
 
-    // `without` lists the mechanisms, which are safety features, that the run switches off.
     options.without.extend(scenario.into_iter().flat_map(Scenario::without));
     options.disaster = options.disaster.or(scenario.and_then(Scenario::disaster));
     // A disaster needs every mechanism. Unlike a file, a swarm seed cannot be asked to leave it out.
@@ -238,8 +234,8 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     }
     let mut experiment = run.take_experiment();
 
-    // A disaster is a deliberate loss of data, followed by a recovery. It loses acknowledged writes, which the checkers
-    // would reject, so it comes after the experiment has been taken.
+    // A disaster loses acknowledged writes, which the checkers would reject, so it comes after the experiment has been
+    // taken.
     if let Some(disaster) = verdict.disaster
         && run.findings.is_empty()
     {

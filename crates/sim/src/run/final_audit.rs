@@ -144,7 +144,9 @@ impl Run {
         let expected = BTreeSet::from_iter(self.inventory.nodes_in(region).iter().map(|location| location.node));
         for NodeStatus { node, voters, learners, .. } in self.statuses(region).into_values() {
             if BTreeSet::from_iter(voters.iter().copied()) != expected || !learners.is_empty() {
-                let (voters, learners, expected) = (list(voters), list(learners), list(&expected));
+                let voters = list(voters);
+                let learners = list(learners);
+                let expected = list(&expected);
                 let message = format!(
                     "node {node} has the voters {voters} and the learners {learners}, but the members are {expected}"
                 );
@@ -161,7 +163,8 @@ impl Run {
             let records = self.monitors[region].state().into_iter().flat_map(State::identities);
             records.map(|record| (record.identity.name(), record.revision)).collect()
         };
-        let (home, own) = (revisions(0), revisions(region));
+        let home = revisions(0);
+        let own = revisions(region);
 
         let Some(name) = home.keys().chain(own.keys()).find(|name| home.get(*name) != own.get(*name)) else {
             return Ok(());
@@ -178,7 +181,8 @@ impl Run {
             unseeded_hosts.push(operator::HOST.to_owned());
         }
 
-        let (world, recording) = (self.operator.world.clone(), &self.recording);
+        let world = self.operator.world.clone();
+        let recording = &self.recording;
         Auditor::new(self.seed, world, self.cluster_map.clone(), &recording.recorder, recording.final_reads_from_us?)
     }
 

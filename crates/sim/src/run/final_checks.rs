@@ -1,8 +1,6 @@
-//! Runs the checks at the end of a simulated run, and completes its result, the *verdict*. The main loop calls
-//! `check_final_state` after the clients' final reads, and `entry.rs` calls `complete_verdict` last of all.
+//! Runs the checks at the end of a simulated run, and completes its [`Verdict`].
 //!
-//! A node's *event history* holds the events of the log entries that it has applied. A *finding* is a violated check,
-//! and fails the run. A *gap* is something that the run should have tested but did not, and makes the run inconclusive.
+//! A *gap* is something that the run should have tested but did not, and makes the run inconclusive.
 //!
 //! No single node need have a Region's whole history. For example, a node that was removed has the entries 1 to 80, and
 //! one that joined later may have only 60 to 200. Their histories must agree where they overlap, and are *merged* into
@@ -30,25 +28,21 @@ use crate::cluster::{NodeLocation, account};
 use crate::node::NodeHandle;
 use crate::{Verdict, cluster};
 
-/// An event history, by log index.
 type History = BTreeMap<LogIndex, HistoryEntry>;
 
 impl Run {
     /// Checks every Region's final state and event history, and the nodes' audit records. The checks that need every
     /// entry, such as that no request or message was applied twice, are skipped if part of a history was lost.
     pub(crate) fn check_final_state(&mut self) {
-        // First check each Region on its own. `monitors` has one entry, the running checkers, for each Region.
         let mut histories = Vec::new();
         let mut are_all_complete = true;
         for region in 0..self.monitors.len() {
             let (merged, is_complete) = self.merged_history(region);
-            // The label of this Region's lines in the trace. The first Region's lines appear under the run itself.
             let trace_source = match region {
                 0 => "run".to_owned(),
                 other => cluster::region(other).to_string(),
             };
             let entry_count = merged.len();
-            // A Region without a running node has no state to check.
             let Some(state) = self.state_of(region) else {
                 continue;
             };
@@ -69,7 +63,6 @@ impl Run {
                 self.trace.line(&trace_source, "a part of the history went with the nodes that had it");
             }
 
-            // Update the metrics and the trace. A *family* is a multi-Region key with its replicas.
             self.count_domain_keys(&state);
             if self.has_families() {
                 count_multi_region_events(&merged, self.seeded.first_client_index(region), &mut self.metrics);
@@ -106,15 +99,13 @@ impl Run {
 
         let has_writes =
             |calls: &[Call]| calls.iter().any(|call| call.outcome.response().is_some() && is_write(&call.operation));
-        // A run with a *script*, a fixed sequence of requests and faults, is exempt. It can end before a restarted node
-        // has written its records again.
+        // A script can end before a restarted node has written its records again.
         if total == 0 && self.script.is_none() && self.recording.recorder.with_calls(has_writes) == Some(true) {
             let message = "clients sent requests, but no node wrote an audit record";
             self.findings.push(Finding::new("audit", message));
         }
     }
 
-    /// Adds findings about one Region.
     fn add_findings(&mut self, region: usize, findings: Vec<Finding>) {
         let findings = findings.into_iter().map(|finding| in_region(region, finding));
         self.findings.extend(findings);
@@ -139,7 +130,6 @@ impl Run {
             findings.extend(self.monitors[region].digests.observe(node, index, &state).err());
             findings.extend(integrity::check(node, index, &state).err());
 
-            // Collect the node's history.
             let damage = self.damaged_disks.get(&machine.location);
             match read_history(node, running) {
                 Ok(node_history) => histories.push(node_history),
@@ -183,8 +173,7 @@ impl Run {
     /// Returns the gaps in the faults and operations that the run exercised. They have the type `Finding`, but the
     /// caller takes only their messages. `nodes` is the number of nodes per Region, not an ID.
     fn not_exercised(&self, nodes: NodeId) -> Vec<Finding> {
-        // A *scenario* is a TOML file that describes a run. Without one, the metrics alone show whether the run did
-        // enough.
+        // Without a scenario, the metrics alone show whether the run did enough.
         let Some(scenario) = &self.scenario else {
             let mut findings = exercised::check(&self.metrics, nodes);
             if self.has_families() {
@@ -194,15 +183,14 @@ impl Run {
             return findings;
         };
 
-        // Every fault that the scenario schedules must begin. `plan` lists all faults, and a fault's number is its
-        // index there.
+        // Every fault that the scenario schedules must begin.
         let is_scheduled = |number: &usize| self.plan[*number].origin != Origin::Random;
         let (scheduled, random_faults): (Vec<usize>, Vec<usize>) = (0..self.plan.len()).partition(is_scheduled);
         let describe_missed =
             |number: usize| format!("#{number} {}: the run ended before its time", describe(&self.plan[number]));
         let missed_faults: Vec<String> = scheduled
             .into_iter()
-            // Keep those that never began. One that still waits for an event, its *trigger*, is reported below.
+            // A fault that still waits for its trigger is reported below.
             .filter(|number| !self.recording.has_fault(*number) && !self.is_unfired(*number))
             .map(describe_missed)
             .collect();
@@ -216,7 +204,6 @@ impl Run {
         let has_random_triggers =
             scenario.random.as_ref().is_some_and(|random| !random.events(&scenario.topology).is_empty());
 
-        // Collect the gaps: unfired triggers, missed faults and, unless a script chose the requests, too little load.
         let mut findings = self.unfired_triggers(has_random_triggers);
         findings.extend(exercised::check_faults(&missed_faults, no_random_fault_took_effect));
         if self.script.is_none() {
@@ -225,8 +212,7 @@ impl Run {
         findings
     }
 
-    /// Moves the run's findings and metrics into the verdict, and adds the run's gaps to the *experiment*, which is its
-    /// record of calls and faults.
+    /// Moves the run's findings and metrics into the verdict, and adds the run's gaps to the experiment.
     pub(crate) fn complete_verdict(mut self, verdict: &mut Verdict, experiment: &mut Experiment) {
         let earlier_calls = self.recording.audit.as_ref().map_or(experiment.calls.len(), |audit| audit.earlier_calls);
         self.complete_metrics(&experiment.calls[..earlier_calls]);
@@ -240,15 +226,12 @@ impl Run {
         }
         self.add_gaps(verdict, experiment);
 
-        // `without` has the safety mechanisms that were switched off for this run.
         verdict.without.clone_from(&experiment.without);
         verdict.findings = self.findings;
         verdict.figures = self.metrics;
-        // The time from the end of the faults to the recovery, or `None` if the cluster never healed.
         verdict.healed_after_ms = experiment.healed_at_us.map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
     }
 
-    /// Adds the counts of the clients, the network, the checkers and the faults to the metrics.
     fn complete_metrics(&mut self, calls: &[Call]) {
         self.metrics.count_calls(calls);
         // Acknowledged changes to IAM policies are not among the recorded calls.
@@ -274,7 +257,6 @@ impl Run {
         }
     }
 
-    /// Adds everything that the run failed to test to the experiment's gaps.
     fn add_gaps(&mut self, verdict: &Verdict, experiment: &mut Experiment) {
         // The `healed` check requires the cluster to recover once the faults have ended. If the scenario's timing
         // cannot keep a stable leader, turn that check's findings into gaps. This comes first, because the next step
@@ -334,7 +316,6 @@ fn count_multi_region_events(history: &History, first: LogIndex, metrics: &mut R
     for event in history.range(first..).flat_map(|(_, entry)| &entry.events) {
         match event {
             Event::MessageApplied { .. } => metrics.messages += 1,
-            // A *move* is a change of the primary Region. It is complete when a replica steps up to be the primary.
             Event::FamilyChanged { change, .. } => match change {
                 FamilyChange::SteppedUp => metrics.moves += 1,
                 FamilyChange::MoveRejected { .. } => metrics.moves_refused += 1,

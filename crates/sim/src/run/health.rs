@@ -1,8 +1,7 @@
 //! Compares the nodes' behavior with their true situation, which only the simulator knows.
 //!
 //! For example, a node reports whether it is ready, and the simulator knows whether a partition separates it from all
-//! of its peers. A node that keeps reporting that it is ready while it is alone causes a *finding*, which fails the
-//! run.
+//! of its peers. A node that keeps reporting that it is ready while it is alone fails the run.
 //!
 //! This module gathers the inputs of these checks, whose rules are mostly in `keyrum_lab::state_checks`:
 //!
@@ -12,14 +11,7 @@
 //! - `leases`: no node is elected while an earlier leader still holds its lease.
 //! - `identity-order`: a Region applies the changes to accounts, users and roles in order.
 //!
-//! `check_liveness` in `liveness.rs` runs the first three periodically. `leases` runs at each election, and
-//! `identity-order` whenever a Region's state has advanced in a run with several Regions. `check_ready_and_uniform` is
-//! part of the `healed` check, which runs after the faults have ended.
-//!
-//! The checks are off, and `Run::health` is `None`, during a *disaster*: a last phase in which a Region loses data.
-//!
-//! A *lease* lets a leader serve reads without asking its followers. An *allowance* is extra time that a check grants a
-//! cluster with long timeouts or slow links. `Run::instability` says why a scenario's timing cannot keep a leader.
+//! The checks are off, and `Run::health` is `None`, during a disaster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +56,6 @@ impl HealthChecks {
 }
 
 impl Run {
-    /// Returns whether a disaster has begun, which turns these checks off.
     fn is_in_disaster(&self) -> bool {
         self.health.is_none()
     }
@@ -83,7 +74,6 @@ impl Run {
         checked
     }
 
-    /// Runs the checks `elections` and `ready`.
     fn check_elections_and_readiness(
         &self,
         checks: &mut HealthChecks,
@@ -193,7 +183,6 @@ impl Run {
         }
     }
 
-    /// Runs the `identity-order` check on each Region's latest state.
     pub(super) fn check_identity_order(&mut self) -> Result<(), Finding> {
         let Some(checks) = &mut self.health else {
             return Ok(());

@@ -1,15 +1,12 @@
-//! Injects and clears the faults of a simulated run. They come from the *plan*, the run's list of faults, or from the
-//! *script*, a scenario file's sequence of requests and faults.
+//! Injects and clears the faults of a simulated run.
 //!
-//! The main loop, the script and the *triggers*, which wait for an event such as an election, call `inject_fault` and
-//! `clear_fault`. `keyrum-lab` translates a fault into `Effect`s, which this module executes and later undoes. For
-//! example, a `crash` of the leader for 2 s is resolved to the node that leads at that moment, and becomes an
-//! `Effect::Stop` of that node. The node goes down, and starts again when the run's schedule clears the fault 2 s
-//! later.
+//! `keyrum-lab` translates a fault into `Effect`s, which this module executes and later undoes. For example, a `crash`
+//! of the leader for 2 s is resolved to the node that leads at that moment, and becomes an `Effect::Stop` of that node.
+//! The node goes down, and starts again when the run's schedule clears the fault 2 s later.
 //!
-//! A fault's *number* is its index in the plan. Each fault also has an *effect count*, which is unrelated to its list
-//! of `Effect`s. The count says how often the fault really acted, such as the nodes that it stopped or the responses
-//! that it replaced. A fault whose count stays 0 has tested nothing.
+//! Each fault has an *effect count*, which is unrelated to its list of `Effect`s. The count says how often the fault
+//! really acted, such as the nodes that it stopped or the responses that it replaced. A fault whose count stays 0 has
+//! tested nothing.
 //!
 //! Some faults need a closer description:
 //!
@@ -54,7 +51,6 @@ use crate::node::{AdminAction, Machine};
 use crate::plant::PlantedBug;
 use crate::{CLIENT_HOSTS, client_host, cluster};
 
-/// The error for a fault that only a run on real processes can inject.
 const UNSUPPORTED: &str = "the simulator does not support this fault; use `keyrum lab run`";
 
 /// The fault number under which `cut_power` briefly silences a machine. No fault of a plan has this number.
@@ -76,13 +72,9 @@ enum Crash {
 /// A fault that has been injected, with its target nodes resolved.
 pub(crate) struct InjectedFault {
     pub(crate) fault: FaultPlan,
-    /// The index of the fault's Region.
     pub(crate) region: usize,
-    /// When the fault was injected.
     pub(crate) since_ms: u64,
-    /// Whether the fault has not been cleared yet.
     pub(crate) is_active: bool,
-    /// What `apply_effects` executes, and `undo` ends.
     pub(crate) effects: Vec<Effect>,
     /// Set if the fault only changes the links between its whole Region and other Regions. Says how they change.
     pub(crate) between_regions: Option<LinkChange>,
@@ -125,12 +117,10 @@ impl Run {
         self.machines.iter().find(|machine| machine.location == location).expect("every node location has a machine")
     }
 
-    /// Returns a Region's leader.
     pub(crate) fn leader_of(&self, region: usize) -> Option<NodeLocation> {
         find_leader(&self.machines, region)
     }
 
-    /// Returns the faults that are active, with their numbers.
     pub(crate) fn active_faults(&self) -> impl Iterator<Item = (usize, &InjectedFault)> {
         self.injected
             .iter()
@@ -138,19 +128,19 @@ impl Run {
             .map(|(fault_number, injected)| (*fault_number, injected))
     }
 
-    /// Sends an action to a Region's leader, if it has one. `fault` is the number of the fault that causes it, if any.
-    pub(crate) fn send_to_leader(&self, region: usize, fault: Option<usize>, action: AdminAction) {
+    /// Sends an action to a Region's leader, if it has one.
+    pub(crate) fn send_to_leader(&self, region: usize, causing_fault: Option<usize>, action: AdminAction) {
         if let Some(leader) = self.leader_of(region) {
-            self.send_to_node(leader, fault, action);
+            self.send_to_node(leader, causing_fault, action);
         }
     }
 
     /// Sends an action to a node, if it is running.
-    pub(crate) fn send_to_node(&self, location: NodeLocation, fault: Option<usize>, action: AdminAction) {
+    pub(crate) fn send_to_node(&self, location: NodeLocation, causing_fault: Option<usize>, action: AdminAction) {
         self.trace.line(&location.host(), format_args!("is to carry out {action:?}"));
         if let Some(running) = &self.machine(location).process.borrow().running {
             // The send fails if the node is about to stop, which is harmless.
-            drop(running.actions.send((fault, action)));
+            drop(running.actions.send((causing_fault, action)));
         }
     }
 
@@ -163,7 +153,6 @@ impl Run {
             self.recording.record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
 
-        // Record the fault's start. Its `window` is its entry in the run's report, with its period and the cut links.
         // From here on, `fault` has node IDs in place of targets such as "leader".
         let fault = injected.fault.clone();
         let region = injected.region;
@@ -191,8 +180,6 @@ impl Run {
             return Err(reason);
         }
 
-        // Note the unfinished multi-Region operations that cross this partition. `clear_fault` counts those that are
-        // still unfinished then.
         if self.injected[&fault_number].separates_regions() {
             let other_region = fault.targets.other_region().and_then(cluster::region_index);
             self.record_interrupted_operations(fault_number, region, other_region);
@@ -234,10 +221,8 @@ impl Run {
         self.injected.get_mut(&number).expect("a fault is stored before its effects are applied")
     }
 
-    /// Executes the effects of the fault with this number.
     fn apply_effects(&mut self, number: usize) -> Result<(), String> {
-        // The actions and membership changes below carry the number of the fault that causes them.
-        let cause = Some(number);
+        let causing_fault = Some(number);
         // The changes to links are collected, and made together at the end.
         let mut links = Vec::new();
         for effect in self.injected[&number].effects.clone() {
@@ -282,31 +267,28 @@ impl Run {
                 }
                 // A lag, hold or outage inside the KMS service, whereas `Api` replaces or delays responses.
                 Effect::Service(nodes, fault) => self.inject_into_service(number, &nodes, &fault)?,
-                // Breaks the mock key store `only`, or both mocks if that is `None`.
-                Effect::KeyStore(fault, only) => {
+                Effect::KeyStore(fault, only_store) => {
                     if let Some(key_stores) = &self.key_stores {
-                        key_stores.inject(number, &fault, only)?;
+                        key_stores.inject(number, &fault, only_store)?;
                     }
                 }
                 Effect::AdvanceClock(region, by_ms) => {
-                    self.send_to_leader(index_of(&region), cause, AdminAction::AdvanceClock { by_ms })
+                    self.send_to_leader(index_of(&region), causing_fault, AdminAction::AdvanceClock { by_ms })
                 }
                 // The script advances the clock itself, so there is nothing to do but to count it.
                 Effect::RecordClockAdvance(..) => self.effect_counts.add(number, 1),
                 Effect::AddMember(region) => {
-                    self.request_membership_change(index_of(&region), cause, ChangeKind::Added)
+                    self.request_membership_change(index_of(&region), causing_fault, ChangeKind::Added)
                 }
                 Effect::RemoveMember(node) => {
                     let node = location_of(&node);
-                    self.request_membership_change(node.region, cause, ChangeKind::Removed(node));
+                    self.request_membership_change(node.region, causing_fault, ChangeKind::Removed(node));
                 }
-                Effect::Snapshot(node) => self.send_to_node(location_of(&node), cause, AdminAction::Snapshot),
-                // `ForgetPast` takes a snapshot, and purges the log up to it.
-                Effect::Purge(node) => self.send_to_node(location_of(&node), cause, AdminAction::ForgetPast),
+                Effect::Snapshot(node) => self.send_to_node(location_of(&node), causing_fault, AdminAction::Snapshot),
+                Effect::Purge(node) => self.send_to_node(location_of(&node), causing_fault, AdminAction::ForgetPast),
                 Effect::SecondStart(node) => self.start_second_process(location_of(&node), number),
-                // `TurnDomainKey` destroys a retired version of the domain key, or else rotates the key.
                 Effect::RotateDomainKey(region) => {
-                    self.send_to_leader(index_of(&region), cause, AdminAction::TurnDomainKey)
+                    self.send_to_leader(index_of(&region), causing_fault, AdminAction::TurnDomainKey)
                 }
                 // `skew_clocks` applies these at each step of the main loop.
                 Effect::Clock(..) | Effect::AdvanceClocksAtEnd(_) => {}
@@ -340,7 +322,6 @@ impl Run {
         Ok(())
     }
 
-    /// Makes a node's disk fail, slow down or hang.
     fn change_disk(&mut self, node: NodeLocation, number: usize, change: DiskChange) -> Result<(), String> {
         let crash = Crash::DiskError;
         match change {
@@ -393,10 +374,8 @@ impl Run {
         injected.is_active = false;
         let effects = injected.effects.clone();
 
-        // Record the fault's end, and restart the measurement of the time to recovery, which is in microseconds.
         self.trace.line("fault", format_args!("#{fault_number} is over"));
         self.recovery.clear_fault(self.time.ms() * 1_000, &self.members_by_region());
-        // After a partition between Regions, count the multi-Region operations that it kept from finishing.
         self.count_delayed_operations(fault_number);
         self.recording.record_fault_end(fault_number);
 
@@ -509,7 +488,6 @@ impl Run {
             Crash::Power { is_torn: true } | Crash::DiskError => CrashMode::Seeded(self.rng.number()),
         };
 
-        // Mark the node as down.
         self.down.insert(node, fault_number);
         self.metrics.crashes += 1;
         let machine = self.machine(node).clone();
@@ -532,7 +510,6 @@ impl Run {
             self.effect_counts.add(disk_fault, count);
         }
 
-        // A planted bug is a deliberate defect that the checks must find. This one wipes the disk of one node.
         if self.planted_bug == Some(PlantedBug::ForgetfulNode) && (node.region, node.node) == (0, 1) {
             machine.replace_disk(SimDisk::new());
         }

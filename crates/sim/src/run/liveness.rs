@@ -1,13 +1,9 @@
-//! Checks that each Region makes progress while faults are active: it commits entries and compacts its logs. The main
-//! loop calls `check_liveness` periodically, and whenever a fault has begun.
+//! Checks that each Region makes progress while faults are active: it commits entries and compacts its logs.
 //!
 //! Progress is required only where the faults allow it. For example, if a partition isolates one of three nodes, the
 //! other two are a *connected quorum*, and must get a leader that commits entries. If one of those two also has a
 //! failing disk, nothing is required. This module derives from the active faults which nodes can reach each other. The
-//! checks in `keyrum_lab::state_checks` measure how long progress takes. If it takes too long, they return a *finding*,
-//! which fails the run.
-//!
-//! A *member* is a node of a Raft group.
+//! checks in `keyrum_lab::state_checks` measure how long progress takes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -1,17 +1,13 @@
 //! Adds and removes nodes with the procedures of `keyrum cluster add` and `remove`. Each Region has one change in
 //! progress at a time, which is retried until it succeeds.
 //!
-//! A fault queues a change with `request_membership_change`, and so does the replacement of a *damaged* node, whose
-//! disk a fault has corrupted or swapped. The main loop then drives the change with `poll_membership_changes`. For
-//! example, adding a node to a Region with the nodes 1 to 3 takes these steps:
+//! For example, adding a node to a Region with the nodes 1 to 3 takes these steps:
 //!
 //! 1. The machine of node 4 is created, and the change waits until the node runs.
 //! 2. An *attempt* runs the procedure on the operator's machine. If it fails, another one starts 500 ms later.
 //! 3. Once an attempt has succeeded, the clients learn the new node's address.
 //!
-//! The *operator's machine* is a simulated host that calls the nodes' admin APIs. The *inventory* is the simulator's
-//! list of the nodes of all Regions, and a *member* is a node in it. A new node is in the inventory from step 1, before
-//! it has joined its Raft group.
+//! A new node is in the inventory from step 1, before it has joined its Raft group.
 //!
 //! An attempt begins with the *guard*, `GroupStatus::with_quorum`. It allows the change only if the Region's leader
 //! reaches a quorum, and would still do so without the node that is leaving.

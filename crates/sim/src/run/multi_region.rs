@@ -1,8 +1,6 @@
 //! Checks multi-Region keys across all Regions, and detects the operations between Regions that can trigger a fault.
 //!
-//! A *family* is a multi-Region primary key together with its replicas, and each of these keys is a *member*. A *move*
-//! makes another member the primary. [`Family`](keyrum_state::Family) explains both. The main loop passes every state
-//! that a node applies to its Region's `RegionMonitor`, and calls `check_families` whenever one of them has advanced.
+//! [`Family`](keyrum_state::Family) explains families, their members, and moves of the primary.
 //!
 //! A *cut* holds one state for each Region: the latest that any of its nodes has applied at one instant. The simulator
 //! checks families in three ways:
@@ -15,9 +13,8 @@
 //! 3. After all faults are cleared, every message between Regions must be delivered within 25 seconds. The checks
 //!    `families-agree`, `moves-complete` and `channels` then verify the result.
 //!
-//! Some faults wait for an event, their *trigger*, and are *armed* until it occurs. For example, a run without a
-//! scenario file arms one partition between Regions for a move and one for a rotation. Such a run is inconclusive,
-//! instead of passing, unless these partitions delayed both kinds of operation.
+//! A run without a scenario file arms one partition between Regions for a move and one for a rotation. Such a run is
+//! inconclusive, instead of passing, unless these partitions delayed both kinds of operation.
 
 use std::sync::Arc;
 
@@ -44,15 +41,10 @@ const PLANT_EVERY_MS: u64 = 200;
 
 /// The checks that watch one Region during the run, and the Region's latest known leader and state.
 pub(crate) struct RegionMonitor {
-    /// Checks that all nodes have the same state at the same log index.
     pub(crate) digests: DigestCheck,
-    /// Checks that a state's indexes and rows fit each other.
     pub(crate) integrity: IntegrityCheck,
-    /// Checks that no node's vote goes back.
     pub(crate) ballots: BallotCheck,
-    /// Checks that a connected quorum gets a leader that commits entries.
     pub(crate) served: ServedCheck,
-    /// Checks that the nodes keep compacting their logs.
     pub(crate) log_size: LogSizeCheck,
     /// The last leader that a majority followed.
     pub(crate) leader: Option<NodeId>,
@@ -62,7 +54,6 @@ pub(crate) struct RegionMonitor {
     /// The value that `latest` had at the last `check_families`, which compares the two and resets this to `None`. It
     /// stays `None` while `latest` is unchanged.
     last_checked: Option<Arc<State>>,
-    /// The finding that the Region's clock went backward, if it did. `advance` sets it, and `Run::step` takes it.
     pub(crate) clock_regression: Option<Finding>,
 }
 
@@ -241,8 +232,8 @@ impl Run {
         operations
     }
 
-    /// Records the operations that a new partition interrupts. `fault` is the partition's index in the run's plan, its
-    /// list of faults. It separates `region` from `other_region`, or from all other Regions if that is `None`.
+    /// Records the operations that a new partition interrupts. It separates `region` from `other_region`, or from all
+    /// other Regions if that is `None`.
     pub(crate) fn record_interrupted_operations(&mut self, fault: usize, region: usize, other_region: Option<usize>) {
         let crosses = |operation: &PendingOperation| {
             let ends = [operation.from, operation.to];
@@ -253,10 +244,8 @@ impl Run {
     }
 
     /// Counts the operations that are still unfinished when a partition ends, because it delayed them throughout.
-    /// Rearms a partition that was triggered by such an operation but came too late to delay it.
-    ///
-    /// `clear_fault` calls this for every fault. Only a partition between Regions has entries in `interrupted`, from
-    /// `record_interrupted_operations`, so the call does nothing for other faults.
+    /// Rearms a partition that was triggered by such an operation but came too late to delay it. Does nothing for other
+    /// faults.
     pub(crate) fn count_delayed_operations(&mut self, fault: usize) {
         // A move that has progressed in the meantime no longer compares equal, so it does not count.
         let pending = self.pending_operations();
@@ -293,8 +282,8 @@ impl Run {
         families::check_quiescent(&self.family_members())
     }
 
-    /// Sets off `ClaimedDelivery`, if it is the run's planted bug: a deliberate defect that the checks must detect. It
-    /// makes a Region drop messages that have not arrived. The other planted bugs take effect elsewhere.
+    /// Sets off `ClaimedDelivery`, if it is the run's planted bug. It makes a Region drop messages that have not
+    /// arrived.
     fn trigger_planted_bug(&mut self) {
         if self.planted_bug != Some(PlantedBug::ClaimedDelivery) || self.time.ms() < self.next_planted_bug_ms {
             return;
@@ -302,7 +291,6 @@ impl Run {
 
         if let Some((region, command)) = self.claimed_delivery() {
             self.next_planted_bug_ms = self.time.ms() + PLANT_EVERY_MS;
-            // `None` says that the action belongs to no fault of the plan.
             self.send_to_leader(region, None, AdminAction::Propose(Box::new(command)));
         }
     }

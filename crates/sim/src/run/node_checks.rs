@@ -6,11 +6,8 @@
 //! - All nodes of a Region have the same *digest*, the hash of their state, at the same log index.
 //! - A node exits only because of a disk fault.
 //!
-//! Each Region has a `RegionMonitor`, which remembers the earlier votes and digests, and the latest state that any of
-//! its nodes has reached. The checks across Regions compare those states.
-//!
-//! A *machine* is a node's simulated host. Its process gets a handle, `running`, once the node has started, and an
-//! `exit` if the node fails to start or stops itself. A node that stops itself keeps its handle, so both can be set.
+//! A machine's process gets a handle, `running`, once the node has started, and an `exit` if the node fails to start or
+//! stops itself. A node that stops itself keeps its handle, so both can be set.
 //!
 //! The checks also update the monitors and the trace, so none is skipped after a failure. They are therefore joined
 //! with `Result::and`, which evaluates its argument, and not with `?`.
@@ -49,8 +46,6 @@ impl Run {
         if changes.has_new_leader {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
         }
-        // With several Regions, check the multi-Region keys (families), and that no Region has skipped a change to the
-        // identities.
         if changes.has_new_state && self.has_families() {
             result = result.and(self.check_families()).and(self.check_identity_order());
         }
@@ -59,7 +54,6 @@ impl Run {
         result
     }
 
-    /// Checks one machine's node, and adds what has changed on it to `changes`.
     fn check_node(&mut self, machine: &Machine, changes: &mut StepChanges) -> Result<(), Finding> {
         let location = machine.location;
         let mut process = machine.process.borrow_mut();
@@ -144,10 +138,8 @@ impl Run {
 
     /// Checks why a node has exited, if it has. Only a disk fault excuses a node that fails to start or stops itself.
     fn check_exit(&self, location: NodeLocation, exit: Option<&ExitReason>) -> Result<(), Finding> {
-        // A *damaged* disk was corrupted, wiped or restored from an old copy. A *failing* one has a fault now.
         let has_disk_fault = self.damaged_disks.contains_key(&location) || self.failing_disks.contains_key(&location);
         match exit {
-            // `Refused` means that the node did not start. It is unrelated to the refusal of a command.
             Some(ExitReason::Refused(reason)) if !has_disk_fault => {
                 let message = format!("node {location} failed to start: {reason}");
                 Err(Finding::new(RUN, message))

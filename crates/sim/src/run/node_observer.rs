@@ -1,5 +1,4 @@
-//! Records how the nodes change during a simulated run, so that the lab can draw it. The main loop calls
-//! `observe_nodes` after each *step*, which is one tick of simulated time.
+//! Records how the nodes change during a simulated run, so that the lab can draw it.
 //!
 //! The drawing is a *space-time diagram*: each node is a line along which time passes, and messages are arrows between
 //! the lines. It can show what goes wrong in a run that switches a safety mechanism off. Each line marks the changes of

@@ -1,11 +1,6 @@
-//! Records the requests, faults, leaders and multi-Region key states of a run, and turns them into an `Experiment`: the
-//! complete record of a run, which the checkers and the report read.
+//! Records the requests, faults, leaders and multi-Region key states of a run, and turns them into an [`Experiment`].
 //!
-//! The clients record their requests through the shared `Recorder`. The main loop and fault injection add their
-//! observations as they happen, and the end of the run calls `take_experiment`.
-//!
-//! The *plan* is the list of a run's faults. A fault's *number* is its index there, and its *window* is the record of
-//! when it began and ended. A *member* of a multi-Region key is its primary or one of its replicas.
+//! A fault's *window* is the record of when it began and ended.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

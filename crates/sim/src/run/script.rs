@@ -1,16 +1,13 @@
 //! Executes those lines of a script that control the simulated cluster, such as injecting a fault or advancing a clock.
-//! The *script* is part of a *scenario*, the TOML file that describes a run.
 //!
 //! The script runs as a client task, which cannot reach the simulator's state, the `Run`. It therefore sends each such
-//! line as a `ControlRequest`, and waits for the reply. During the run's fault phase, the main loop calls
-//! `serve_script` before each simulation step.
+//! line as a `ControlRequest`, and waits for the reply.
 //!
 //! For example, the line `fault cut $old` partitions the node in the variable `old`, and arrives as
-//! `ControlRequest::Inject`. The fault is injected and appended to the *plan*, the run's list of faults. The reply is
-//! its *number*, which is its index there.
+//! `ControlRequest::Inject`. The fault is injected and appended to the plan, and the reply is its number.
 //!
 //! `serve_script` cannot block, because the simulation stands still while it runs. A line that must wait leaves its
-//! reply channel in `ActiveScript`, or with a task on the *operator's machine*, the simulated host for admin commands.
+//! reply channel in `ActiveScript`, or with a task on the operator's machine.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,17 +33,15 @@ use crate::harness::{Inspection, NodeView, Nodes};
 use crate::node::{AdminAction, Machine};
 use crate::operator::admin;
 
-/// A script that is running.
 pub(crate) struct ActiveScript {
     /// The progress of the script's task. This is not the simulator's `Run`.
     pub(crate) run: Rc<ScriptRun>,
     pub(crate) requests: ControlRequests,
     /// The functions that the script's `inspect` lines call, by name.
     pub(crate) inspections: BTreeMap<String, Inspection>,
-    /// The lines that wait for an event, such as an election. `Run::fire` in `triggers.rs` answers them.
+    /// The lines that wait for an event, such as an election.
     pub(crate) awaiting: Vec<AwaitedEvent>,
     /// The lines that wait for a fault, such as a membership change, to take effect, each with the fault's number.
-    /// `serve_script` answers them once the fault's count in `Run::effect_counts` is above 0.
     pub(crate) completing: Vec<(usize, ControlReply)>,
     /// The `fault heal` lines that wait for the nodes to complete the key rotations that the fault held back, each with
     /// its token from `finish_rotations`.
@@ -64,8 +59,8 @@ pub(crate) struct AwaitedEvent {
 /// Returns whether the reply to a fault's line waits until the fault has acted. That holds for one-time actions, such
 /// as a membership change, as opposed to faults that last for a duration.
 fn waits_for_effect(injected: &InjectedFault) -> bool {
-    // An `Effect` is a change that makes up the fault. A half-open connection acts only once it is used, which may take
-    // the script's next line, so waiting for it could block the script forever.
+    // A half-open connection acts only once it is used, which may take the script's next line, so waiting for it could
+    // block the script forever.
     let needs_traffic = |effect: &Effect| matches!(effect, Effect::HalfOpen(_));
     !injected.fault.kind.has_duration() && !injected.effects.iter().any(needs_traffic)
 }
@@ -75,7 +70,6 @@ impl Run {
     /// `None` without a script. A script that has failed does not wait for those faults.
     pub(crate) fn is_script_over(&self) -> Option<bool> {
         let script = &self.script.as_ref()?.run;
-        // The schedule holds the injections and clearings that are still to come.
         let has_listed_faults_left =
             || self.schedule.iter().any(|(_, number, _)| self.plan[*number].origin == Origin::Listed);
         Some(script.is_over() && (script.has_failed() || !has_listed_faults_left()))
@@ -105,7 +99,6 @@ impl Run {
             return;
         };
 
-        // Answer the lines whose wait is over.
         for (number, reply) in script.completing.extract_if(.., |(number, _)| self.effect_counts.count(*number) > 0) {
             let _ = reply.send(Ok(number.into()));
         }
@@ -188,14 +181,12 @@ impl Run {
     fn finish_rotations(&self) -> Weak<()> {
         let token = Arc::new(());
         for node in self.inventory.all() {
-            // `None` means that the action belongs to no fault.
             self.send_to_node(node, None, AdminAction::FinishRotations(token.clone()));
         }
         Arc::downgrade(&token)
     }
 
-    /// Adds a script's fault to the plan, and returns its number. The fault is injected now, unless its `when` names an
-    /// event: then it is *armed*, and begins at that event.
+    /// Adds a script's fault to the plan, and returns its number. It is injected now, or armed if it has a trigger.
     fn inject_script_fault(&mut self, mut fault: FaultPlan) -> Result<usize, String> {
         let number = self.plan.len();
         fault.at = Duration::from_millis(self.time.ms());

@@ -1,9 +1,7 @@
-//! Creates a simulated cluster's initial identities and keys before a *run* (one simulation) begins. `entry.rs`
-//! calls `install_deployment` before the main loop's first step.
+//! Creates a simulated cluster's initial identities and keys before a run begins.
 //!
-//! The *deployment* describes the cluster: its Regions, its settings and its contents. The contents are accounts, users
-//! and roles (the *identities*), and the keys that its *seed files* define. *Seeding* means installing those contents,
-//! and has nothing to do with the run's random seed.
+//! *Seeding* means installing the accounts, users, roles and keys of a [`Deployment`], and has nothing to do with the
+//! run's random seed.
 //!
 //! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with no
 //! safety mechanism switched off. The run then starts them from the same disks. Its times, faults and measurements
@@ -116,8 +114,7 @@ impl Run {
         result.map_err(|error| Finding::new(RUN, error))
     }
 
-    /// Tells the run's checks which keys and identities exist. Also tells its *script*, the fixed sequence of steps
-    /// that a scenario file may have. Fails if the contents do not suit the checks or the script.
+    /// Tells the run's checks and its script which keys and identities exist. Fails if the contents do not suit them.
     fn check_and_record_contents(
         &mut self,
         installation: &Installation,
@@ -215,7 +212,6 @@ impl Installation {
             machines.push(machine);
         }
 
-        // Connect the *operator*, the simulated administrator that runs the installer, to the new network.
         let mut world = run.operator.world.clone();
         world.network = Arc::new(SimNetwork {
             host: operator::HOST.into(),
@@ -225,8 +221,7 @@ impl Installation {
         Self { cluster, hosts, machines, operator: Operator::new(world) }
     }
 
-    /// Returns the KMS service of each node, or `None` unless all nodes have started and reached the latest *feature
-    /// level*, which is the version of the state machine's rules.
+    /// Returns the KMS service of each node, or `None` unless all have started and reached the latest feature level.
     fn services(&self) -> Option<Vec<Service>> {
         let service = |machine: &Rc<Machine>| {
             let service = machine.process.borrow().running.as_ref()?.service.clone();

@@ -1,12 +1,6 @@
-//! Creates the machines, the clients and the fault plan of a *run*, which is one simulation with one seed. `entry.rs`
-//! fills in a `RunSetup` from the run's options, and passes it to `Run::new`.
+//! Creates the machines, the clients and the fault plan of a [`Run`].
 //!
-//! The run's optional *scenario* is a TOML file with *workloads* (groups of clients), faults, and perhaps a *script* of
-//! requests and expectations. A *machine* is a simulated host, which outlives the crashes of its node.
-//!
-//! The *plan* lists all faults of the run, and a fault's *number* is its index there. The seed determines the plan
-//! before the run starts, and only a script appends faults later. The faults are injected during the *fault phase*,
-//! after which the cluster heals.
+//! The seed determines the plan before the run starts, and only a script appends faults later.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +78,6 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) regions: usize,
     pub(crate) nodes: NodeId,
     pub(crate) scenario: Option<&'r Scenario>,
-    /// The cluster's Regions, settings, and initial identities and keys.
     pub(crate) deployment: &'r Deployment,
     /// The installer of the deployment's identities and keys.
     pub(crate) provision: Option<&'r Arc<dyn Provision>>,
@@ -92,11 +85,9 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) minutes: f64,
     pub(crate) time: &'r SimTime,
     pub(crate) trace: &'r Trace,
-    /// The safety mechanisms to turn off, as with `--without pre-vote`.
     pub(crate) without: &'r BTreeSet<Mechanism>,
     /// The kinds of message to show in a diagram of the nodes' messages over time, which needs extra recording.
     pub(crate) space_time: Option<&'r [RpcTopic]>,
-    /// A deliberate defect, which tests that the checks notice it.
     pub(crate) planted_bug: Option<PlantedBug>,
     /// The numbers of the faults *selected* for injection, or `None` for all. `--faults` sets them, as does the search
     /// for a small set of faults that still fails. Omitting one fault does not change the others.
@@ -110,8 +101,7 @@ pub(crate) struct RunSetup<'r> {
 }
 
 impl Run {
-    /// Creates a run at simulated time zero: first the network and the fault plan, then the nodes' machines, then the
-    /// clients and the script.
+    /// Creates a run at simulated time zero.
     pub(crate) fn new(setup: &RunSetup<'_>) -> Self {
         let regions = setup.regions;
         let scenario = setup.scenario;
@@ -124,7 +114,6 @@ impl Run {
         let (mut hosts, machines) = setup.start_machines(&cluster, &plan);
         let clients = setup.start_clients(&cluster, &plan, &machines, &mut hosts);
 
-        // Schedule the selected faults.
         let schedule = setup
             .selected_faults(&plan)
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
@@ -314,7 +303,6 @@ impl RunSetup<'_> {
             return (plan, u64::MAX);
         }
 
-        // Otherwise, extend the phase to cover the random faults.
         for (_, fault) in self.selected_faults(&plan) {
             if fault.origin == Origin::Random {
                 faults_until_ms = faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
@@ -334,7 +322,6 @@ impl RunSetup<'_> {
     /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
     /// TLS is off otherwise, because no seed controls its random numbers.
     fn configure_tls(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> Option<Rc<Certificates>> {
-        // Collect the Region and the time of each expiry.
         let mut expiries = BTreeSet::new();
         for (_, fault) in self.selected_faults(plan) {
             for effect in self.planned_effects(fault, &cluster.inventory) {
@@ -366,7 +353,6 @@ impl RunSetup<'_> {
             .any(|effect| matches!(effect, Effect::Clock(_, change) if matches(&change)))
     }
 
-    /// Creates and starts the nodes' machines.
     fn start_machines(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> (Hosts, Vec<Rc<Machine>>) {
         let seed = self.seed;
         self.trace.line("run", format_args!("seed {seed}, snapshots every {}", cluster.tuning.snapshot_every));
@@ -389,7 +375,6 @@ impl RunSetup<'_> {
         (hosts, machines)
     }
 
-    /// Returns the clients' map of the cluster.
     fn cluster_map(&self, cluster: &ClusterContext) -> Rc<ClusterMap> {
         // An *API fault* replaces or delays the responses to some requests, outside the nodes. To match a request by
         // its key or caller, a client asks a node for their names, which requires the proxy token.
@@ -420,7 +405,6 @@ impl RunSetup<'_> {
         self.trace.line("run", format_args!("clients pause {pause_factor} times as long as usual"));
         let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
 
-        // Create the state that the clients share with the run.
         let phase = Rc::new(Cell::new(Phase::Load));
         let recording = Recording::new(recorder(self));
         let cluster_map = self.cluster_map(cluster);
@@ -441,7 +425,6 @@ impl RunSetup<'_> {
                 .changes_a_clock(cluster, plan, |change| !matches!(change, ClockChange::Rate(_))),
         };
 
-        // Create the clients' tasks, grouped by the index of their machine.
         let mut progress = Vec::new();
         let mut tasks_by_host = BTreeMap::<usize, Vec<ClientTask>>::new();
         // A workload's `number` starts at 1, and is unrelated to the numbers of faults.
@@ -465,7 +448,6 @@ impl RunSetup<'_> {
         let first_host_tasks = tasks_by_host.entry(FIRST_CLIENT_HOST).or_default();
         let script = self.start_script(&workload_context, &recording, first_host_tasks);
 
-        // Add the client machines, each of which runs its tasks concurrently.
         for host in 0..CLIENT_HOSTS {
             let client_tasks = tasks_by_host.remove(&host).unwrap_or_default();
             hosts.add_client(&client_host(host), async move {

@@ -153,7 +153,8 @@ impl Run {
             let store = Store::open(disk.shared(), Path::new(&node.host()), machine.cluster.tuning.store_config())
                 .map_err(|error| cannot_restart(error.to_string()))?;
             let snapshot = store.latest_snapshot().map_err(|error| cannot_restart(error.to_string()))?;
-            let (snapshot, log) = (snapshot.map(|reader| reader.index()), store.log_range());
+            let snapshot = snapshot.map(|reader| reader.index());
+            let log = store.log_range();
             if log.purged > snapshot {
                 return Err(cannot_restart("its log is purged beyond its snapshot".to_owned()));
             }

@@ -2,13 +2,10 @@
 //! that the simulator observes, such as an election, and not a change to the state as in the glossary.
 //!
 //! For example, a `crash` with `at = "1s"` and `when = "vote-won"` is *armed* after one second. It *fires* when a node
-//! next wins an election, and crashes that node. A fault begins at the end of the *step*, the 2 ms of simulated time,
-//! in which its event happens, before any message sent in that step arrives. A script's line can wait for the same
-//! events.
+//! next wins an election, and crashes that node. A fault begins at the end of the step in which its event happens,
+//! before any message sent in that step arrives. A script's line can wait for the same events.
 //!
-//! The main loop polls the nodes for Raft events after each step, and `multi_region.rs` reports the events of
-//! multi-Region keys, so production code needs no callbacks. A fault's *number* is its index in the run's *plan*, the
-//! list of its faults. The *fault phase* is the part of the run in which faults may be active.
+//! Events are detected by polling, so production code needs no callbacks.
 
 use std::fmt;
 

@@ -29,7 +29,8 @@ fn materials(states: &[Arc<State>]) -> BTreeSet<(KeyId, MaterialId)> {
 /// Checks that no key which still exists has lost material. A key whose deletion waiting period ends during the
 /// recovery is deleted with its material, which is not a loss.
 fn check_materials_kept(before: &[Arc<State>], after: &[Arc<State>]) -> Result<(), Finding> {
-    let (surviving, recovered) = (materials(before), materials(after));
+    let surviving = materials(before);
+    let recovered = materials(after);
     let exists = |key: &KeyId| recovered.iter().any(|(id, _)| id == key);
     match surviving.difference(&recovered).find(|(key, _)| exists(key)) {
         Some((key, material)) => Err(finding(format_args!("the recovery discarded material {material} of key {key}"))),

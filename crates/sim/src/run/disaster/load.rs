@@ -1,8 +1,6 @@
 //! Clients that keep replicating and rotating multi-Region keys and moving their primaries during a disaster. They save
 //! ciphertexts, which must still decrypt after the recovery. Further clients change the identities, as `users` describes.
 //!
-//! `run_disaster` starts the clients with `Load::run`, stops them during the recovery, and then calls the checks.
-//!
 //! A disaster may destroy key material that only one Region had, so a ciphertext is saved only if it comes from a
 //! *durable* Region, which will keep what it has. At first, those are all Regions except one that is about to lose data.
 //! None is durable from the start of a backup, and all that remain are once they have leaders again.

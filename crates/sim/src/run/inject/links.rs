@@ -1,13 +1,8 @@
-//! Applies a fault's effects to the links of the simulated network. `inject.rs` calls it for each fault that it
-//! injects.
+//! Applies a fault's effects to the links of the simulated network.
 //!
 //! `keyrum-lab` describes a change as a `Link`: one node, the *near* end, and a *scope* that selects the *far* ends.
 //! The network needs pairs of hosts. For example, the scope `Nodes` selects all other nodes. In a cluster of three, a
 //! `Link` of `node-1` with that scope becomes two `FaultedLink`s, to `node-2` and to `node-3`.
-//!
-//! A fault's *number* is its index in the run's list of faults. A *hold* delays a link's *segments*, the data of single
-//! writes, until the fault ends. `Origin::Random` marks a fault that was drawn from the seed. A fault's *effect count*,
-//! which is unrelated to its `Effect`s, says how often it really acted.
 
 use keyrum_lab::scenario::effect::{Effect, Link, LinkChange};
 use keyrum_lab::scenario::{Direction, Origin};

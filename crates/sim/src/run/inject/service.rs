@@ -4,9 +4,6 @@
 //! - `hold` keeps back the messages between Regions.
 //! - `outage` takes a Region out of service. Its effects on links and on the endpoint are injected elsewhere.
 //!
-//! `inject.rs` calls this module for an `Effect::Service`, and identifies the fault by its *number* in the simulation's
-//! list of planned faults.
-//!
 //! The nodes of a Region share one table of these faults, which outlives their processes. A fault thus also covers
 //! nodes that restart or join, as it does in a real cluster.
 //!

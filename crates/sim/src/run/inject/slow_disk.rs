@@ -1,7 +1,6 @@
 //! Slows down a node's disk, and counts the delayed operations, which show that the fault took effect. If such faults
 //! overlap, the newest active one sets the latency, and a delayed operation counts for each of them, as on a real node.
-//! A hung disk has a latency that never elapses, and that no newer fault lowers. `inject.rs` calls this module when a
-//! `slow-disk` or `hung-disk` fault begins or ends.
+//! A hung disk has a latency that never elapses, and that no newer fault lowers.
 //!
 //! For example, fault 1 adds 50 ms to a disk, and fault 2 then adds 200 ms. The latency is 200 ms until fault 2 ends,
 //! and then 50 ms again. The disk has only one counter of delayed operations, so every change of the latency first
