@@ -20,7 +20,7 @@ use crate::stack_names::StackFiles;
 pub struct SeedFile {
     /// The names of the files, separated by commas.
     names: PathBuf,
-    description: Description,
+    pub(crate) description: Description,
     /// The file from which each stack was loaded.
     stack_files: StackFiles,
     /// The stacks, with the ARNs and IDs that the last installation has found, for the ready file.
