@@ -21,6 +21,12 @@ pub struct Constraints<'g> {
     pub source_arn: Option<&'g str>,
 }
 
+/// Returns the actions that use a key's material: the cryptographic ones, and GetPublicKey.
+pub fn key_uses() -> impl Iterator<Item = GrantOperation> {
+    use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
+    GrantOperation::ALL.iter().copied().filter(|action| !matches!(action, CreateGrant | DescribeKey | RetireGrant))
+}
+
 /// Returns a service principal in the regional form in which a grant stores it, such as `sns.us-east-1.amazonaws.com`.
 pub fn regional_service_name(region: &Region, name: &str) -> String {
     match name.split_once('.') {

@@ -10,6 +10,7 @@ pub(crate) mod formatting;
 pub(crate) mod iam_rules;
 mod json;
 pub(crate) mod pattern;
+pub(crate) mod raw;
 pub(crate) mod rewrite;
 pub(crate) mod statement;
 mod typed_values;

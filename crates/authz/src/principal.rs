@@ -35,7 +35,7 @@ pub enum NamedPrincipal {
 
 /// How a principal in a policy or grant matches the requester. The variants are ordered from weakest to strongest: a
 /// stronger match requires less from the requester's own policies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PrincipalMatch {
     /// The principal does not match.
     NoMatch,

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use keyrum_types::AccountId;
 
 /// The kind of principal that makes a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PrincipalKind {
     /// An account's root user.
     Root,

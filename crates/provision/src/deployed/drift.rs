@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_authz::{RawPolicy, one_or_many};
 use keyrum_control::failover::GapKind;
 use keyrum_types::alias_arn;
 use serde_json::{Value, json};
 
 use super::inventory::{Holder, HolderKind, Inventory, Key, KeyPlace};
-use super::repair::{concerns_kms, items};
+use super::repair::concerns_kms;
 
 /// The parts of a resource that can decide a request, by their names in a sentence. Equivalent parts have equal texts.
 type Parts = BTreeMap<String, String>;
@@ -72,7 +73,8 @@ fn key_parts(place: &KeyPlace, key: &Key, exported: &Inventory) -> Parts {
         }
     }
     for (id, grant) in &key.grants {
-        let (terms, constraints) = (&grant.terms, &grant.terms.constraints);
+        let terms = &grant.terms;
+        let constraints = &terms.constraints;
         let operations = BTreeSet::from_iter(terms.operations.iter().map(|operation| operation.name()));
         let contexts = [&constraints.context_equals, &constraints.context_subset].map(|it| it.iter().flatten());
         let text = format!("{:?}", (&terms.grantee, operations, contexts.map(Vec::from_iter), &constraints.source_arn));
@@ -99,13 +101,12 @@ fn holder_parts(holder: &Holder) -> Parts {
 /// Returns a policy's statements about KMS in a form that ignores how they are written, or `None` if it has none. AWS
 /// rewrites a key policy, and Terraform keeps the configured text as long as the two are equivalent.
 fn meaning(policy: &str) -> Option<String> {
-    let Ok(document) = serde_json::from_str::<Value>(policy) else {
+    let Some(document) = RawPolicy::parse(policy) else {
         return Some(policy.to_owned());
     };
-    let statements = items(&document["Statement"]).iter().filter(|statement| concerns_kms(statement));
-    let statements = BTreeSet::from_iter(statements.map(|statement| normalized(statement, "")));
-    // The version decides only whether `${...}` is a variable.
-    let has_variables = document["Version"] == "2012-10-17" && statements.iter().any(|text| text.contains("${"));
+    let about_kms = document.statements().filter(|statement| concerns_kms(*statement));
+    let statements = BTreeSet::from_iter(about_kms.map(|statement| normalized(statement.json(), "")));
+    let has_variables = document.supports_variables() && statements.iter().any(|text| text.contains("${"));
     (!statements.is_empty()).then(|| format!("{has_variables} {statements:?}"))
 }
 
@@ -127,5 +128,5 @@ fn normalized(value: &Value, name: &str) -> String {
             _ => text,
         }
     };
-    format!("{:?}", BTreeSet::from_iter(items(value).iter().map(item)))
+    format!("{:?}", BTreeSet::from_iter(one_or_many(value).iter().map(item)))
 }

@@ -244,7 +244,8 @@ impl Builder<'_> {
         // The ARN ends in `role/NAME` or `role/PATH/NAME`.
         let path_and_name = &arn[arn.find('/').unwrap_or(0)..];
         let (path, name) = path_and_name.split_at(path_and_name.rfind('/').map_or(0, |slash| slash + 1));
-        let (path, name) = (path.to_owned(), name.to_owned());
+        let path = path.to_owned();
+        let name = name.to_owned();
         let tags = entity.tags.clone();
         let at = self.report.position(definition);
         if holder.kind == HolderKind::User {

@@ -1,4 +1,4 @@
-//! Builds the seeds and members of the keys in an inventory. A key and its replicas become one seed.
+//! Builds the seeds and settings of the keys in an inventory. A key and its replicas become one seed.
 //!
 //! No file has key material, so each key gets random material, also if its material in AWS is imported.
 

@@ -6,7 +6,7 @@
 //! What remains unreadable, such as an unknown condition operator, is made to grant nothing: an Allow is dropped, and a
 //! Deny loses its condition. If that statement concerns KMS, the result is not exact, and the caller reports a gap.
 
-use keyrum_authz::{Policy, PolicyKind};
+use keyrum_authz::{Element, Policy, PolicyKind, RawPolicy, RawStatement, one_or_many};
 use serde_json::{Map, Value, json};
 
 /// The services whose requests Keyrum decides.
@@ -30,15 +30,14 @@ pub(super) fn make_readable(text: &str, kind: PolicyKind) -> Readable {
         return Readable { text: text.to_owned(), flaw: None, is_exact: true };
     };
 
-    let document: Value = serde_json::from_str(text).unwrap_or_default();
-    // Only this version has policy variables.
-    let version = if document["Version"] == "2012-10-17" { "2012-10-17" } else { "2008-10-17" };
+    let document = RawPolicy::parse(text).unwrap_or_default();
+    let version = if document.supports_variables() { "2012-10-17" } else { "2008-10-17" };
     let repairer = Repairer { kind, version };
 
-    let mut is_exact = document.is_object();
+    let mut is_exact = document.json().is_object();
     let mut statements = Vec::new();
-    for statement in items(&document["Statement"]) {
-        let (repaired, is_statement_exact) = repairer.repair(statement);
+    for statement in document.statements() {
+        let (repaired, is_statement_exact) = repairer.repair(statement.json());
         is_exact &= is_statement_exact || !concerns_kms(statement);
         statements.extend(repaired);
     }
@@ -56,7 +55,7 @@ pub(super) fn allowing_nothing(kind: PolicyKind) -> String {
 
 /// Returns whether a policy could allow or deny a KMS request.
 pub(super) fn policy_concerns_kms(text: &str) -> bool {
-    serde_json::from_str::<Value>(text).map_or(true, |document| items(&document["Statement"]).iter().any(concerns_kms))
+    RawPolicy::parse(text).is_none_or(|policy| policy.statements().any(concerns_kms))
 }
 
 /// Returns a policy without the actions of other services. Some AWS managed policies list thousands.
@@ -65,14 +64,14 @@ pub(super) fn without_other_services(text: &str) -> String {
         return text.to_owned();
     };
 
-    let mut statements = items(&document["Statement"]).to_vec();
+    let mut statements = one_or_many(&document["Statement"]).to_vec();
     statements.retain_mut(|statement| {
         let Some(actions) = statement.get_mut("Action") else {
             return true;
         };
         let is_decided = |action: &&Value| SERVICES.iter().any(|service| may_be_of(action, service));
-        *actions = items(actions).iter().filter(is_decided).cloned().collect();
-        !items(actions).is_empty()
+        *actions = one_or_many(actions).iter().filter(is_decided).cloned().collect();
+        !one_or_many(actions).is_empty()
     });
     if statements.is_empty() {
         return allowing_nothing(PolicyKind::Identity);
@@ -85,15 +84,6 @@ fn to_text(version: &str, statements: &[Value]) -> String {
     json!({ "Version": version, "Statement": statements }).to_string()
 }
 
-/// Returns the items of a list, or else the value as the only item. An absent value has none.
-pub(super) fn items(value: &Value) -> &[Value] {
-    match value {
-        Value::Null => &[],
-        Value::Array(items) => items,
-        one => std::slice::from_ref(one),
-    }
-}
-
 /// Returns whether an action, which may have wildcards, could be one of a service.
 fn may_be_of(action: &Value, service: &str) -> bool {
     let prefix = action.as_str().unwrap_or("*").split(':').next().unwrap_or_default();
@@ -101,8 +91,9 @@ fn may_be_of(action: &Value, service: &str) -> bool {
 }
 
 /// Returns whether a statement could allow or deny a KMS request.
-pub(super) fn concerns_kms(statement: &Value) -> bool {
-    statement.get("NotAction").is_some() || items(&statement["Action"]).iter().any(|action| may_be_of(action, "kms"))
+pub(super) fn concerns_kms(statement: RawStatement<'_>) -> bool {
+    statement.has(Element::NotAction)
+        || one_or_many(statement.value(Element::Action)).iter().any(|action| may_be_of(action, "kms"))
 }
 
 /// Returns a valid statement whose action no request has.
@@ -167,13 +158,13 @@ impl Repairer {
 
         match (element, value) {
             ("Action" | "Resource", _) => {
-                let expanded = items(value).iter().flat_map(|item| self.expand(element, item));
+                let expanded = one_or_many(value).iter().flat_map(|item| self.expand(element, item));
                 non_empty(expanded.filter(|item| is_readable(item.clone())).collect())
             }
             ("Principal", Value::Object(types)) => {
                 let mut readable = Map::new();
                 for (kind, names) in types {
-                    let names = items(names).iter().filter(|name| is_readable(json!({ kind: name })));
+                    let names = one_or_many(names).iter().filter(|name| is_readable(json!({ kind: name })));
                     readable.extend(non_empty(names.cloned().collect()).map(|names| (kind.clone(), names)));
                 }
                 (!readable.is_empty()).then_some(Value::Object(readable))

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_authz::matches_wildcards;
-use keyrum_types::GrantOperation;
-use serde_json::Value;
+use keyrum_authz::{Element, RawPolicy, RawStatement, key_uses};
 
 use super::inventory::{Inventory, KeyPlace};
-use super::repair::items;
 
 /// Adds a note for each such key, which names the first policy that allows it.
 pub(super) fn add_notes(inventory: &mut Inventory) {
-    let inline = inventory.holders.values().flat_map(|holder| holder.inline.values());
-    let inline = inline.map(|policy| (&policy.definition, &policy.document));
+    let inline = inventory
+        .holders
+        .values()
+        .flat_map(|holder| holder.inline.values())
+        .map(|policy| (&policy.definition, &policy.document));
     let managed = inventory.policies.values().map(|policy| (&policy.definition, &policy.document));
 
     let mut undefined = BTreeMap::new();
@@ -38,19 +38,15 @@ pub(super) fn add_notes(inventory: &mut Inventory) {
 
 /// Returns the keys that a policy's Allows of cryptographic operations name without a wildcard.
 fn allowed_keys(policy: &str) -> Vec<KeyPlace> {
-    let document: Value = serde_json::from_str(policy).unwrap_or_default();
-    let allows = items(&document["Statement"]).iter().filter(|it| it["Effect"] == "Allow" && is_cryptographic(it));
-    let resources = allows.flat_map(|statement| items(&statement["Resource"]));
-    resources.filter_map(|resource| KeyPlace::parse(resource.as_str()?)).collect()
+    RawPolicy::parse(policy)
+        .unwrap_or_default()
+        .statements()
+        .filter(|statement| statement.is_allow() && covers_key_use(*statement))
+        .flat_map(|statement| statement.strings(Element::Resource))
+        .filter_map(KeyPlace::parse)
+        .collect()
 }
 
-fn is_cryptographic(statement: &Value) -> bool {
-    use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
-    let is_negated = statement.get("NotAction").is_some();
-    let patterns = items(&statement[if is_negated { "NotAction" } else { "Action" }]).iter().filter_map(Value::as_str);
-    let patterns = Vec::from_iter(patterns.map(str::to_ascii_lowercase));
-
-    let operations = GrantOperation::ALL.iter().filter(|it| !matches!(it, CreateGrant | DescribeKey | RetireGrant));
-    let mut actions = operations.map(|operation| format!("kms:{operation}").to_ascii_lowercase());
-    actions.any(|action| patterns.iter().any(|pattern| matches_wildcards(pattern, &action)) != is_negated)
+fn covers_key_use(statement: RawStatement<'_>) -> bool {
+    key_uses().any(|operation| statement.covers_action(&format!("kms:{operation}")))
 }

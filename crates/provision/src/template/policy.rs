@@ -1,9 +1,9 @@
 //! Converts the policies of a CloudFormation template to JSON, after their functions have been evaluated, and decides
-//! where a placeholder may replace an unknown value. A [`TemplateNode`] here is a value in the template, not a Raft node.
+//! where a placeholder may replace an unknown value.
 //!
-//! `keys` and `identities` pass every policy through [`to_document`]. A policy may need a value that is *missing*,
-//! because only a deployment would know it. In `{Action: 's3:*', Resource: !Ref Bucket}`, the user need not supply
-//! `Bucket`, and the resource becomes the *placeholder* `arn:aws:placeholder:::Bucket`.
+//! A policy may need a value that is *missing*, because only a deployment would know it. In `{Action: 's3:*', Resource:
+//! !Ref Bucket}`, the user need not supply `Bucket`, and the resource becomes the *placeholder*
+//! `arn:aws:placeholder:::Bucket`.
 //!
 //! Keyrum decides requests to KMS, STS and IAM. A missing value cannot change such a decision in a statement whose
 //! actions all belong to other services, or as a `Resource` or `NotResource` that is known to be another service's ARN.
@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_authz::{Policy, PolicyKind};
+use keyrum_authz::{Element, Policy, PolicyKind, RawPolicy};
 use serde_json::Value as Json;
 
 use super::document;
@@ -107,23 +107,18 @@ pub(super) fn add_needs(node: &TemplateNode, needs: &mut Needs) {
     }
 }
 
-/// Returns the items of a list, or else the value as the only item.
-pub(super) fn json_items(value: &Json) -> &[Json] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
-}
-
 /// Returns whether a valid policy has a Deny that is not limited to the actions of other services. The caller
 /// refuses to skip such a policy, because Keyrum would then allow more than AWS does.
 ///
 /// Unlike [`accepts_any_placeholder`], this makes no exception for [`PASS_ROLE`]: a Deny of that action counts.
 pub(super) fn may_deny(text: &str) -> bool {
-    let is_of_other_service = |action: &Json| action.as_str().is_some_and(is_other_services_action);
-    let policy: Json = serde_json::from_str(text).unwrap_or_default();
-    json_items(&policy["Statement"]).iter().any(|statement| {
-        let is_deny = statement["Effect"] != "Allow";
-        // With `NotAction`, the absent `Action` reads as one null item, which is not another service's action.
-        is_deny && !json_items(&statement["Action"]).iter().all(is_of_other_service)
-    })
+    let Some(policy) = RawPolicy::parse(text) else {
+        return true;
+    };
+    policy
+        .statements()
+        .filter(|statement| !statement.is_allow())
+        .any(|deny| deny.has(Element::NotAction) || !deny.strings(Element::Action).all(is_other_services_action))
 }
 
 /// Returns the items of a list, or else the value as the only item.

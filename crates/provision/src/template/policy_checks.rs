@@ -1,7 +1,6 @@
 //! Warns about policies in CloudFormation templates that Keyrum loads, but that would make a deployment on AWS fail.
 //!
-//! `template` calls [`check`] once it has translated the resources into keys and identities. An `Evaluated` is such a
-//! resource, with its intrinsic functions replaced by their results. [`check`] looks for three mistakes:
+//! [`check`] looks for three mistakes:
 //!
 //! - An identity or trust policy breaks a rule of IAM.
 //! - A policy names a user or role that no template defines.
@@ -11,15 +10,15 @@
 use std::collections::BTreeSet;
 
 use keyrum_authz::{
-    AuthorizationRequest, EmptyContext, IamDocument, IdentitySide, NamedPrincipal, Policy, PolicyKind, PrincipalKind,
-    Requester, check_for_iam, locks_out,
+    AuthorizationRequest, Element, EmptyContext, IamDocument, IdentitySide, NamedPrincipal, Policy, PolicyKind,
+    PrincipalKind, RawPolicy, RawStatement, Requester, check_for_iam, locks_out,
 };
 use keyrum_state::{Enforcement, State};
 use keyrum_types::AccountId;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 use super::node::TemplateNode;
-use super::policy::{json_items, to_document};
+use super::policy::to_document;
 use super::report::Report;
 use super::resource::Evaluated;
 use crate::catalog::MANAGED_POLICY;
@@ -63,24 +62,21 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
                 continue;
             };
 
-            // Look for the three mistakes: a broken IAM rule, an undefined principal, and a lockout.
             if let Some(rules) = iam_rules
                 && let Err(error) = check_for_iam(&document.text, rules)
             {
                 report.warn(&node.at, format!("IAM would reject this policy of {id}: {error}"));
             }
 
-            let policy: Json = serde_json::from_str(&document.text).unwrap_or_default();
-            let statements = json_items(&policy["Statement"]);
-            // `document.statements` has the line of each of these statements, in the same order.
-            for (statement, at) in statements.iter().zip(&document.statements) {
+            let policy = RawPolicy::parse(&document.text).unwrap_or_default();
+            for (statement, at) in policy.statements().zip(&document.statements) {
                 note_unknown_principals(statement, at, &accounts, identities, report);
             }
 
             // A bypass flag that is unknown or invalid may be true, so it suppresses the warning too.
             let bypass = item.properties.flag("BypassPolicyLockoutSafetyCheck");
             let has_lockout_check = kind == PolicyKind::Key && matches!(bypass, Ok(None | Some(false)));
-            if has_lockout_check && locks_out_deployer(item, statements, report) == Some(true) {
+            if has_lockout_check && locks_out_deployer(item, &policy, report) == Some(true) {
                 let warning = format!(
                     "the policy of {id} would fail the lockout safety check of AWS KMS; allow kms:PutKeyPolicy for the \
                      account, or for the principal that deploys the stack"
@@ -98,14 +94,13 @@ fn account_of(arn: &str) -> Option<AccountId> {
 /// Adds to the report each principal in the stacks' accounts that no template defines. Those of other accounts cannot
 /// be checked.
 fn note_unknown_principals(
-    statement: &Json,
+    statement: RawStatement<'_>,
     at: &Position,
     accounts: &BTreeSet<AccountId>,
     identities: &State,
     report: &mut Report,
 ) {
-    let named = ["Principal", "NotPrincipal"].into_iter().flat_map(|name| json_items(&statement[name]["AWS"]));
-    for arn in named.filter_map(Json::as_str) {
+    for arn in statement.aws_principals() {
         let is_in_stack_account = account_of(arn).is_some_and(|account| accounts.contains(&account));
         // Services create their own roles, and every account has a root user.
         let needs_no_definition = arn.contains(":role/aws-service-role/") || arn.ends_with(":root");
@@ -118,19 +113,21 @@ fn note_unknown_principals(
 
 /// Returns a key policy as if every condition turned out in the caller's favor: an Allow always applies, and a Deny
 /// with a condition never does.
-fn most_permissive(statements: &[Json]) -> Option<Policy> {
-    let statements = statements.iter().cloned().filter_map(|mut statement| {
-        let is_conditional = statement.as_object_mut()?.remove("Condition").is_some();
-        (statement["Effect"] == "Allow" || !is_conditional).then_some(statement)
+fn most_permissive(raw: &RawPolicy) -> Option<Policy> {
+    let applicable = raw.statements().filter(|statement| statement.is_allow() || !statement.has(Element::Condition));
+    let statements = applicable.filter_map(|statement| {
+        let mut elements = statement.json().as_object()?.clone();
+        elements.remove(Element::Condition.name());
+        Some(elements)
     });
     let text = json!({"Version": "2012-10-17", "Statement": Vec::from_iter(statements)});
     Policy::parse(&text.to_string(), PolicyKind::Key).ok()
 }
 
 /// Returns whether no principal that could deploy the stack may change the key policy, or `None` if that is unknown.
-fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report) -> Option<bool> {
+fn locks_out_deployer(key: &Evaluated<'_>, raw: &RawPolicy, report: &Report) -> Option<bool> {
     // The deployer is unknown, so every condition counts in its favor.
-    let policy = most_permissive(statements)?;
+    let policy = most_permissive(raw)?;
     let account = key.scope.stack.target.account;
     let key_arn = key.scope.key_arn(key.scope.key_id(key.resource).ok()?);
 
@@ -149,7 +146,7 @@ fn locks_out_deployer(key: &Evaluated<'_>, statements: &[Json], report: &Report)
             action: "PutKeyPolicy",
             resource: &key_arn,
             context: &EmptyContext,
-            // Evaluate by the current rules, and not by those kept for replaying old logs.
+            // The other rules exist only for replaying old logs.
             revised_rules: true,
         };
         // The deployer's own policies are unknown too, so assume that they allow everything, as for the root user.

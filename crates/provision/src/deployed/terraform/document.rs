@@ -287,7 +287,8 @@ impl State {
                 Category::Data => "has a member that Terraform would not write",
                 Category::Syntax | Category::Io => "is not valid JSON",
             };
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+let column = error.column();
             format!("the state or plan {problem}, at line {line}, column {column}, so write it again with `terraform show -json`")
         })?;
         file.check_version()?;

@@ -91,7 +91,8 @@ impl Context<'_> {
         };
 
         let report = &mut inventory.report;
-        let (ids, region) = ([place.key.id], Some(&place.region));
+        let ids = [place.key.id];
+        let region = Some(&place.region);
         if instance.text("arn").is_none() && !is_replica {
             report.note(&definition, Note::InventedKeyId { key_id: place.key.id.to_string() });
             let reason = "it does not exist yet, so the plan does not know what will refer to it; apply the plan, and load the state";
