@@ -11,14 +11,16 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use keyrum_authz::{NamedPrincipal, matches_wildcards};
-use keyrum_types::{KeyId, PrincipalName};
+use keyrum_authz::{NamedPrincipal, PrincipalKind, matches_wildcards};
+use keyrum_types::{AccountId, KeyId, PrincipalName};
 
+use crate::interner::{ResourcesId, TermsId};
+use crate::managed_policies::UnevaluatedPolicy;
 use crate::operations::Operations;
 use crate::recorded::{RecordedCalls, short_name};
 use crate::regional_key::RegionalKey;
 use crate::rule::{Condition, Layer, Rule};
-use crate::site::{Actor, Site};
+use crate::site::{Actor, Policies, Site};
 use crate::value_source::is_caller_attribute;
 
 /// The mark of a principal that is tried alone. Any other mark has one bit for each [`CallerTest`] that it passes.
@@ -34,6 +36,15 @@ impl Representative {
     pub(crate) fn alone(actor: Rc<Actor>) -> Self {
         Self { actor, peers: Vec::new() }
     }
+}
+
+/// How the flags and the notes treat a principal. A cohort's members are treated alike.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) enum Treatment {
+    Unselected,
+    Accepted,
+    Checked,
+    Individual { actor_id: usize },
 }
 
 /// The declared users and roles of one Region. All numbers in it are indexes into `actors`.
@@ -96,25 +107,24 @@ struct CallerTest {
 }
 
 impl Cohorts {
-    /// Groups the users and roles of the first site, by what they have in all `sites`. Principals share a cohort only if
-    /// `treatment` returns the same number for them.
-    pub(crate) fn new(sites: &[&Site<'_>], treatment: impl Fn(&Actor) -> usize) -> Self {
+    /// Groups the users and roles of the first site, by what they have in all `sites`.
+    pub(crate) fn new(sites: &[&Site<'_>], treatment: impl Fn(&Actor) -> Treatment) -> Self {
         let mut all = Self::default();
         let mut by_profile = HashMap::new();
         for (index, arn) in BTreeSet::from_iter(sites[0].state.principal_arns()).into_iter().enumerate() {
             let (account, _) = PrincipalName::split_account(&arn).expect("a user's or role's ARN has an account");
             let actor = sites[0].actor(&arn, account);
 
-            let mut profile = vec![treatment(&actor)];
+            let mut profiles = Vec::new();
             for site in sites {
                 let copy = site.actor(&arn, account);
-                write_profile(&copy, site, &mut profile);
+                profiles.push(Profile::of(&copy));
                 for id in copy.rules.iter().filter_map(|rule| rule.key_ids.as_ref()).flatten() {
                     all.by_key_id.entry(*id).or_default().push(index);
                 }
             }
 
-            let cohort = *by_profile.entry(profile).or_insert_with(|| {
+            let cohort = *by_profile.entry((treatment(&actor), profiles)).or_insert_with(|| {
                 let operations = general_operations(&actor);
                 all.cohorts.push(Cohort { members: Vec::new(), operations, anchors: anchors(&actor) });
                 all.cohorts.len() - 1
@@ -232,17 +242,35 @@ fn general_operations(actor: &Actor) -> Operations {
     sets.flat_map(Operations::iter).collect()
 }
 
-/// Appends numbers that stand for every input of a principal's decisions, on keys that do not single it out.
-fn write_profile(actor: &Actor, site: &Site<'_>, profile: &mut Vec<usize>) {
-    let tested = general_rules(actor).flat_map(|rule| rule.condition_keys()).filter(|key| is_caller_attribute(key));
-    let attributes = Vec::from_iter(tested.map(|key| actor.attribute(key)));
-    let kind = (actor.caller.account, actor.kind, actor.policies, actor.may_tag_sessions);
-    let policies = (actor.has_boundary, &actor.unknown_boundary, &actor.unevaluated);
-    profile.push(site.interner.id(format!("{kind:?} {policies:?} {attributes:?}")));
+/// Every input of a principal's decisions in one Region, on keys that do not single it out.
+#[derive(PartialEq, Eq, Hash)]
+struct Profile {
+    account: AccountId,
+    kind: PrincipalKind,
+    policies: Policies,
+    may_tag_sessions: bool,
+    has_boundary: bool,
+    unknown_boundary: Option<String>,
+    unevaluated: Vec<UnevaluatedPolicy>,
+    tested_attributes: Vec<Option<String>>,
+    rules: BTreeSet<(TermsId, Option<ResourcesId>)>,
+}
 
-    let rules = BTreeSet::from_iter(general_rules(actor).map(|rule| [rule.terms_id, rule.resources_id]));
-    profile.push(rules.len());
-    profile.extend(rules.into_iter().flatten());
+impl Profile {
+    fn of(actor: &Actor) -> Self {
+        let tested = general_rules(actor).flat_map(|rule| rule.condition_keys()).filter(|key| is_caller_attribute(key));
+        Self {
+            account: actor.caller.account,
+            kind: actor.kind,
+            policies: actor.policies,
+            may_tag_sessions: actor.may_tag_sessions,
+            has_boundary: actor.has_boundary,
+            unknown_boundary: actor.unknown_boundary.clone(),
+            unevaluated: actor.unevaluated.clone(),
+            tested_attributes: tested.map(|key| actor.attribute(key).map(str::to_owned)).collect(),
+            rules: general_rules(actor).map(|rule| (rule.terms_id, rule.resources_id)).collect(),
+        }
+    }
 }
 
 /// Returns the [`Cohort::anchors`] of a principal.

@@ -1,14 +1,10 @@
-//! Finds a principal's *uses* of a key, and asks the authorizer whether each would still work after a failover. A use
-//! is a request that is allowed in the *lost* Region, whose outage is being checked. The other Regions *survive*.
+//! Finds a principal's uses of a key, and asks the authorizer whether each would still work after a failover.
 //!
 //! For example, a role may decrypt in the lost Region with the encryption context `tenant=a` or `tenant=b`, but in the
 //! one surviving Region only with the first. [`Comparison::uses`] then returns two [`Use`]s, whose decisions are
-//! `[Allowed]` and `[Denied]`. `key_check` calls it for each key and principal.
+//! `[Allowed]` and `[Denied]`.
 //!
-//! The method is to try *probes*, which are sample requests derived from the conditions in the policies. Each is tried
-//! on every *side*: the principal's access to the key in one Region. A side has the principal (`actor`), that Region's
-//! copy of the key (`regional`), and the *rules*: the policy statements and grants that apply to this principal with this
-//! key. Where probes cannot settle the question, the result has a [`Doubt`], which says why.
+//! Each [`Probe`] is tried on every [`Side`]. Where probes cannot settle the question, the result has a [`Doubt`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -23,7 +19,7 @@ use crate::probe::Probe;
 use crate::recorded::Calls;
 use crate::regional_values::{admitted_buckets, bucket_in, translate, with_bucket};
 use crate::rule::{Condition, Layer};
-use crate::side::Side;
+use crate::side::{Side, Signature};
 use crate::site::Policies;
 use crate::unexercised::unexercised_key;
 use crate::value_source::{ValueSource, resource_field, value_source};
@@ -47,27 +43,25 @@ pub(crate) struct Use {
     pub(crate) probe: Probe,
     /// Whether the decisions are the same for the key's ID and all its aliases, because no rule tests the alias.
     pub(crate) is_for_any_name: bool,
-    /// If set, this is not one request, but stands for all that the probes may have missed.
-    pub(crate) doubt: Option<Doubt>,
-    /// One decision for each side in `Comparison::survivors`, in the same order.
+    /// A *catch-all* stands for all requests that the probes may have missed. It is never denied.
+    pub(crate) is_catch_all: bool,
+    /// One decision for each side in `Comparison::surviving_sides`, in the same order.
     pub(crate) decisions: Vec<Decision>,
 }
 
 /// One principal's access to a key in the lost Region, and in the surviving ones.
 pub(crate) struct Comparison<'s> {
     pub(crate) lost: Side<'s>,
-    /// One side per surviving Region with the key, or several if a *standby* role, which takes over from the principal
-    /// in a failover, can act there too.
-    pub(crate) survivors: Vec<Side<'s>>,
-    /// The principal's *recorded* calls for the lost key: real ones that have succeeded on the cluster.
+    /// One side per surviving Region with the key, or several if a standby role can act there too.
+    pub(crate) surviving_sides: Vec<Side<'s>>,
+    /// The principal's recorded calls for the lost key.
     pub(crate) calls: Option<&'s Calls>,
 }
 
-/// The results of earlier comparisons, so that keys with equivalent rules share one result. They are stored under the
-/// *signatures* of their sides, which are lists of numbers that identify the inputs of the decisions.
+/// The results of earlier comparisons, so that keys with equivalent rules share one result.
 #[derive(Default)]
 pub(crate) struct Cache {
-    results: HashMap<Vec<usize>, Rc<[Use]>>,
+    results: HashMap<Vec<Signature>, Rc<[Use]>>,
     /// The number of results, plus the number of their uses.
     size: usize,
 }
@@ -75,17 +69,15 @@ pub(crate) struct Cache {
 /// A rule without its text and resources, so that it can be compared with a rule of another Region.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RuleTerms {
-    /// Where the rule comes from: the key (its policy or a grant), an identity policy, or a permissions boundary.
     layer: Layer,
     is_deny: bool,
-    /// How the rule names the principal. From weakest to strongest: by its account, by its role, or directly.
     named: PrincipalMatch,
     conditions: Vec<Condition>,
 }
 
 impl Comparison<'_> {
     fn sides(&self) -> impl Iterator<Item = &Side<'_>> {
-        [&self.lost].into_iter().chain(&self.survivors)
+        [&self.lost].into_iter().chain(&self.surviving_sides)
     }
 
     /// Returns the principal's uses of `operations`. Because results are cached, the caller must pass the same
@@ -109,9 +101,8 @@ impl Comparison<'_> {
         if cache.size > CACHED_USES_MAX {
             *cache = Cache::default();
         }
-        let mut signature = Vec::with_capacity(32);
-        self.sides().for_each(|side| side.write_signature(&mut signature));
-        let uses = cache.results.entry(signature).or_insert_with(|| {
+        let signatures = self.sides().map(Side::signature).collect();
+        let uses = cache.results.entry(signatures).or_insert_with(|| {
             let uses = find_uses();
             cache.size += uses.len() + 1;
             uses
@@ -161,7 +152,7 @@ impl Comparison<'_> {
         }
 
         // Each of the `requests` is tried from each of the `locations`, which differ in keys such as `aws:SourceVpce`.
-        let Probes { requests, locations, mut doubt } = probes(lost, &self.survivors, operation);
+        let Probes { requests, locations, mut doubt } = probes(lost, &self.surviving_sides, operation);
 
         // Every Allow needs a probe that meets it.
         if doubt.is_none() {
@@ -196,28 +187,26 @@ impl Comparison<'_> {
                 }
                 decision => decision,
             };
-            let decisions = self.survivors.iter().map(decide).collect();
-            uses.push(Use { operations, probe: allowed.clone(), is_for_any_name, doubt: None, decisions });
+            let decisions = self.surviving_sides.iter().map(decide).collect();
+            uses.push(Use { operations, probe: allowed.clone(), is_for_any_name, is_catch_all: false, decisions });
         }
 
-        // A doubt adds one use, which stands for whatever the probes have missed. Recorded calls omit their session
-        // policies. That doubt replaces any other, because nothing dispels it.
+        // Recorded calls omit their session policies. That doubt replaces any other, because nothing dispels it.
         if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
             doubt = Some(Doubt::SessionPolicy);
         }
-        uses.extend(doubt.map(|doubt| self.doubtful_use(operations, doubt)));
+        uses.extend(doubt.map(|doubt| self.catch_all(operations, doubt)));
         uses
     }
 
-    /// Returns a doubtful use for each *unevaluated* policy: an AWS managed policy whose document Keyrum lacks. Such a
-    /// policy matters only if the key `delegates`, that is, leaves the decision to the principal's own policies, and if
-    /// the authorizer does not allow every request anyway.
+    /// Returns a catch-all for each unevaluated policy. Such a policy matters only if the key `delegates`, and if the
+    /// authorizer does not allow every request anyway.
     fn unevaluated_uses(&self, operations: Operations) -> impl Iterator<Item = Use> {
         let lost = &self.lost;
         let operation = operations.first();
         lost.unevaluated(operations)
             .filter(move |_| lost.delegates(operation) && !allows_every_request(lost, operation))
-            .map(move |policy| self.doubtful_use(operations, Doubt::ManagedPolicy(policy.clone())))
+            .map(move |policy| self.catch_all(operations, Doubt::ManagedPolicy(policy.clone())))
     }
 
     /// Returns the recorded calls of an operation as probes, without any alias that the key no longer has. Recorded
@@ -231,8 +220,7 @@ impl Comparison<'_> {
         }))
     }
 
-    /// Returns the use that stands for all requests that the probes may have missed because of a doubt.
-    fn doubtful_use(&self, operations: Operations, doubt: Doubt) -> Use {
+    fn catch_all(&self, operations: Operations, doubt: Doubt) -> Use {
         let decide = |side| {
             if self.dispels(&doubt, side, operations.first()) {
                 Decision::Allowed
@@ -240,8 +228,8 @@ impl Comparison<'_> {
                 Decision::Undecided(doubt.clone())
             }
         };
-        let decisions = self.survivors.iter().map(decide).collect();
-        Use { operations, probe: Probe::default(), is_for_any_name: true, doubt: Some(doubt), decisions }
+        let decisions = self.surviving_sides.iter().map(decide).collect();
+        Use { operations, probe: Probe::default(), is_for_any_name: true, is_catch_all: true, decisions }
     }
 
     /// Decides a request in a surviving Region. `from_locations` has that request from every location.
@@ -250,7 +238,6 @@ impl Comparison<'_> {
             return Decision::Denied;
         }
 
-        // `equivalent_probe` rewrites the lost Region's name in the request, as a client that fails over would.
         let is_allowed = |probe: &&Probe| side.allows(operation, &side.equivalent_probe(probe, &self.lost));
         let allowed_count = from_locations.iter().filter(is_allowed).count();
         if allowed_count == 0 {
@@ -271,7 +258,7 @@ impl Comparison<'_> {
     /// with its Region.
     fn doubt_about_bucket(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let is_service = side.actor.is_service();
-        let region = side.regional.region();
+        let region = side.region();
         let first_bucket =
             |mut probe: Probe| probe.resource_arns(is_service).find_map(|arn| bucket_in(arn).map(str::to_owned));
 
@@ -307,18 +294,18 @@ impl Comparison<'_> {
         let lost = &self.lost;
         let account = side.regional.key.account.to_string();
         for (rule, _) in side.rules_for(operation) {
-            // Make the request name the resources that this rule names. `matching_text` fills in a pattern's wildcards.
+            // Make the request name the resources that this rule names.
             let mut renamed = side.equivalent_probe(probe, lost);
             let mut doubt = None;
             for condition in &rule.conditions {
                 if let (Some(field), Some(value)) = (resource_field(condition), condition.values.first()) {
-                    renamed.set(&field, &matching_text(value, side.regional.region(), &account));
+                    renamed.set(&field, &matching_text(value, side.region(), &account));
                     doubt = Some(Doubt::Resource(condition.key.clone()));
                 }
             }
 
             // A resource that the lost Region allows too is in use already, so it does not replace the original one.
-            let moved_back = || renamed.moved(side.regional.region(), lost.regional.region(), side.actor.is_service());
+            let moved_back = || renamed.moved(side.region(), lost.region(), side.actor.is_service());
             if doubt.is_some() && side.allows(operation, &renamed) && !lost.allows(operation, &moved_back()) {
                 return doubt;
             }
@@ -373,8 +360,7 @@ impl Comparison<'_> {
             return false;
         }
 
-        // Equal rules decide equally only if they see equal values. `tested_properties` are the properties of the key
-        // that the rules read and that can differ between Regions, such as its tags and aliases.
+        // Equal rules decide equally only if they see equal values.
         let lost = &self.lost;
         // A service is the same principal even if its name, which can contain the Region, differs.
         let is_same_principal = lost.actor.id == side.actor.id || side.actor.is_service();
@@ -386,8 +372,8 @@ impl Comparison<'_> {
         }
 
         // Compare the rules, both written for the surviving Region.
-        let lost_rules = terms_in(lost, operation, side.regional.region());
-        let surviving_rules = terms_in(side, operation, side.regional.region());
+        let lost_rules = terms_in(lost, operation, side.region());
+        let surviving_rules = terms_in(side, operation, side.region());
         let keeps_every_allow = lost_rules.difference(&surviving_rules).all(|rule| rule.is_deny);
         let adds_no_deny = surviving_rules.difference(&lost_rules).all(|rule| !rule.is_deny);
         keeps_every_allow && adds_no_deny
@@ -418,7 +404,7 @@ fn terms_in(side: &Side<'_>, operation: GrantOperation, region: &Region) -> BTre
     let rules = side.rules_for(operation).map(|(rule, named)| {
         let mut conditions = rule.conditions.clone();
         for value in conditions.iter_mut().flat_map(|condition| &mut condition.values) {
-            *value = translate(value, side.regional.region(), region);
+            *value = translate(value, side.region(), region);
         }
         RuleTerms { layer: rule.layer, is_deny: rule.is_deny, named, conditions }
     });

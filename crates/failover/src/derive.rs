@@ -1,15 +1,13 @@
 //! Derives the requests, or *probes*, that can show a difference in one principal's access to a key and its replicas.
-//! `compare` calls [`probes`], and tries each probe on every *side*: the principal (`actor`) together with the key in
-//! one Region (`regional`). The check assumes that one Region is *lost*, and the other sides are the *survivors*.
 //!
 //! For example, a statement requires the encryption context `tenant=a` in one Region, and `tenant=b` in the other.
 //! There are then four probes: one without a context, and one each with `tenant=a`, `tenant=any-other` and `tenant=b`.
 //!
-//! A *rule* is a policy statement or a grant. A *field* is a part of the request that a rule can test, such as the
-//! alias or one pair of the encryption context. Each tested field gets the values that any side names, a value that
-//! none names, and no value. The probes are all combinations of these. If the rules test only for equality, or with
-//! patterns that are nested (`a*`, `ab*`) or disjoint (`a*`, `b*`), every possible request is decided like one of the
-//! probes. Otherwise the probes may miss a difference, and the result has a [`Doubt`].
+//! A *field* is a part of the request that a rule can test, such as the alias or one pair of the encryption context.
+//! Each tested field gets the values that any side names, a value that none names, and no value. The probes are all
+//! combinations of these. If the rules test only for equality, or with patterns that are nested (`a*`, `ab*`) or
+//! disjoint (`a*`, `b*`), every possible request is decided like one of the probes. Otherwise the probes may miss a
+//! difference, and the result has a [`Doubt`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -249,7 +247,7 @@ impl Derivation<'_> {
     fn sample_value(&self, field: &Field) -> Option<String> {
         match field {
             Field::Alias => None,
-            Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.regional.region().partition())),
+            Field::SourceArn => Some(format!("arn:{}:s3:::{OTHER}", self.lost.region().partition())),
             Field::ConditionKey(key) if key == "aws:sourceaccount" => Some(OTHER_ACCOUNT.to_owned()),
             // A Boolean has no value that rules cannot name. These two are never true unless the probe sets them.
             Field::ConditionKey(key)
@@ -269,10 +267,10 @@ impl Derivation<'_> {
 
         // Try each value as the lost Region would write it, because a failover translates the ARNs in a service's
         // request. Also try it as it is written, because other values stay unchanged (see `Probe::moved`).
-        let region = self.lost.regional.region();
+        let region = self.lost.region();
         let mut values = Vec::new();
         for written in written_values(side, condition, field) {
-            let in_lost_region = translate(&written, side.regional.region(), region);
+            let in_lost_region = translate(&written, side.region(), region);
             values.extend(values_to_try(condition, &in_lost_region, region, &self.accounts));
             if in_lost_region != written {
                 values.extend(values_to_try(condition, &written, region, &self.accounts));
@@ -292,7 +290,7 @@ impl Derivation<'_> {
         let mut probes_suffice = !is_range;
         for written in written_values(side, condition, field) {
             if condition.has_wildcards() && written.contains(['*', '?']) {
-                let pattern = translate(&written, side.regional.region(), self.lost.regional.region());
+                let pattern = translate(&written, side.region(), self.lost.region());
                 let earlier = self.patterns.entry(field.clone()).or_default();
                 if !earlier.contains(&pattern) {
                     let overlaps = earlier.iter().any(|other| may_overlap_partly(&pattern, other));

@@ -1,9 +1,5 @@
 //! Explains why a KMS request would stop working if a Region were lost, and how to fix that.
 //!
-//! `keyrum failover check` supposes that one Region, the *lost* Region, is unavailable. `key_check` finds the requests
-//! that succeed there, but are not known to succeed in another Region. It calls these modules to write the cause and
-//! the fix that the report shows:
-//!
 //! - `key`: the key is the cause, for example because it has no replica, or its replica is disabled or lacks an alias.
 //! - `access`: the caller's permissions are the cause, for example because only the lost Region has its grant.
 //! - `doubt`: the check cannot decide whether the request would succeed, for example because that depends on the VPC

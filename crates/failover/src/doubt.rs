@@ -1,8 +1,4 @@
 //! Defines the reasons for which the failover check reports a request as unchecked, instead of ok or broken.
-//!
-//! The check tries sample requests, the *probes*, in each Region. `derive` raises a doubt if its probes may miss a
-//! request that matters, and `compare` if a decision depends on something that Keyrum does not know. `diagnose::doubt`
-//! explains it to the user.
 
 use crate::managed_policies::UnevaluatedPolicy;
 

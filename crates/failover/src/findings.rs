@@ -1,23 +1,19 @@
-//! Builds the findings of `keyrum failover check`, which asks whether the requests that work in one Region would work
-//! in another if the first were *lost*. Failing requests that have the same cause become one *finding*.
+//! Merges the failing requests that have the same cause into one [`Finding`].
 //!
 //! For example, two roles share a managed policy that names only the primary key's ARN. `key_check` adds a [`Failure`]
 //! for each role, both with the same [`Diagnosis`]. They become one [`Finding`], which lists both roles and one fix.
-//!
-//! An *outage* is the result for one lost Region. A finding is *unchecked* if the check cannot decide whether its
-//! requests survive that loss, and *broken* if they do not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use keyrum_types::{AccountId, Region};
 
+use crate::interner::Interner;
 use crate::notes::Gap;
 use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
 use crate::report::{Cause, Example, Finding, Outage, Place, Source, Status};
-use crate::rule::Interner;
 use crate::site::{Actor, label};
 use crate::text::{actions, capitalize, list_with_more};
 use crate::values::OTHER_ACCOUNT;
@@ -105,7 +101,8 @@ struct Affected {
 impl Affected {
     /// Adds a principal, and returns whether it is new.
     fn add_principal(&mut self, actor: &Actor) -> bool {
-        let (word, bit) = (actor.id / 64, 1 << (actor.id % 64));
+        let word = actor.id / 64;
+        let bit = 1 << (actor.id % 64);
         if self.principals.len() <= word {
             self.principals.resize(word + 1, 0);
         }

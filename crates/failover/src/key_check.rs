@@ -1,8 +1,6 @@
-//! Finds the requests for one key that would stop working if a Region were lost, and records why. `outage_check` runs a
-//! [`KeyCheck`] for each key of that Region.
+//! Finds the requests for one key that would stop working if a Region were lost, and records why.
 //!
-//! A *use* is a request that succeeds in the lost Region. Another Region *serves* it if it succeeds there too. Each key
-//! is checked in three steps:
+//! A Region *serves* a use if the request succeeds there. Each key is checked in three steps:
 //!
 //! 1. Find its uses. For example, a role may decrypt with the key, which has the alias `alias/orders`.
 //! 2. Try each use on the key's copies in the other Regions, the *survivors*, under each name of the key. The example
@@ -19,16 +17,9 @@
 //! One [`Use`] covers a *class* of operations that the principal's policies and grants treat alike, such as Encrypt and
 //! Decrypt if each covers both or neither. The authorizer decides the same for all, so `operations.first()` represents
 //! the class. A principal's classes do not overlap, and GetPublicKey is always alone in its class.
-//!
-//! Two things can be uncertain, and each carries a `Doubt` that says why:
-//!
-//! - Which requests exist. Uses are found by trying sample requests. If those may have missed some, one *catch-all*
-//!   use, marked by `Use::doubt`, represents all the untried ones.
-//! - Whether a survivor allows a use. The decision is then `Decision::Undecided`. Any use can be undecided. A catch-all
-//!   is always either allowed or undecided, and never denied.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use keyrum_authz::PrincipalKind;
@@ -67,8 +58,7 @@ const OTHER_ACCOUNTS_NOTE: &str =
 const NO_PRINCIPALS_NOTE: &str =
     "There are no users or roles, so only key policies and grants were checked. A role's own policy can still break.";
 
-/// The key's copy in a surviving Region. A `RegionalKey` is a key in one Region. Unlike in the glossary, it can also be a
-/// single-Region key.
+/// The key's copy in a surviving Region.
 struct Survivor<'s> {
     regional: RegionalKey<'s>,
     /// Why nobody can use it, such as its key state.
@@ -79,7 +69,6 @@ struct Survivor<'s> {
 
 /// A principal that can use the key, with its uses.
 struct PrincipalUses<'s> {
-    /// The principal's *sides*. A `Side` is one principal's access to the key in one Region.
     comparison: Comparison<'s>,
     uses: Rc<[Use]>,
     /// The other principals that have the same uses, with the same decisions.
@@ -96,11 +85,6 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Returns whether the use represents untried requests, instead of being one request.
-    fn is_catch_all(&self) -> bool {
-        self.usage.doubt.is_some()
-    }
-
     /// Returns the request to the lost Region.
     fn request(&self) -> Probe {
         Probe { alias: self.alias.cloned(), ..self.usage.probe.clone() }
@@ -109,11 +93,8 @@ impl<'a> Attempt<'a> {
     /// Returns the authorizer's decisions in a survivor's Region: one for each of the principal's *successors*, which
     /// act for it after a failover. They are the principal itself, a *standby role* that takes over from it, or both.
     fn decisions(&self, survivor: &Survivor<'_>) -> impl Iterator<Item = (&'a Side<'a>, &'a Decision)> {
-        // These are not `Survivor`s, but the result of `KeyCheck::surviving_sides`: a side per survivor and successor.
-        // `Comparison::uses` gives each use one decision per side, in the same order.
-        let surviving_sides = &self.comparison.survivors;
-        let decisions = surviving_sides.iter().zip(&self.usage.decisions);
-        decisions.filter(|(side, _)| side.regional.region() == survivor.regional.region())
+        let decisions = self.comparison.surviving_sides.iter().zip(&self.usage.decisions);
+        decisions.filter(|(side, _)| side.region() == survivor.regional.region())
     }
 
     /// Returns the survivor's obstacle, unless the use is GetPublicKey, which works on a disabled key.
@@ -150,7 +131,7 @@ struct Explanation<'a> {
     /// The side whose principal the finding names.
     side: &'a Side<'a>,
     causes: Causes,
-    /// The request, if it is certain to fail. A `Probe` is a request without its principal, operation and key.
+    /// The request, if it is certain to fail.
     failing_probe: Option<Probe>,
 }
 
@@ -160,14 +141,34 @@ impl<'a> Explanation<'a> {
     }
 }
 
+/// A kind of principal, in the order of a key's summary.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Category {
+    Role,
+    User,
+    Service,
+    OtherAccount,
+    Placeholder,
+}
+
+impl Category {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Role => "role",
+            Self::User => "user",
+            Self::Service => "service",
+            Self::OtherAccount => "other account",
+            Self::Placeholder => "placeholder",
+        }
+    }
+}
+
 /// What has been recorded about one key.
 struct Record<'r> {
     findings: &'r mut Findings,
     cache: &'r mut Cache,
-    /// The indexes of the key's findings.
-    indexes: BTreeSet<usize>,
-    /// The causes of the findings that are certain.
-    breaks: BTreeSet<Cause>,
+    finding_indexes: BTreeSet<usize>,
+    certain_causes: BTreeSet<Cause>,
     /// Whether the user has accepted something that would have been a finding.
     has_accepted: bool,
 }
@@ -238,7 +239,13 @@ impl<'s> KeyCheck<'s> {
 
         let principals = self.principals_with_uses(chosen, cache);
         self.add_notes(&principals, notes);
-        let record = Record { findings, cache, indexes: BTreeSet::new(), breaks: BTreeSet::new(), has_accepted: false };
+        let record = Record {
+            findings,
+            cache,
+            finding_indexes: BTreeSet::new(),
+            certain_causes: BTreeSet::new(),
+            has_accepted: false,
+        };
         self.judge(&principals, record)
     }
 
@@ -263,9 +270,9 @@ impl<'s> KeyCheck<'s> {
                 continue;
             }
 
-            let survivors = self.surviving_sides(&lost.actor);
+            let surviving_sides = self.surviving_sides(&lost.actor);
             let calls = self.outage.calls.of(&self.lost.arn, &lost.actor.name);
-            let comparison = Comparison { lost, survivors, calls };
+            let comparison = Comparison { lost, surviving_sides, calls };
             let uses = comparison.uses(self.operations, cache);
             if !uses.is_empty() {
                 principals.push(PrincipalUses { comparison, uses, peers });
@@ -298,8 +305,8 @@ impl<'s> KeyCheck<'s> {
         if self.cohorts.is_empty() {
             notes.insert(NO_PRINCIPALS_NOTE.to_owned());
         }
-        for Comparison { lost, survivors, .. } in principals.iter().map(|principal| &principal.comparison) {
-            for (bucket, standby) in survivors.iter().filter_map(|side| side.standby_bucket(lost)) {
+        for Comparison { lost, surviving_sides, .. } in principals.iter().map(|principal| &principal.comparison) {
+            for (bucket, standby) in surviving_sides.iter().filter_map(|side| side.standby_bucket(lost)) {
                 notes.insert(format!("The bucket {standby} is assumed to take over from {bucket}."));
             }
         }
@@ -349,7 +356,7 @@ impl<'s> KeyCheck<'s> {
         let has_gap = self.add_gaps(is_in_use, &mut record);
         // A key that awaits its first import has no uses yet, but each Region will need its own import.
         if let Some(diagnosis) = not_imported(&self.lost).filter(|_| !self.outage.selection.accepts_key(key)) {
-            record.indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
+            record.finding_indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
         }
 
         // Build the result. If the key has findings, `Report::conclude` later replaces its status and summary.
@@ -371,7 +378,7 @@ impl<'s> KeyCheck<'s> {
             status,
             summary,
             survivors: serving_regions,
-            findings: record.indexes.into_iter().collect(),
+            findings: record.finding_indexes.into_iter().collect(),
         }
     }
 
@@ -393,7 +400,7 @@ impl<'s> KeyCheck<'s> {
             // Report a catch-all only if nothing has been reported yet for this principal and class of operations.
             // `Comparison::uses` lists a class's catch-alls last, so a real request takes precedence.
             let is_first_of_class = reported_classes.insert((actor.id, attempt.usage.operations.first()));
-            if attempt.is_catch_all() && !is_first_of_class {
+            if attempt.usage.is_catch_all && !is_first_of_class {
                 continue;
             }
 
@@ -425,7 +432,7 @@ impl<'s> KeyCheck<'s> {
             peers: if is_shared { attempt.peers } else { &[] },
             operations: attempt.usage.operations,
             // A catch-all is not one request, so it has no example.
-            probe: failing_probe.as_ref().filter(|_| !attempt.is_catch_all()),
+            probe: failing_probe.as_ref().filter(|_| !attempt.usage.is_catch_all),
         };
 
         for (mut diagnosis, mut value) in causes {
@@ -433,7 +440,8 @@ impl<'s> KeyCheck<'s> {
             if diagnosis.cause.is_about_access() {
                 match &twin {
                     Some(Twin { advice, is_likely: true }) => {
-                        (diagnosis.fix, value) = (Fix::Text(format!("{advice}.")), None)
+                        diagnosis.fix = Fix::Text(format!("{advice}."));
+                        value = None;
                     }
                     Some(Twin { advice, .. }) => remark.text = format!("{advice} instead."),
                     None => {}
@@ -450,7 +458,7 @@ impl<'s> KeyCheck<'s> {
                 }
                 // An unknown replica takes the place of the cause. `add_gaps` reports the other kinds of gaps.
                 Some(Excuse::Doubt(gap)) if gap.kind == GapKind::Key => {
-                    record.indexes.insert(record.findings.add_key(
+                    record.finding_indexes.insert(record.findings.add_key(
                         gaps::diagnosis(gap),
                         Some(gap),
                         Some(&self.lost.arn),
@@ -464,8 +472,8 @@ impl<'s> KeyCheck<'s> {
                 None => {}
             }
 
-            record.breaks.extend((diagnosis.cause.breaks() && !remark.is_doubt).then_some(diagnosis.cause));
-            record.indexes.insert(record.findings.add((diagnosis, value), remark, &failure));
+            record.certain_causes.extend((diagnosis.cause.breaks() && !remark.is_doubt).then_some(diagnosis.cause));
+            record.finding_indexes.insert(record.findings.add((diagnosis, value), remark, &failure));
         }
         is_shared
     }
@@ -478,7 +486,7 @@ impl<'s> KeyCheck<'s> {
             return None;
         }
 
-        let survivor = self.survivors.iter().find(|survivor| survivor.regional.region() == side.regional.region())?;
+        let survivor = self.survivors.iter().find(|survivor| survivor.regional.region() == side.region())?;
         let regional = &survivor.regional;
         let candidates = survivor.standby_candidates.get_or_init(|| {
             let principals = self.representatives(&[regional, &self.lost], regional.principals(|rule| !rule.is_deny));
@@ -490,7 +498,7 @@ impl<'s> KeyCheck<'s> {
     /// Records each Allow for callers that no attempt stands for, unless a survivor provably has it too.
     fn add_unseen_callers(&self, best: Option<&Survivor<'_>>, record: &mut Record<'_>) {
         // The fix for such a cause will change what the survivors allow.
-        if record.breaks.iter().any(|cause| *cause <= Cause::AliasTarget || *cause == Cause::KeyPolicy) {
+        if record.certain_causes.iter().any(|cause| *cause <= Cause::AliasTarget || *cause == Cause::KeyPolicy) {
             return;
         }
 
@@ -519,7 +527,7 @@ impl<'s> KeyCheck<'s> {
             let diagnosis = unseen_callers(&self.lost, survivor, &unproven, &root.label(key.account));
             let operations = unproven.operations;
             let failure = Failure { regional: &self.lost, actor: &root, peers: &[], operations, probe: None };
-            record.indexes.insert(record.findings.add((diagnosis, None), Remark::default(), &failure));
+            record.finding_indexes.insert(record.findings.add((diagnosis, None), Remark::default(), &failure));
         }
     }
 
@@ -534,8 +542,12 @@ impl<'s> KeyCheck<'s> {
             if selection.accepts_gap(gap) || selection.accepts_key(self.lost.key) {
                 // A gap that names neither key nor principal is no sign of a use, so it leaves an unused key unused.
                 record.has_accepted |= is_in_use || !gap.keys.is_empty() || gap.principal.is_some();
-            } else if record.breaks.is_empty() || !gap.keys.is_empty() {
-                record.indexes.insert(record.findings.add_key(gaps::diagnosis(gap), Some(gap), Some(&self.lost.arn)));
+            } else if record.certain_causes.is_empty() || !gap.keys.is_empty() {
+                record.finding_indexes.insert(record.findings.add_key(
+                    gaps::diagnosis(gap),
+                    Some(gap),
+                    Some(&self.lost.arn),
+                ));
             }
         }
         has_gap
@@ -594,7 +606,6 @@ impl<'s> KeyCheck<'s> {
         // puts an original role before its standby.
         let first_successor = best.and_then(|best| attempt.decisions(best).next());
         // Every survivor has a successor, so this fails only without a survivor. The cause is then the missing replica.
-        // Each cause comes with a value for its fix, such as an ARN to add, or with `None`.
         let (Some(best), Some((side, decision))) = (best, first_successor) else {
             let causes = vec![(no_replica(&self.lost, self.outage.to), None)];
             return Explanation { side: lost, causes, failing_probe: Some(lost_request) };
@@ -629,23 +640,21 @@ impl<'s> KeyCheck<'s> {
     /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is
     /// alone.
     fn describe(&self, principals: &[PrincipalUses<'_>]) -> String {
-        let is_unused =
-            |actor: &Actor| self.outage.placeholders.remark(&actor.name).is_some_and(|remark| remark.is_doubt);
-        let noun = |side: &Side<'_>| match side.actor.kind {
-            _ if is_unused(&side.actor) => Some("placeholder"),
-            PrincipalKind::Root if !side.is_cross_account() => None,
-            PrincipalKind::Root => Some("other account"),
-            PrincipalKind::AssumedRole => Some("role"),
-            PrincipalKind::Service => Some("service"),
-            PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => Some("user"),
-        };
-        let nouns = Vec::from_iter(principals.iter().map(|uses| (noun(&uses.comparison.lost), 1 + uses.peers.len())));
-        let counts = ["role", "user", "service", "other account", "placeholder"].into_iter().filter_map(|kind| {
-            let number: usize = nouns.iter().filter(|(noun, _)| *noun == Some(kind)).map(|(_, number)| number).sum();
-            (number > 0).then(|| count(number, kind))
-        });
+        let mut counts = BTreeMap::<Category, usize>::new();
+        for PrincipalUses { comparison: Comparison { lost, .. }, peers, .. } in principals {
+            let is_unused = self.outage.placeholders.remark(&lost.actor.name).is_some_and(|remark| remark.is_doubt);
+            let category = match lost.actor.kind {
+                _ if is_unused => Category::Placeholder,
+                PrincipalKind::Root if !lost.is_cross_account() => continue,
+                PrincipalKind::Root => Category::OtherAccount,
+                PrincipalKind::AssumedRole => Category::Role,
+                PrincipalKind::Service => Category::Service,
+                PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => Category::User,
+            };
+            *counts.entry(category).or_default() += 1 + peers.len();
+        }
 
-        let text = list(counts);
+        let text = list(counts.into_iter().map(|(category, number)| count(number, category.noun())));
         if text.is_empty() { "the root user".to_owned() } else { text }
     }
 }

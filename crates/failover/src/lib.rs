@@ -1,5 +1,4 @@
-//! Finds the uses of KMS keys that stop working if a Region is lost. `keyrum-control` calls [`check`] for
-//! `keyrum failover check`.
+//! Finds the uses of KMS keys that stop working if a Region is lost, for `keyrum failover check`.
 //!
 //! For example, a key in us-east-1 has a replica in eu-west-1, and only a grant on the first lets `role/orders`
 //! decrypt. Grants are not replicated, so the report says that the role cannot decrypt if us-east-1 is lost, and
@@ -33,6 +32,7 @@ mod findings;
 mod gaps;
 mod guessed_accounts;
 mod holder_paths;
+mod interner;
 mod key_check;
 mod managed_policies;
 mod notes;
@@ -67,6 +67,7 @@ pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Sour
 pub use selection::{CheckError, Request};
 
 use gaps::Gaps;
+use interner::Interner;
 use origins::Origins;
 use outage_check::OutageCheck;
 use placeholders::Placeholders;
@@ -97,7 +98,8 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let stacks =
         cluster.states.iter().map(State::stacks).max_by_key(|stacks| stacks.iter().count()).unwrap_or(&no_stacks);
     let loader_notes = Vec::from_iter(Note::all_in(stacks));
-    let (mut loaded_gaps, mut detached) = (cluster.gaps.clone(), Vec::new());
+    let mut loaded_gaps = cluster.gaps.clone();
+    let mut detached = Vec::new();
     for note in &loader_notes {
         match note {
             Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
@@ -112,9 +114,9 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     states.iter_mut().for_each(|state| placeholders.add_to(state, &detached));
     let (widened_states, widened) = placeholders.widened(&states);
 
-    // Resolve what to check. A *site* is one Region's state, prepared for looking up principals.
+    // Resolve what to check.
     let lost_regions = request.lost_regions(&cluster.regions)?;
-    let interner = rule::Interner::default();
+    let interner = Interner::default();
     let sites = Vec::from_iter(states.iter().map(|state| Site::new(state, cluster.now, &interner)));
     let widened_sites = Vec::from_iter(widened_states.iter().map(|state| Site::new(state, cluster.now, &interner)));
     let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);

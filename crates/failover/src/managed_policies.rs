@@ -1,8 +1,6 @@
 //! Says which KMS operations an AWS managed policy may allow, if Keyrum does not have the policy's document.
 //!
-//! `keyrum failover check` looks for *uses*, requests that succeed in one Region, that would fail in the others. It
-//! cannot decide a use that depends on such a policy. The `site` module therefore looks up a principal's policies here,
-//! so that the `compare` module can report those uses as unchecked.
+//! A use that depends on such a policy is unchecked.
 //!
 //! Each line of `managed_policies.txt` has a policy's name and the operations that it covers, as in
 //! `AIDevOpsAgentAccessPolicy GetPublicKey`. It has the word `regional` if the policy can tell a key from its replicas,
@@ -19,7 +17,7 @@ use keyrum_types::GrantOperation;
 use crate::operations::Operations;
 
 /// An attached policy that allows nothing in Keyrum, but may allow a use in AWS.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct UnevaluatedPolicy {
     pub(crate) name: String,
     pub(crate) operations: Operations,

@@ -6,17 +6,18 @@ use keyrum_types::GrantOperation;
 
 /// A set of policy actions, such as `kms:Decrypt`, with one bit for each. [`GrantOperation`] names the actions for
 /// statements too, because it has all that the check needs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Operations(u32);
 
+const _: () = assert!(GrantOperation::ALL.len() <= u32::BITS as usize);
+
 impl Operations {
-    /// Returns the actions that decide the result by default: the cryptographic ones, and GetPublicKey.
+    /// Returns the actions that decide the result by default.
     pub(crate) fn key_uses() -> Self {
-        use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
-        Self::from_iter(GrantOperation::ALL.iter().copied()) - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
+        keyrum_authz::key_uses().collect()
     }
 
-    /// Returns all actions that the check can examine, which include CreateGrant.
+    /// Returns all actions that the check can examine.
     pub(crate) fn examined() -> Self {
         Self(Self::key_uses().0 | Self::only(GrantOperation::CreateGrant).0)
     }

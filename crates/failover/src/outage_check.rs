@@ -1,17 +1,12 @@
-//! Checks the loss of one Region, key by key. `check` runs one [`OutageCheck`] for each Region whose loss it assumes.
+//! Checks the loss of one Region, key by key.
 //!
-//! This module chooses the keys and, for each key, the principals. `key_check` then finds each principal's *uses*, the
-//! requests that succeed in the lost Region, and reports those that no other Region serves. All keys share one list of
-//! findings, so that a policy which breaks ten keys is reported once.
-//!
-//! A *declared* principal is a user or role that exists in the lost Region's state. An [`Actor`] is any principal as
-//! one Region knows it, with its policies.
+//! All keys share one list of findings, so that a policy which breaks ten keys is reported once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::{GrantOperation, Region};
 
-use crate::cohorts::Cohorts;
+use crate::cohorts::{Cohorts, Treatment};
 use crate::compare::Cache;
 use crate::findings::Findings;
 use crate::gaps::Gaps;
@@ -29,7 +24,6 @@ const CREATE_GRANT_NOTE: &str =
 
 /// The check of one lost Region.
 pub(crate) struct OutageCheck<'s> {
-    /// The state of the lost Region. A `Site` is one Region's state.
     pub(crate) lost: &'s Site<'s>,
     /// The reachable Regions that may take over.
     pub(crate) survivors: Vec<&'s Site<'s>>,
@@ -37,13 +31,9 @@ pub(crate) struct OutageCheck<'s> {
     pub(crate) unreachable: Vec<&'s Region>,
     /// The only Region that may take over, if `--to` names one.
     pub(crate) to: Option<&'s Region>,
-    /// The command's flags: which keys, principals and operations to check, and which failures to accept.
     pub(crate) selection: &'s Selection,
-    /// The real calls that have succeeded on the cluster.
     pub(crate) calls: &'s RecordedCalls,
-    /// The parts of the deployment that Keyrum does not have.
     pub(crate) gaps: &'s Gaps<'s>,
-    /// The principals that exist only for this check.
     pub(crate) placeholders: &'s Placeholders,
     /// Whether CreateGrant is checked too, for warnings.
     pub(crate) warns_about_grants: bool,
@@ -58,8 +48,11 @@ impl OutageCheck<'_> {
             if selected.is_empty() { Cohorts::default() } else { Cohorts::new(&sites, |actor| self.treatment(actor)) };
 
         // A cache holds the results for one set of operations.
-        let (mut findings, mut cache) = (Findings::default(), Cache::default());
-        let (mut warnings, mut grant_cache) = (Findings::default(), Cache::default());
+        let mut cache = Cache::default();
+        let mut grant_cache = Cache::default();
+
+        let mut findings = Findings::default();
+        let mut warnings = Findings::default();
         let mut keys = Vec::new();
         for key in selected {
             let check = KeyCheck::new(self, &cohorts, key, self.selection.operations);
@@ -112,16 +105,20 @@ impl OutageCheck<'_> {
         }
     }
 
-    /// Returns a number that is equal for two principals only if the flags and the notes treat them alike.
-    fn treatment(&self, actor: &Actor) -> usize {
+    fn treatment(&self, actor: &Actor) -> Treatment {
         let name = &actor.name;
         if self.selection.has_mapping(name)
             || self.placeholders.remark(name).is_some()
             || self.gaps.name_principal(actor)
         {
-            return 3 + actor.id;
+            Treatment::Individual { actor_id: actor.id }
+        } else if self.selection.checks_principal(name) {
+            Treatment::Checked
+        } else if self.selection.includes_principal(name) {
+            Treatment::Accepted
+        } else {
+            Treatment::Unselected
         }
-        usize::from(self.selection.includes_principal(name)) + usize::from(self.selection.checks_principal(name))
     }
 }
 

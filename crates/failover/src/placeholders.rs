@@ -17,10 +17,11 @@ use keyrum_state::{Group, IamSettings, Identity, PolicyArn, Role, SESSION_SECOND
 use keyrum_types::{AccountId, PrincipalName, UnixMillis};
 
 use crate::findings::Remark;
+use crate::interner::Interner;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::notes::DetachedPolicy;
 use crate::report::Place;
-use crate::rule::{Interner, Layer, Rule};
+use crate::rule::{Layer, Rule};
 
 /// The real role's tags are unknown. This trust policy makes the check try any, as it does for session tags.
 const TRUST: &str = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"*"},"Action":"sts:TagSession"}}"#;

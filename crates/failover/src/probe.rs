@@ -1,11 +1,7 @@
 //! The parts of a request that its sender chooses, and how they change in a failover.
 //!
-//! `keyrum failover check` asks whether a request that succeeds in one Region would also succeed in another. It sends
-//! no requests, but evaluates them against each Region's policies and grants.
-//!
-//! A [`Probe`] is such a request without its principal, operation and key, such as "by `alias/orders`, through S3, with
-//! the encryption context `tenant=a`". The `derive` module builds probes one [`Field`] at a time, and `recorded` takes
-//! them from real calls. `side` passes them to the authorizer, which reads them as [`RequestConditions`].
+//! A [`Probe`] is a request without its principal, operation and key, such as "by `alias/orders`, through S3, with the
+//! encryption context `tenant=a`".
 
 use std::collections::BTreeMap;
 

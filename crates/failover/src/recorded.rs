@@ -1,9 +1,7 @@
 //! Holds the distinct cryptographic calls that have succeeded on a cluster, so that `keyrum failover check` can test
 //! whether they would still succeed after the loss of a Region.
 //!
-//! `keyrum-control` fills [`RecordedCalls`] from the cluster's *record*, its list of recent API calls. Each call
-//! becomes a [`Probe`]: a request without its principal, operation and key. `compare` tries each probe in the surviving
-//! Regions. The calls also show `key_check` callers that no policy names.
+//! They come from the cluster's *record*, its list of recent API calls, and also reveal callers that no policy names.
 //!
 //! A *declared* user or role is one that has been created in the cluster. A caller can also act as an *undeclared*
 //! role, which nobody has created.
@@ -74,7 +72,6 @@ impl RecordedCalls {
             self.other_callers_by_key.entry(key_arn.clone()).or_default().insert(caller.clone());
         }
 
-        // File the probe under its key and caller.
         let calls = self.by_key.entry(key_arn.clone()).or_default().entry(short_name(caller)).or_default();
         let operations = Operations::from_iter([operation]);
         *calls.requests.entry(probe).or_default() |= operations;

@@ -1,26 +1,22 @@
-//! Defines a [`RegionalKey`]: one key as one Region has it, with its aliases and *rules*. A rule is a statement of the key
-//! policy or a grant.
+//! Defines a [`RegionalKey`]: one key as one Region has it, with its aliases and rules.
 //!
-//! The failover check builds a key for a key in the Region whose loss it assumes, and one for each replica
-//! elsewhere. A key's rules tell it which principals to check. For example, a key policy that names `role/orders`,
-//! and tests `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root
-//! user. `side` then pairs a key with one principal, an [`Actor`].
+//! A key's rules show which principals to check. For example, a key policy that names `role/orders`, and tests
+//! `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root user.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use keyrum_authz::{NamedPrincipal, PrincipalMatch, default_policy, match_grant_principal, regional_service_name};
 use keyrum_state::{Caller, GrantPrincipal, Key};
-use keyrum_types::{AccountId, MultiRegionRole, Region, key_arn};
+use keyrum_types::{AccountId, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, key_arn};
 
 use crate::report::Place;
 use crate::rule::{Body, Layer, Rule};
 use crate::site::{Actor, Policies, Site};
 use crate::values::{OTHER_ACCOUNT, matching_text};
 
-/// A key in one Region: a primary key, a replica or, unlike the glossary's key, a single-Region key.
+/// A key in one Region: a primary key, a replica or a single-Region key.
 pub(crate) struct RegionalKey<'s> {
-    /// The state of the key's Region.
     pub(crate) site: &'s Site<'s>,
     pub(crate) key: &'s Key,
     pub(crate) arn: String,
@@ -28,27 +24,34 @@ pub(crate) struct RegionalKey<'s> {
     pub(crate) aliases: Vec<String>,
     /// The rules of the key policy and the grants, including statements about other resources.
     pub(crate) rules: Vec<Rc<Rule>>,
-    /// A number that is equal for keys of the same Region, account, spec, usage, origin and multi-Region role. It comes
-    /// from the site's *interner*, which gives equal texts equal numbers. `side` puts it in its cache key.
-    pub(crate) kind_id: usize,
+    pub(crate) kind: KeyKind,
+}
+
+/// The properties that can affect any decision about a key.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct KeyKind {
+    region: Region,
+    account: AccountId,
+    spec: KeySpec,
+    usage: KeyUsage,
+    origin: Origin,
+    multi_region: Option<MultiRegionRole>,
 }
 
 impl<'s> RegionalKey<'s> {
-    /// Collects a key's rules and aliases. The `None` arguments are page markers, and list from the start.
     pub(crate) fn new(site: &'s Site<'s>, key: &'s Key) -> Self {
-        let state = site.state;
         let region = site.region();
         let arn = key_arn(region, key.account, key.id);
 
         let policy = key.policy.clone().unwrap_or_else(|| default_policy(region, key.account).into());
         let title = format!("the key policy in {region}");
         let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
-        let grants = state.grants_on(key.reference(), None);
-        rules.extend(grants.filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
+        rules.extend(site.grants_on(key).filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
 
-        let aliases = state.aliases_of(key.reference(), None).map(|(name, _)| name.as_str().to_owned()).collect();
-        let kind = (region, key.account, key.spec, key.usage, key.origin, key.multi_region);
-        Self { site, key, arn, aliases, rules, kind_id: site.interner.id(format!("{kind:?}")) }
+        let aliases = site.aliases_of(key).map(|name| name.as_str().to_owned()).collect();
+        let Key { account, spec, usage, origin, multi_region, .. } = *key;
+        let kind = KeyKind { region: region.clone(), account, spec, usage, origin, multi_region };
+        Self { site, key, arn, aliases, rules, kind }
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -64,7 +67,7 @@ impl<'s> RegionalKey<'s> {
         format!("the {} in {}", self.noun(), self.region())
     }
 
-    /// Returns the key's type for a sentence. `side` also compares these texts, so they must stay distinct.
+    /// Returns the key's type for a sentence.
     pub(crate) fn noun(&self) -> &'static str {
         match self.key.multi_region {
             Some(MultiRegionRole::Primary) => "primary key",
@@ -150,8 +153,10 @@ impl<'s> RegionalKey<'s> {
             // A permissions boundary changes whom `NotPrincipal` exempts.
             Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
             Body::Grant(grant) => match &grant.terms.grantee {
-                // `true` selects the matching rules of current feature levels, which also compare partitions.
-                GrantPrincipal::Aws(name) => match_grant_principal(name, &actor.requester(), true),
+                GrantPrincipal::Aws(name) => {
+                    let revised_rules = true;
+                    match_grant_principal(name, &actor.requester(), revised_rules)
+                }
                 GrantPrincipal::Service(name)
                     if actor.is_service() && *name == regional_service_name(self.region(), &actor.name) =>
                 {

@@ -2,10 +2,6 @@
 //! These types are also the JSON of `--json` and of the control API.
 //!
 //! A [`Report`] has one [`Outage`] per lost Region, with a [`KeyResult`] for each key and a [`Finding`] for each cause.
-//! A *use* is a request that succeeds in the lost Region before the outage, and the *surviving* Regions are those that
-//! could serve it instead. The *selected* keys and principals are those that the user asked to check. A *template* is a
-//! CloudFormation template from which the keys were loaded. `key_check` and `findings` fill in these types, and `text`
-//! adds the summaries.
 
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};

@@ -1,57 +1,24 @@
-//! Converts policy statements and grants to one form, the *rule*. `keyrum failover check` finds the requests that would
-//! fail if they moved to another Region. It reads the values in a rule's conditions to choose which requests to try.
+//! Converts policy statements and grants to one form, the *rule*.
 //!
 //! For example, a grant of Decrypt with the constraint `EncryptionContextSubset: {"tenant": "a"}` becomes an Allow rule
 //! with one [`Condition`]: `StringEquals` of `kms:EncryptionContext:tenant` and `a`. A statement with that condition
 //! yields the same `Condition`, so the `derive` module chooses requests for both in one way. A rule only suggests
 //! requests. Whether one is allowed is decided by the real authorizer, `keyrum_authz`.
-//!
-//! The `regional` module builds the rules of a key's policy and grants, and `site` those of a principal's own policies.
 
-use std::cell::RefCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use keyrum_authz::{PolicyKind, Statement};
-use keyrum_state::{Grant, StoredPolicy};
-use keyrum_types::{GrantOperation, KeyId};
-use serde_json::Value;
+use keyrum_authz::{Element, PolicyKind, RawPolicy, RawStatement, Statement};
+use keyrum_state::{Grant, GrantConstraints, StoredPolicy};
+use keyrum_types::{AccountId, GrantOperation, KeyId};
 
+use crate::interner::{Interner, ResourcesId, TermsId};
 use crate::operations::Operations;
 use crate::report::Place;
 
-/// Gives equal texts equal numbers, which are cheaper to compare and to hash.
-#[derive(Default)]
-pub(crate) struct Interner {
-    ids: RefCell<HashMap<String, usize>>,
-    /// Principals are numbered separately, so that a set of them fits into a short bitmap.
-    principal_ids: RefCell<HashMap<String, usize>>,
-    principal_names: RefCell<Vec<String>>,
-}
-
-impl Interner {
-    pub(crate) fn id(&self, text: String) -> usize {
-        let mut ids = self.ids.borrow_mut();
-        let next = ids.len();
-        *ids.entry(text).or_insert(next)
-    }
-
-    pub(crate) fn principal_id(&self, name: &str) -> usize {
-        *self.principal_ids.borrow_mut().entry(name.to_owned()).or_insert_with(|| {
-            let mut names = self.principal_names.borrow_mut();
-            names.push(name.to_owned());
-            names.len() - 1
-        })
-    }
-
-    pub(crate) fn principal_name(&self, id: usize) -> String {
-        self.principal_names.borrow()[id].clone()
-    }
-}
-
 /// The part of authorization to which a rule belongs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Layer {
     /// The key policy and the grants.
     Key,
@@ -76,6 +43,12 @@ pub(crate) struct Condition {
 impl Condition {
     fn new(operator: &str, name: &str, values: Vec<String>) -> Self {
         Self { operator: operator.to_owned(), name: name.to_owned(), key: name.to_ascii_lowercase(), values }
+    }
+
+    /// Stands for the conditions of a document that the authorizer's parser accepts, but `serde_json` rejects. The
+    /// check cannot decide a numeric condition on an unknown key, so the result is unchecked instead of ok.
+    fn unreadable() -> Self {
+        Self::new("NumericEquals", "an unreadable condition", Vec::new())
     }
 
     /// Returns whether the operator's name contains `word` in any case, as `StringNotLike` contains `not`.
@@ -107,6 +80,31 @@ pub(crate) enum Body {
     Grant(Arc<Grant>),
 }
 
+/// A rule without its principals and resources. Cache keys are built from it, so it must have everything else that can
+/// change a decision.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) enum Terms {
+    Statement {
+        layer: Layer,
+        is_deny: bool,
+        operations: Operations,
+        /// Decides whether `${...}` is a variable or literal text.
+        policy_version: Option<String>,
+        condition_json: String,
+    },
+    Grant {
+        /// Affects whether the grantee needs its own permission too.
+        issuer: AccountId,
+        operations: Operations,
+        context_equals: Option<BTreeMap<String, String>>,
+        context_subset: Option<BTreeMap<String, String>>,
+        source_arn: Option<String>,
+    },
+}
+
+/// The JSON of a statement's `Resource` and `NotResource`.
+pub(crate) type Resources = [String; 2];
+
 /// A statement or a grant that covers at least one of [`Operations::examined`].
 pub(crate) struct Rule {
     pub(crate) body: Body,
@@ -117,21 +115,16 @@ pub(crate) struct Rule {
     pub(crate) conditions: Vec<Condition>,
     /// The entries of `Resource`. A grant has none, and neither has a statement with `NotResource`.
     pub(crate) resources: Option<Vec<String>>,
-    /// The key IDs in `resources`, or `None` if an entry may match a key without ending with its ID. With this set,
-    /// `may_cover` can exclude a key without scanning a long list, and `cohorts` can find the principals of a key.
+    /// The key IDs in `resources`, or `None` if an entry may match a key without ending with its ID. It saves scanning
+    /// a long list.
     pub(crate) key_ids: Option<HashSet<KeyId>>,
-    /// A number from the [`Interner`] that rules share if their `Resource` or `NotResource` is equal.
-    pub(crate) resources_id: usize,
-    /// Whether this is a statement with `NotPrincipal` in place of `Principal`.
+    pub(crate) resources_id: Option<ResourcesId>,
     pub(crate) has_not_principal: bool,
     /// The lowercase names of the policy variables in the conditions and resources, such as `aws:username`.
     pub(crate) variables: Vec<String>,
     /// Whether `Resource` or `NotResource` has a policy variable.
     pub(crate) has_variable_resource: bool,
-    /// A number from the [`Interner`] that rules share if they differ at most in their principals and resources, as a
-    /// statement and its copy in another Region do. The *terms* are the layer, effect, actions and conditions. `side`
-    /// builds cache keys from this number, so it must cover everything else that can change a decision.
-    pub(crate) terms_id: usize,
+    pub(crate) terms_id: TermsId,
     /// The resource that holds the rule, and for a statement its position in the policy.
     pub(crate) place: Place,
     /// The rule's name in a sentence, such as `statement 2 of the key policy in eu-west-1`.
@@ -147,38 +140,43 @@ impl Rule {
         title: &str,
         interner: &Interner,
     ) -> Vec<Rc<Self>> {
-        // Each examined operation with its action name in lowercase, such as `kms:decrypt`.
         static ACTIONS: LazyLock<Vec<(GrantOperation, String)>> = LazyLock::new(|| {
             let with_action = |operation| (operation, format!("kms:{operation}").to_ascii_lowercase());
             Operations::examined().iter().map(with_action).collect()
         });
 
-        // Parse the policy twice. The authorizer's statements can match actions and resources, but do not expose their
-        // conditions and values, which come from the plain JSON. `index` pairs the two forms of a statement.
+        // The authorizer's statements match actions and resources, but only the raw ones expose their values.
         let parsed = policy.parsed(match layer {
             Layer::Key => PolicyKind::Key,
             Layer::Identity => PolicyKind::Identity,
             Layer::Boundary => PolicyKind::Boundary,
         });
-        let document: Value = serde_json::from_str(policy.text()).unwrap_or_default();
+        let document = RawPolicy::parse(policy.text()).unwrap_or_default();
+        let raw_statements = Vec::from_iter(document.statements());
 
         let mut rules = Vec::new();
         for (index, statement) in parsed.iter().flat_map(|policy| policy.statements()).enumerate() {
-            // Skip a statement that covers no examined action.
             let covered = ACTIONS.iter().filter(|(_, action)| statement.covers_action(action));
             let operations = Operations::from_iter(covered.map(|(operation, _)| *operation));
             if operations.is_empty() {
                 continue;
             }
 
-            // Build the rule. Its `terms` include the policy's `Version`, which decides whether `${...}` is a variable
-            // or literal text.
-            let json = items(&document["Statement"]).get(index).unwrap_or(&Value::Null);
+            let (raw, conditions) = match raw_statements.get(index) {
+                Some(&raw) => (raw, conditions_of(raw)),
+                None => (RawStatement::EMPTY, vec![Condition::unreadable()]),
+            };
+            let resources =
+                raw.has(Element::Resource).then(|| Vec::from_iter(raw.strings(Element::Resource).map(str::to_owned)));
+            let condition_json = raw.value(Element::Condition).to_string();
+            let resource_json = [Element::Resource, Element::NotResource].map(|element| raw.value(element).to_string());
+            let variables =
+                [&condition_json].into_iter().chain(&resource_json).flat_map(|json| variables_in(json)).collect();
+
             let is_deny = statement.is_deny();
-            let condition_json = json["Condition"].to_string();
-            let resource_json = format!("{} {}", json["Resource"], json["NotResource"]);
-            let terms = format!("{layer:?} {is_deny} {operations:?} {} {condition_json}", document["Version"]);
-            let sid = match json["Sid"].as_str() {
+            let policy_version = document.version().map(str::to_owned);
+            let terms = Terms::Statement { layer, is_deny, operations, policy_version, condition_json };
+            let sid = match raw.value(Element::Sid).as_str() {
                 None | Some("") => String::new(),
                 Some(sid) => format!(" ({sid})"),
             };
@@ -187,15 +185,14 @@ impl Rule {
                 layer,
                 is_deny,
                 operations,
-                conditions: conditions_of(json),
-                resources: json.get("Resource").map(texts),
-                // One entry without a key ID makes this `None`. So does a missing `Resource`, whose one item is null.
-                key_ids: items(&json["Resource"]).iter().filter(|entry| may_match_key(entry)).map(key_id_in).collect(),
-                resources_id: interner.id(resource_json.clone()),
-                has_not_principal: json.get("NotPrincipal").is_some(),
-                variables: variables_in(&condition_json).chain(variables_in(&resource_json)).collect(),
-                has_variable_resource: resource_json.contains("${"),
-                terms_id: interner.id(terms),
+                conditions,
+                key_ids: resources.as_deref().and_then(key_ids_in),
+                resources,
+                has_not_principal: raw.has(Element::NotPrincipal),
+                variables,
+                has_variable_resource: resource_json.iter().any(|json| json.contains("${")),
+                resources_id: Some(interner.resources_id(resource_json)),
+                terms_id: interner.terms_id(terms),
                 place: Place { statement: Some(index + 1), ..place.clone() },
                 title: format!("statement {}{sid} of {title}", index + 1),
             }));
@@ -219,6 +216,8 @@ impl Rule {
             Condition::new("ForAllValues:StringEquals", "kms:EncryptionContextKeys", context.keys().cloned().collect())
         }));
 
+        let GrantConstraints { context_equals, context_subset, source_arn } = constraints.clone();
+        let terms = Terms::Grant { issuer: grant.issuer, operations, context_equals, context_subset, source_arn };
         let rule = Self {
             body: Body::Grant(grant.clone()),
             layer: Layer::Key,
@@ -227,12 +226,11 @@ impl Rule {
             conditions,
             resources: None,
             key_ids: None,
-            resources_id: 0,
+            resources_id: None,
             has_not_principal: false,
             variables: Vec::new(),
             has_variable_resource: false,
-            // The issuer, the account that created the grant, affects whether the grantee needs its own permission too.
-            terms_id: interner.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
+            terms_id: interner.terms_id(terms),
             place: Place::of(key_arn),
             // Beside a name, the first eight characters of the ID are enough.
             title: match &grant.terms.name {
@@ -269,8 +267,8 @@ impl Rule {
 }
 
 /// Returns false for an entry of `Resource` that names an alias, or a resource of another service.
-fn may_match_key(resource: &Value) -> bool {
-    match Vec::from_iter(resource.as_str().unwrap_or_default().splitn(6, ':'))[..] {
+fn may_match_key(resource: &str) -> bool {
+    match Vec::from_iter(resource.splitn(6, ':'))[..] {
         ["arn", partition, service, _, _, name] if !format!("{partition}{service}").contains(['*', '?', '$']) => {
             service.eq_ignore_ascii_case("kms") && !name.starts_with("alias/")
         }
@@ -278,38 +276,16 @@ fn may_match_key(resource: &Value) -> bool {
     }
 }
 
-/// Returns the key ID with which an entry of `Resource` ends.
-fn key_id_in(resource: &Value) -> Option<KeyId> {
-    let (_, id) = resource.as_str()?.rsplit_once(":key/")?;
-    id.parse().ok()
+fn key_ids_in(resources: &[String]) -> Option<HashSet<KeyId>> {
+    resources
+        .iter()
+        .filter(|resource| may_match_key(resource))
+        .map(|resource| resource.rsplit_once(":key/")?.1.parse().ok())
+        .collect()
 }
 
-/// Returns the conditions in the JSON of a statement, which is null if it could not be read.
-fn conditions_of(statement: &Value) -> Vec<Condition> {
-    // The authorizer's parser accepts a few documents that `serde_json` rejects. Substitute a made-up condition. The
-    // failover check cannot decide a numeric condition on an unknown key, so it reports "unchecked" instead of "ok".
-    if statement.is_null() {
-        return vec![Condition::new("NumericEquals", "an unreadable condition", Vec::new())];
-    }
-
-    let mut conditions = Vec::new();
-    for (operator, keys) in statement["Condition"].as_object().into_iter().flatten() {
-        for (name, values) in keys.as_object().into_iter().flatten() {
-            conditions.push(Condition::new(operator, name, texts(values)));
-        }
-    }
-    conditions
-}
-
-/// Returns the entries of a policy element, which is either a list or a single value.
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
-}
-
-/// Returns the entries of a policy element as text, also if they are numbers or Booleans.
-fn texts(value: &Value) -> Vec<String> {
-    let text = |item: &Value| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
-    items(value).iter().map(text).collect()
+fn conditions_of(statement: RawStatement<'_>) -> Vec<Condition> {
+    statement.conditions().map(|(operator, name, values)| Condition::new(operator, name, values)).collect()
 }
 
 /// Returns the lowercase names of the policy variables in a text, such as `aws:username` for `${aws:username, 'x'}`.

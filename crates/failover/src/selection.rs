@@ -1,13 +1,9 @@
-//! Works out which keys, principals and operations the user wants `keyrum failover check` to examine. That command
-//! finds the requests that would stop working if a Region were lost.
+//! Works out which keys, principals and operations the user wants `keyrum failover check` to examine.
 //!
-//! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`.
-//! [`Selection::resolve`] looks them all up in the state of each Region (its [`Site`]), and the `key_check` module
-//! consults the result. A selector that matches nothing is an error, so that a misspelled name cannot make the check
-//! pass.
+//! A *selector* is a name or a pattern in the [`Request`], such as `alias/orders*` or `role/orders`. A selector that
+//! matches nothing is an error, so that a misspelled name cannot make the check pass.
 //!
-//! A *use* is a KMS request that succeeds in a Region before that Region is lost. It *breaks* if it then works in no
-//! surviving Region. The user can *accept* that some uses break, so that they do not fail the check.
+//! The user can *accept* that some uses work in no surviving Region, so that they do not fail the check.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,11 +92,9 @@ impl Request {
         Ok(lost)
     }
 
-    /// Rejects a check that would pass only because it has looked at nothing. `outages` has the results for each lost
-    /// Region.
+    /// Rejects a check that would pass only because it has looked at nothing.
     pub(crate) fn require_results(&self, outages: &[Outage]) -> Result<(), CheckError> {
         let keys = Vec::from_iter(outages.iter().flat_map(|outage| &outage.keys));
-        // `Unused` means that no selected principal could use the key even before the outage.
         let all_unused = keys.iter().all(|key| key.status == Status::Unused);
         let regions = list(outages.iter().map(|outage| &outage.lost));
         // Unused keys are a valid result, unless the user's choice of principals or operations may be the reason.
@@ -141,8 +135,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// Resolves every selector of a request. Fails if one matches nothing. `calls` are the KMS calls that the cluster
-    /// has recorded, whose callers can be selected too.
+    /// Resolves every selector of a request. Fails if one matches nothing. The callers in `calls` can be selected too.
     pub(crate) fn resolve(
         request: &Request,
         sites: &[Site<'_>],
@@ -257,11 +250,11 @@ impl Selection {
     /// | Any other principal | That principal | Nothing takes over from it. |
     pub(crate) fn successors<'a>(&'a self, name: &'a String, has_primary: bool) -> impl Iterator<Item = &'a String> {
         let standby = self.standby.get(name);
-        // Whether `name` itself may be at work in the surviving Region.
-        let stays = standby.is_none() || (has_primary && !self.has_direction);
+        let may_act_itself = standby.is_none() || (has_primary && !self.has_direction);
         // The roles for which `name` is the standby. They count only if `name` does not hand its work on in turn.
-        let originals = self.standby.iter().filter(move |(_, standby)| stays && *standby == name).map(|(role, _)| role);
-        originals.chain(stays.then_some(name)).chain(standby)
+        let originals =
+            self.standby.iter().filter(move |(_, standby)| may_act_itself && *standby == name).map(|(role, _)| role);
+        originals.chain(may_act_itself.then_some(name)).chain(standby)
     }
 }
 
@@ -308,13 +301,14 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
     for site in sites {
         let state = site.state;
         let region = site.region();
-        // `None` prefers no Region, because any member of a multi-Region key gives the same key ID.
-        let by_logical_id = state.stacks().key(selector, None).map_err(invalid)?.and_then(|resource| resource.key_id());
+        // Any member of a multi-Region key gives the same key ID.
+        let preferred_region = None;
+        let by_logical_id =
+            state.stacks().key(selector, preferred_region).map_err(invalid)?.and_then(|resource| resource.key_id());
         for key in state.all_keys() {
             let mut names = vec![key.id.to_string(), key_arn(region, key.account, key.id)];
             let is_addressed = has_address(site, &names[1], selector);
-            // `None` lists the aliases from the start.
-            for (alias, _) in state.aliases_of(key.reference(), None) {
+            for alias in site.aliases_of(key) {
                 names.extend([alias.as_str().to_owned(), alias_arn(region, key.account, alias)]);
                 all_aliases.insert(alias.as_str());
             }
@@ -357,10 +351,8 @@ fn select_gaps(selector: &str, gaps: &[Gap]) -> Result<Vec<String>, CheckError> 
 }
 
 fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
-    let aliases = sites
-        .iter()
-        .flat_map(|site| site.state.all_keys().flat_map(|key| site.state.aliases_of(key.reference(), None)));
-    let names = aliases.map(|(name, _)| name.as_str().to_owned());
+    let aliases = sites.iter().flat_map(|site| site.state.all_keys().flat_map(|key| site.aliases_of(key)));
+    let names = aliases.map(|name| name.as_str().to_owned());
     let matched = Vec::from_iter(names.filter(|name| matches_wildcards(selector, name)));
     if matched.is_empty() {
         return Err(invalid(format!("{selector:?} matches no alias; use alias/NAME")));

@@ -1,48 +1,59 @@
-//! Defines a [`Side`]: one principal's access to one key in one Region. A side collects the *rules* (policy statements
-//! and grants) that decide this access, and evaluates requests. `keyrum failover check` compares the sides of different
-//! Regions, to find what breaks if a Region is lost.
+//! Defines a [`Side`]: one principal's access to one key in one Region. A side collects the rules that decide this
+//! access, and evaluates requests.
 //!
 //! For example, a multi-Region key is in us-east-1 and eu-west-1. In both key policies, statement 1 allows everything
 //! to the account. Only in us-east-1, statement 2 allows Decrypt to `role/orders`, which has no policy of its own. That
 //! role has two sides:
 //!
-//! | RegionalKey | [`Side::rules`], and whom each names | [`Side::allows`] Decrypt |
+//! | Key | [`Side::rules`], and whom each names | [`Side::allows`] Decrypt |
 //! |---|---|---|
 //! | The key in us-east-1 | Statement 1 (the account), statement 2 (the role) | Yes |
 //! | The key in eu-west-1 | Statement 1 (the account) | No: the role would need an identity policy |
-//!
-//! The `key_check` module builds the sides. `derive` reads their rules to choose *probes*: the details of trial
-//! requests, such as an encryption context, without a principal, operation or key. `compare` tries each probe on every
-//! side, and `diagnose` asks which rules applied.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use keyrum_authz::{AuthorizationRequest, Constraints, PrincipalMatch, constraints_met};
 use keyrum_server::service_call::ServiceCall;
 use keyrum_state::{Caller, inspect_key_request, permit_key};
-use keyrum_types::{AccountId, GrantOperation};
+use keyrum_types::{AccountId, GrantOperation, MultiRegionRole, Region};
 
+use crate::interner::TermsId;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::operations::Operations;
 use crate::probe::Probe;
-use crate::regional_key::RegionalKey;
+use crate::regional_key::{KeyKind, RegionalKey};
 use crate::regional_values::{bucket_in, bucket_pair, with_bucket};
 use crate::rule::{Body, Condition, Layer, Rule};
 use crate::site::Actor;
 
-/// The name of a key's ARN among [`Side::tested_properties`]. No condition key has this name.
-const KEY_ARN_PROPERTY: &str = "the key's ARN";
+/// A property of a key that a rule reads, and that can differ between Regions.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Property {
+    Arn(String),
+    ResourceAliases(Vec<String>),
+    RequestAliases(Vec<String>),
+    KeyType(Option<MultiRegionRole>),
+    Region(Region),
+    Tag { condition_key: String, value: String },
+}
+
+/// The inputs of a side's decisions. Sides with equal signatures decide a probe alike.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct Signature {
+    kind: KeyKind,
+    actor_id: usize,
+    properties: BTreeSet<Property>,
+    rules: Vec<(TermsId, PrincipalMatch)>,
+}
 
 /// A principal's access to one key.
 pub(crate) struct Side<'s> {
     pub(crate) regional: &'s RegionalKey<'s>,
     /// The principal, as the key's Region knows it.
     pub(crate) actor: Rc<Actor>,
-    /// The rules that name this principal and may cover this key, each with how directly it names the principal. A
-    /// rule's *layer* says where it is from: the key (its policy or a grant), an identity policy or the permissions
-    /// boundary.
+    /// The rules that name this principal and may cover this key, each with how directly it names the principal.
     pub(crate) rules: Vec<(Rc<Rule>, PrincipalMatch)>,
 }
 
@@ -57,6 +68,10 @@ impl<'s> Side<'s> {
             .map(|(rule, named)| (rule.clone(), named))
             .collect();
         Self { regional, actor, rules }
+    }
+
+    pub(crate) fn region(&self) -> &'s Region {
+        self.regional.region()
     }
 
     /// Returns false if the Allow rules cannot permit any of the operations, whatever the request. This is a cheap test
@@ -110,48 +125,41 @@ impl<'s> Side<'s> {
         self.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys())
     }
 
-    /// Returns the key's values for those condition keys that the rules read and that can differ between Regions:
-    /// its aliases, its type (primary or replica), its Region and its tags. For example, `aws:resourcetag/team` maps to
-    /// the value of the tag `team`. The values serve only to compare sides, and need not be spelled as in a request.
-    pub(crate) fn tested_properties(&self) -> BTreeMap<&str, String> {
+    pub(crate) fn tested_properties(&self) -> BTreeSet<Property> {
         let regional = self.regional;
-        let mut properties = BTreeMap::new();
+        let property = |condition_key: &str| match condition_key {
+            "kms:resourcealiases" => Some(Property::ResourceAliases(regional.aliases.clone())),
+            "kms:requestalias" => Some(Property::RequestAliases(regional.aliases.clone())),
+            "kms:multiregionkeytype" => Some(Property::KeyType(regional.key.multi_region)),
+            "aws:requestedregion" => Some(Property::Region(self.region().clone())),
+            _ => regional
+                .tag(condition_key)
+                .map(|(_, value)| Property::Tag { condition_key: condition_key.to_owned(), value: value.clone() }),
+        };
+
+        let mut properties = BTreeSet::new();
         for (rule, _) in &self.rules {
             if rule.has_variable_resource {
-                // A resource with a policy variable is matched against the ARN.
-                properties.insert(KEY_ARN_PROPERTY, regional.arn.clone());
+                properties.insert(Property::Arn(regional.arn.clone()));
             }
-            for key in rule.condition_keys() {
-                let value = match key {
-                    "kms:resourcealiases" | "kms:requestalias" => Some(regional.aliases.join(" ")),
-                    "kms:multiregionkeytype" => Some(regional.noun().to_owned()),
-                    "aws:requestedregion" => Some(regional.region().to_string()),
-                    // This is `None` for a tag that the key lacks, and for any condition key that is not a tag.
-                    _ => regional.tag(key).map(|(_, value)| value.clone()),
-                };
-                properties.extend(value.map(|value| (key, value)));
-            }
+            properties.extend(rule.condition_keys().filter_map(property));
         }
         properties
     }
 
-    /// Appends this side's *signature*: numbers that stand for every input of its decisions. Sides with equal
-    /// signatures decide a probe alike, so `compare` uses them as the key of its cache. It joins the signatures of
-    /// several sides, which is unambiguous because each has its number of rules.
-    pub(crate) fn write_signature(&self, signature: &mut Vec<usize>) {
-        let properties = self.tested_properties();
-        // `usize::MAX` stands for no properties.
-        let properties_id =
-            if properties.is_empty() { usize::MAX } else { self.regional.site.interner.id(format!("{properties:?}")) };
-        signature.extend([self.regional.kind_id, self.actor.id, properties_id, self.rules.len()]);
-        // Rules share a `terms_id` if they act alike on the principals and keys that they cover.
-        signature.extend(self.rules.iter().flat_map(|(rule, named)| [rule.terms_id, *named as usize]));
+    pub(crate) fn signature(&self) -> Signature {
+        Signature {
+            kind: self.regional.kind.clone(),
+            actor_id: self.actor.id,
+            properties: self.tested_properties(),
+            rules: self.rules.iter().map(|(rule, named)| (rule.terms_id, *named)).collect(),
+        }
     }
 
     /// Translates a probe for the side `from` into the one that this side's Region would receive after a failover.
     pub(crate) fn equivalent_probe(&self, probe: &Probe, from: &Side<'_>) -> Probe {
         let is_service = self.actor.is_service();
-        let mut moved = probe.moved(from.regional.region(), self.regional.region(), is_service);
+        let mut moved = probe.moved(from.region(), self.region(), is_service);
         for arn in moved.resource_arns(is_service).filter(|arn| bucket_in(arn).is_some()) {
             if let Some((_, standby)) = self.standby_bucket(from).filter(|(lost, _)| bucket_in(arn) == Some(*lost)) {
                 *arn = with_bucket(arn, standby);
@@ -163,7 +171,7 @@ impl<'s> Side<'s> {
     /// Returns a bucket of the side `from` and the one that takes over from it here, if their rules show that.
     pub(crate) fn standby_bucket<'a>(&'a self, from: &'a Side<'_>) -> Option<(&'a str, &'a str)> {
         let lost_rules = from.rules.iter().map(|(rule, _)| &**rule);
-        bucket_pair(lost_rules, self.rules.iter().map(|(rule, _)| &**rule), from.regional.region())
+        bucket_pair(lost_rules, self.rules.iter().map(|(rule, _)| &**rule), from.region())
     }
 
     /// Returns the principal as the caller of a probe, which may claim to come through an AWS service or on behalf of a
@@ -177,7 +185,7 @@ impl<'s> Side<'s> {
         if call == ServiceCall::default() {
             return Some(Cow::Borrowed(&self.actor.caller));
         }
-        call.apply_to(self.actor.caller.clone(), self.regional.region()).ok().map(Cow::Owned)
+        call.apply_to(self.actor.caller.clone(), self.region()).ok().map(Cow::Owned)
     }
 
     /// Returns whether the server's authorizer allows a request. It does not check the key state, or that the probe's
@@ -214,7 +222,7 @@ impl<'s> Side<'s> {
     }
 
     /// Returns the conditions of a rule that a request does not meet. A grant's constraints are met or unmet together.
-    /// The rule may be another side's: `diagnose` uses that to ask how a rule would act in this Region.
+    /// The rule may be another side's, to learn how it would act in this Region.
     pub(crate) fn unmet_conditions<'r>(&self, rule: &'r Rule, probe: &Probe) -> Vec<&'r Condition> {
         if rule.conditions.is_empty() {
             return Vec::new();

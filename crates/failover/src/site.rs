@@ -1,27 +1,25 @@
-//! Looks up principals, with their own policies, in one Region's state. The failover check needs them to ask the
-//! authorizer whether a principal could make the same request in each Region.
+//! Looks up principals, with their own policies, in one Region's state.
 //!
-//! A [`Site`] is one Region's state, and `check` creates one per Region. An [`Actor`] is a principal as one site knows
-//! it. The check looks up actors by name, and a site caches them. For example, the actor for
-//! `arn:aws:iam::111122223333:role/orders` has:
+//! For example, the [`Actor`] for `arn:aws:iam::111122223333:role/orders` has:
 //!
 //! - A *caller*, which is what authentication would produce for a request from a session of that role.
 //! - A *requester*, which is that caller in the form that policies and grants match.
-//! - A *rule* for each statement about cryptographic actions in the role's policies and permissions boundary. Rules
-//!   only guide which requests the check tries and how it explains a denial. The authorizer decides.
+//! - A *rule* for each statement about cryptographic actions in the role's policies and permissions boundary.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use keyrum_authz::{PrincipalKind, Requester};
 use keyrum_service::HypotheticalCallers;
-use keyrum_state::{Caller, IamSettings, Identity, IdentityName, State, StoredPolicy};
-use keyrum_types::{AccountId, PrincipalName, Region, UnixMillis};
+use keyrum_state::{Caller, Grant, IamSettings, Identity, IdentityName, Key, State, StoredPolicy};
+use keyrum_types::{AccountId, AliasName, PrincipalName, Region, UnixMillis};
 
+use crate::interner::Interner;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::report::Place;
-use crate::rule::{Interner, Layer, Rule};
+use crate::rule::{Layer, Rule};
 
 /// The name of the session through which a role acts. It stands for any name that no rule tests.
 const SESSION: &str = crate::values::OTHER;
@@ -32,7 +30,6 @@ type RulesByPolicy = BTreeMap<(String, Layer), Vec<Rc<Rule>>>;
 /// A Region's state, with the principals that have been looked up in it.
 pub(crate) struct Site<'s> {
     pub(crate) state: &'s State,
-    /// Gives equal texts equal numbers. All sites share it, so that the numbers can be compared between Regions.
     pub(crate) interner: &'s Interner,
     now: UnixMillis,
     /// The cache of [`Self::actor`], by name.
@@ -42,7 +39,7 @@ pub(crate) struct Site<'s> {
 }
 
 /// What the authorizer uses as a principal's identity policies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Policies {
     /// The real ones. The principal is an existing user or role, or is a root user or service and needs none.
     Known,
@@ -59,13 +56,12 @@ pub(crate) struct Actor {
     pub(crate) name: String,
     /// The interner's number for `name`, which is the same in every Region.
     pub(crate) id: usize,
-    /// The caller that the authorizer receives for this principal.
     pub(crate) caller: Caller,
     pub(crate) policies: Policies,
     pub(crate) kind: PrincipalKind,
-    /// For [`Self::requester`]. Only a role or its session has one.
+    /// Only a role or its session has one.
     role_arn: Option<String>,
-    /// For [`Self::requester`]. Empty with [`Policies::NoSuchPrincipal`].
+    /// Empty with [`Policies::NoSuchPrincipal`].
     unique_id: String,
     /// The rules of the identity policies and of the permissions boundary.
     pub(crate) rules: Vec<Rc<Rule>>,
@@ -85,6 +81,16 @@ impl<'s> Site<'s> {
 
     pub(crate) fn region(&self) -> &'s Region {
         self.state.region()
+    }
+
+    pub(crate) fn aliases_of(&self, key: &Key) -> impl Iterator<Item = &'s AliasName> {
+        let page_marker = None;
+        self.state.aliases_of(key.reference(), page_marker).map(|(name, _)| name)
+    }
+
+    pub(crate) fn grants_on(&self, key: &Key) -> impl Iterator<Item = &'s Arc<Grant>> {
+        let page_marker = None;
+        self.state.grants_on(key.reference(), page_marker)
     }
 
     /// Returns the principal with an ARN or a service name. An ARN names its own account, and `account` is then
@@ -165,8 +171,7 @@ impl<'s> Site<'s> {
         declared.or_else(|| callers.undeclared_caller(account, &role_arn, session))
     }
 
-    /// Sets the fields that come from a user's or role's policies: `rules`, `unevaluated`, `may_tag_sessions` and those
-    /// of the boundary. Other principals have no policies.
+    /// Sets the fields that come from a user's or role's policies. Other principals have none.
     fn add_policies(&self, actor: &mut Actor) {
         let state = self.state;
         let partition = self.region().partition();

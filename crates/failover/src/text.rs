@@ -1,13 +1,7 @@
-//! Sums up and formats the report of `keyrum failover check`, which says which keys stop working if a Region is lost.
-//! `check` ends with [`Report::conclude`], and the CLI calls it again after it has added the lines of files.
+//! Sums up and formats the report of `keyrum failover check`.
 //!
 //! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then a table
-//! with the keys' names on the left and their findings on the right. The other modules use [`list`], [`count`] and
-//! [`actions`] in their sentences.
-//!
-//! A *finding* is one cause for which keys break or are *unchecked*, which means that the check cannot decide. A key is
-//! *accepted* if the user tolerates its failures, as with `--accept-key`. An *outage* is the result for one lost
-//! Region, and a *probe* holds the details of an example request.
+//! with the keys' names on the left and their findings on the right.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +47,8 @@ impl Report {
 
 impl Outage {
     fn conclude(&mut self) {
-        // A key takes the status of its worst finding. `key.findings` holds indexes into `self.findings`. A key without
-        // any keeps the status and summary that `key_check` gave it.
+        // A key takes the status of its worst finding. A key without any keeps the status and summary that `key_check`
+        // gave it.
         for key in &mut self.keys {
             key.findings.sort_by_key(|index| {
                 // A gap in a key comes first, because it may be the cause of the other doubts.

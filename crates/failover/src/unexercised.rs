@@ -54,7 +54,7 @@ fn is_out_of_reach(side: &Side<'_>, operation: GrantOperation, condition: &Condi
         // A service calls only the KMS of its own Region, which is the second label of `s3.us-east-1.amazonaws.com`.
         ValueSource::ViaService if key == "kms:viaservice" => condition.values.iter().all(|value| {
             let label = value.split('.').nth(1).unwrap_or_default();
-            label.contains('-') && !keyrum_authz::matches_wildcards(label, side.regional.region().as_str())
+            label.contains('-') && !keyrum_authz::matches_wildcards(label, side.region().as_str())
         }),
         _ => !is_variable(side, key),
     }

@@ -277,8 +277,7 @@ fn lists_callers(condition: &Condition, regional: &RegionalKey<'_>) -> bool {
 
 /// Returns whether `wide` has no `NotPrincipal`, or the same one as `narrow`.
 fn exempts_no_more(wide: &Rule, narrow: &Rule) -> bool {
-    let (wide_names, narrow_names) = (wide.statement(), narrow.statement());
-    let has_same_names = wide_names.zip(narrow_names).is_some_and(|(one, other)| {
+    let has_same_names = wide.statement().zip(narrow.statement()).is_some_and(|(one, other)| {
         one.named_principals().iter().all(|named| other.named_principals().contains(named))
     });
     !wide.has_not_principal || (narrow.has_not_principal && has_same_names)

@@ -3,8 +3,7 @@
 //! For example, `kms:encryptioncontext:tenant` comes from a pair of the request's encryption context, so the check
 //! tries requests with different pairs. `kms:keyspec` comes from the authorizer, and no request can change it.
 //!
-//! A parameter named `key` is a condition key, and not a KMS key. A [`Field`] is a part of a request that its sender
-//! chooses.
+//! A parameter named `key` is a condition key, and not a KMS key.
 
 use crate::probe::Field;
 use crate::rule::Condition;

@@ -1,10 +1,9 @@
-//! Invents request values that meet or miss the conditions of policies. The failover check tries requests with these
-//! values in each Region, to find those that only some Regions allow.
+//! Invents request values that meet or miss the conditions of policies.
 //!
 //! For example, if a `StringLike` condition compares a value with `shop-*`, [`values_to_try`] returns `shop-any-other`.
 //! The `derive` module builds its requests from such values, and adds [`OTHER`] as a value that does not match.
 //!
-//! A *rule* is a policy statement or a grant. A parameter named `key` is a condition key, and not a KMS key.
+//! A parameter named `key` is a condition key, and not a KMS key.
 
 use keyrum_authz::matches_wildcards;
 use keyrum_types::{DataKeyPairSpec, GrantOperation, KeySpec, MessageType, Region};

@@ -1,5 +1,4 @@
-//! Explains why a request that works today would be denied after a failover, and proposes a fix. The request is allowed
-//! in the *lost* Region, whose outage is being checked, but not in a *surviving* one. `key_check` calls this module.
+//! Explains why a request that works today would be denied after a failover, and proposes a fix.
 //!
 //! For example, a role's policy allows Decrypt only on the primary key's ARN. That statement is a *near miss* for the
 //! replica: it has the right principal and action, but another resource. The reason is then that it "names only the
@@ -8,9 +7,7 @@
 //! The authorizer stops at the first reason. This module compares the rules that apply in both Regions instead, so that
 //! one run reports every change that the request needs.
 //!
-//! A *rule* is a policy statement or a grant. Its `Layer` says where it is: on the key, in an identity policy or in the
-//! permissions boundary. A *model* is a rule that allows the request in the lost Region, and so shows what the
-//! surviving one lacks.
+//! A *model* is a rule that allows the request in the lost Region, and so shows what the surviving one lacks.
 
 use keyrum_authz::{PrincipalMatch, matches_wildcards};
 use keyrum_state::{Grant, GrantPrincipal};
@@ -31,9 +28,8 @@ use crate::values::OTHER;
 /// value is separate so that diagnoses which differ only in it are equal, and merge into one finding.
 pub(crate) type Causes = Vec<(Diagnosis, Option<String>)>;
 
-/// A request that only the lost side allows. A *side* pairs the principal (`actor`) with the multi-Region key's
-/// `regional` in one Region. The two actors, and so their `id`s, differ if a standby role takes over, or if a service's
-/// name contains its Region.
+/// A request that only the lost side allows. The two actors, and so their `id`s, differ if a standby role takes over,
+/// or if a service's name contains its Region.
 pub(crate) struct Denial<'a> {
     pub(crate) lost: &'a Side<'a>,
     pub(crate) survivor: &'a Side<'a>,
@@ -144,7 +140,7 @@ impl Denial<'_> {
             None => (
                 Fix::Text(format!(
                     "Exempt this use from that Deny. If nobody needs it, deny it in {} too.",
-                    self.lost.regional.region()
+                    self.lost.region()
                 )),
                 None,
             ),
@@ -191,7 +187,7 @@ impl Denial<'_> {
     fn missing_statement(&self, model: &Rule, named: PrincipalMatch) -> Diagnosis {
         let regional = self.survivor.regional;
         let actor = &self.survivor.actor;
-        let from = self.lost.regional.region();
+        let from = self.lost.region();
         let to = regional.region();
 
         let mut changes = Vec::new();
@@ -243,11 +239,8 @@ impl Denial<'_> {
         }
 
         let operations = Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
-        let reason = format!(
-            "In {}, {} allows it. No grant on the surviving key does.",
-            self.lost.regional.region(),
-            model.title
-        );
+        let reason =
+            format!("In {}, {} allows it. No grant on the surviving key does.", self.lost.region(), model.title);
         let fix =
             Fix::Text(format!("Create a grant of {operations} for {grantee} on {}{constraints}.", regional.title()));
         diagnosis(self.survivor, Cause::Grant, Place::of(&regional.arn), reason, fix)
@@ -308,7 +301,7 @@ impl Denial<'_> {
                 Some(_) => Fix::AddTo(format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(
                     "Widen that condition. If nobody needs this use, add the condition in {} too.",
-                    self.lost.regional.region()
+                    self.lost.region()
                 )),
             };
             causes.push((self.about(rule, &format!("applies only if {}", describe(condition)), fix), value));
@@ -351,7 +344,7 @@ impl Denial<'_> {
         let pattern = condition
             .values
             .iter()
-            .map(|pattern| translate(pattern, self.lost.regional.region(), self.survivor.regional.region()))
+            .map(|pattern| translate(pattern, self.lost.region(), self.survivor.region()))
             .find(|pattern| condition.has_wildcards() && matches_wildcards(pattern, &value));
         // The requests are made up, and `OTHER` stands in them for any text that no rule names. Show it as `*`.
         Some(pattern.unwrap_or_else(|| value.replace(OTHER, "*")))
@@ -397,7 +390,7 @@ impl Denial<'_> {
 
 /// Describes a principal that has not yet been replicated from the home Region to the surviving one.
 pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
-    let reason = format!("The principal or one of its policies has not reached {}.", side.regional.region());
+    let reason = format!("The principal or one of its policies has not reached {}.", side.region());
     let fix = Fix::Text("Wait until `keyrum cluster status --check` passes.".to_owned());
     diagnosis(side, Cause::IdentityMissing, Place::of(&side.actor.name), reason, fix)
 }
@@ -405,7 +398,7 @@ pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
 /// Returns a diagnosis in the Region of `side`. It has no `problem` text, so the report lists the affected principals
 /// and operations instead.
 pub(super) fn diagnosis(side: &Side<'_>, cause: Cause, place: Place, reason: String, fix: Fix) -> Diagnosis {
-    Diagnosis { cause, region: Some(side.regional.region().clone()), place: Some(place), problem: None, reason, fix }
+    Diagnosis { cause, region: Some(side.region().clone()), place: Some(place), problem: None, reason, fix }
 }
 
 fn cause_of(layer: Layer) -> Cause {

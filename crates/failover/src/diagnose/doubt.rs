@@ -1,13 +1,10 @@
-//! Writes the reason and the fix for a use of a key that `keyrum failover check` cannot decide. That command asks
-//! whether each *use*, a request that succeeds in one Region, would succeed in another if the first Region were *lost*.
-//! A [`Doubt`] says why the answer is unknown, and `key_check` reports the use as unchecked.
+//! Writes the reason and the fix for a use of a key that a [`Doubt`] leaves unchecked.
 //!
 //! For example, a replica's policy allows only one VPC endpoint, and nobody knows from where clients will call after a
 //! failover. That is a [`Doubt::Location`]. Its diagnosis names the statement, and asks the user to confirm the value.
 //!
-//! A `Side` is one principal's access to the key in one Region. The parameter `lost` is that of the lost Region, and
-//! `side` that of a surviving one. A *rule* is a policy statement or a grant. A variable named `key` holds a lowercase
-//! condition key, such as `aws:sourcevpce`, and not a KMS key.
+//! The parameter `lost` is that of the lost Region, and `side` that of a surviving one. A variable named `key` holds a
+//! lowercase condition key, such as `aws:sourcevpce`, and not a KMS key.
 
 use keyrum_authz::PrincipalMatch;
 use keyrum_types::GrantOperation;
@@ -24,7 +21,7 @@ use crate::unseen_callers::Unproven;
 
 /// Describes a use that `side` neither allows nor denies for certain.
 pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperation, doubt: &Doubt) -> Diagnosis {
-    let region = side.regional.region();
+    let region = side.region();
     let about_key = |key: &str, problem: &str| condition_reason(lost, side, operation, key, problem);
     let same_rules = "Use the same conditions in both Regions".to_owned();
 
@@ -148,7 +145,7 @@ fn unknown_policy(
 ) -> (String, &'static str) {
     if let Doubt::ManagedPolicy(policy) = doubt {
         let name = &policy.name;
-        let region = lost.regional.region();
+        let region = lost.region();
         let reason =
             format!("Keyrum does not evaluate the AWS managed policy {name}, which may allow this only in {region}.");
         return (reason, "Replace that policy with a copy");
@@ -166,7 +163,7 @@ fn unknown_policy(
             format!(
                 "{} names it, but in {} it needs a policy of its own, which Keyrum does not have.",
                 rule.title,
-                side.regional.region()
+                side.region()
             ),
             "Give it the same permission on both keys, define it",
         ),

@@ -1,10 +1,5 @@
 //! Explains why a key would not work after the loss of its Region, for the causes that affect every principal: a
-//! missing replica, the key state, the material and the aliases. Each function returns a [`Diagnosis`], which holds the
-//! report's texts for the problem, its reason and its fix. The `key_check` and `access` modules call them.
-//!
-//! A *key* is a key in one Region. Unlike in the glossary, it may be a single-Region key. `lost` is always the
-//! key in the Region whose loss is checked, and `survivor` its counterpart in a surviving Region. A key's `site`
-//! holds the state of its Region.
+//! missing replica, the key state, the material and the aliases.
 
 use keyrum_service::check_state;
 use keyrum_state::MaterialVersion;

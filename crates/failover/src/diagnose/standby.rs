@@ -82,7 +82,8 @@ pub(crate) fn twin(
 
     // One flag serves both directions, if it starts with the role of the primary key's Region.
     let account = survivor.key.account;
-    let (own, other) = (lost.actor.label(account), twin.label(account));
+    let own = lost.actor.label(account);
+    let other = twin.label(account);
     let pair = if survivor.is_primary() { format!("{other}={own}") } else { format!("{own}={other}") };
     let (has_same_id, shared) = likeness(twin);
     Some(Twin {
