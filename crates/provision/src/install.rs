@@ -50,6 +50,7 @@ mod provenance;
 mod record;
 mod regions;
 mod stored_notes;
+mod suspension;
 mod unrecorded;
 
 /// How to install.

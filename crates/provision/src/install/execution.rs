@@ -1,12 +1,5 @@
 //! Applies a [`Plan`], in an order in which an interrupted update leaves no key more usable than either version of the
 //! files allows.
-//!
-//! A key's settings change in one log entry, and so do the identities unless there are very many. That suffices if only
-//! one of the two changes. Suppose, however, that the old key policy allows a role whose own policy denies the use, and
-//! that the new files have it the other way around. The new role and the old key would together allow it.
-//!
-//! An update that changes identities or moves aliases therefore first *suspends* the keys whose access changes too: it
-//! disables them, and enables them last. Trade-off: if it is interrupted, they stay disabled until the next update.
 
 use std::time::Duration;
 
@@ -26,8 +19,6 @@ use crate::position::Position;
 
 /// The number of keys that are changed concurrently, so that they share disk syncs.
 const BATCH_SIZE: usize = 64;
-/// The size from which a log entry takes no further identities.
-const IDENTITIES_BYTES: usize = 256 << 10;
 /// The most grants in one log entry.
 const GRANTS_PER_ENTRY: usize = 500;
 /// How long each log entry of identities may take to reach the other Regions.
@@ -35,24 +26,9 @@ const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 
 /// Applies a plan. `all_files` is the place of an error that concerns no particular key.
 pub(super) async fn execute(plan: Plan<'_>, regions: &Regions<'_>, all_files: &Position) -> Result<(), SeedFileError> {
-    let Plan { identities, mut keys, removals, is_update, leaves_differences, .. } = plan;
-    let entries = into_entries(identities);
-    let is_coupled = is_update && (!entries.is_empty() || keys.iter().any(|step| step.loses_alias));
+    let Plan { identity_entries, keys, suspension, removals, is_update, leaves_differences, .. } = plan;
 
-    // Take the suspension and all enabling out of the steps. With several entries of identities, any key could meet a
-    // mix of old and new ones.
-    let mut suspended = Vec::new();
-    let mut resumed = Vec::new();
-    for step in keys.iter_mut().filter(|step| is_coupled && !step.is_unfinished) {
-        let is_suspended = step.can_be_suspended && (step.changes_access() || entries.len() > 1);
-        let is_enabled_afterwards = step.settings.is_enabled.take_if(|is_enabled| *is_enabled).is_some()
-            || (is_suspended && step.settings.is_enabled.is_none());
-        suspended.extend(is_suspended.then_some(step.wanted_key));
-        resumed.extend(is_enabled_afterwards.then_some(step.wanted_key));
-    }
-    keys.retain(KeyStep::has_changes);
-
-    let hint = if !suspended.is_empty() {
+    let hint = if !suspension.suspended.is_empty() {
         " (the keys that this update changes stay disabled until --update-stacks succeeds)"
     } else if leaves_differences {
         // An outdated resource may be the cause, such as a deleted principal in a new key's policy.
@@ -67,47 +43,22 @@ pub(super) async fn execute(plan: Plan<'_>, regions: &Regions<'_>, all_files: &P
         let disabled = regions.nodes[region].seed_key_settings(switch(*key, false)).await;
         disabled.map_err(|error| executor.failed(all_files, error))?;
     }
-    executor.switch_all(&suspended, false).await?;
+    executor.switch_all(&suspension.suspended, false).await?;
     for (region, account, alias) in removals.aliases.into_values() {
         let deleted = regions.nodes[&region].execute_for_seed(account, command::DeleteAlias { alias }.into()).await;
         deleted.map_err(|error| executor.failed(all_files, error))?;
     }
 
     // A key policy refers to a role by its unique ID, so the identities come before the keys.
-    executor.change_identities(entries, is_update).await?;
+    executor.change_identities(identity_entries, is_update).await?;
     executor.import_into_replicas(&keys).await?;
     executor.change_keys(&keys).await?;
-    executor.switch_all(&resumed, true).await
+    executor.switch_all(&suspension.resumed, true).await
 }
 
 /// Returns the settings that only enable or disable a key.
 fn switch(key: KeyRef, is_enabled: bool) -> SeedKeySettings {
     SeedKeySettings { is_enabled: Some(is_enabled), ..SeedKeySettings::unchanged(key, false) }
-}
-
-/// Divides the changes to identities among log entries.
-fn into_entries(changes: Vec<IdentityChange>) -> Vec<Vec<IdentityChange>> {
-    let mut entries: Vec<Vec<IdentityChange>> = Vec::new();
-    let mut bytes = IDENTITIES_BYTES;
-    for change in changes {
-        if bytes >= IDENTITIES_BYTES {
-            entries.push(Vec::new());
-            bytes = 0;
-        }
-        bytes += change.put.as_ref().map_or(0, policy_bytes) + size_of::<IdentityChange>();
-        entries.last_mut().expect("an entry was added above").push(change);
-    }
-    entries
-}
-
-/// Returns the size of an identity's policies, which are most of its size.
-fn policy_bytes(identity: &Identity) -> usize {
-    match identity {
-        Identity::Role(role) => role.policies.values().chain([&role.trust]).map(|policy| policy.text().len()).sum(),
-        Identity::User(user) => user.policies.values().map(|policy| policy.text().len()).sum(),
-        Identity::Policy(policy) => policy.versions.values().map(|version| version.document.text().len()).sum(),
-        _ => 0,
-    }
 }
 
 /// The cluster, and what its errors need.

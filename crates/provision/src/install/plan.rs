@@ -16,16 +16,20 @@ use super::leftovers::{self, Removals};
 use super::ownership::IdentityEntries;
 use super::provenance::{PartKind, Provenance};
 use super::regions::Regions;
+use super::suspension::Suspension;
 use crate::description::{Description, KeySource, WantedKey};
 use crate::error::SeedFileError;
 
+/// The size from which a log entry takes no further identities.
+const IDENTITIES_BYTES: usize = 256 << 10;
+
 /// The changes of one pass of an installation.
 pub(super) struct Plan<'d> {
-    /// The changes to identities, in order, including the deletion of leftovers.
-    pub(super) identities: Vec<IdentityChange>,
+    /// The changes to identities, by log entry, including the deletion of leftovers.
+    pub(super) identity_entries: Vec<Vec<IdentityChange>>,
     pub(super) identities_created: usize,
-    /// The keys that change. In an update, these are all keys of the stacks, because any may have to be suspended.
     pub(super) keys: Vec<KeyStep<'d>>,
+    pub(super) suspension: Suspension<'d>,
     pub(super) removals: Removals,
     pub(super) is_update: bool,
     /// Whether the start leaves differences that an update would resolve.
@@ -80,10 +84,23 @@ impl<'d> Plan<'d> {
             update.then_some(&mut planner.identities),
         );
         identities.append(&mut removals.identities);
-        let keys = planner.plan_keys(record, &removals)?;
+        let identity_entries = into_entries(identities);
+
+        let mut keys = planner.plan_keys(record, &removals)?;
+        let suspension =
+            if update { Suspension::take_from(&mut keys, identity_entries.len()) } else { Suspension::default() };
+        keys.retain(KeyStep::has_changes);
 
         let leaves_differences = !update && !planner.notice.changes.is_empty();
-        Ok(Self { identities, identities_created, keys, removals, is_update: update, leaves_differences })
+        Ok(Self {
+            identity_entries,
+            identities_created,
+            keys,
+            suspension,
+            removals,
+            is_update: update,
+            leaves_differences,
+        })
     }
 }
 
@@ -228,6 +245,7 @@ impl<'d> Planner<'d, '_> {
                 cancels_deletion,
                 settings,
             };
+            // Even an unchanged key may have to be suspended.
             if may_change || step.has_changes() {
                 steps.push(step);
             }
@@ -329,8 +347,33 @@ impl<'d> Planner<'d, '_> {
     }
 }
 
+/// Divides the changes to identities among log entries.
+fn into_entries(changes: Vec<IdentityChange>) -> Vec<Vec<IdentityChange>> {
+    let mut entries: Vec<Vec<IdentityChange>> = Vec::new();
+    let mut bytes = IDENTITIES_BYTES;
+    for change in changes {
+        if bytes >= IDENTITIES_BYTES {
+            entries.push(Vec::new());
+            bytes = 0;
+        }
+        bytes += change.put.as_ref().map_or(0, policy_bytes) + size_of::<IdentityChange>();
+        entries.last_mut().expect("an entry was added above").push(change);
+    }
+    entries
+}
+
+/// Returns the size of an identity's policies, which are most of its size.
+fn policy_bytes(identity: &Identity) -> usize {
+    match identity {
+        Identity::Role(role) => role.policies.values().chain([&role.trust]).map(|policy| policy.text().len()).sum(),
+        Identity::User(user) => user.policies.values().map(|policy| policy.text().len()).sum(),
+        Identity::Policy(policy) => policy.versions.values().map(|version| version.document.text().len()).sum(),
+        _ => 0,
+    }
+}
+
 impl KeyStep<'_> {
-    pub(super) fn has_changes(&self) -> bool {
+    fn has_changes(&self) -> bool {
         self.cancels_deletion
             || self.settings != SeedKeySettings::unchanged(self.settings.key, self.settings.is_deployed)
     }

@@ -65,7 +65,13 @@ impl Record {
 
         // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
         let mut entries = ownership::new_record(regions, &wanted, &earlier, description);
-        absent_stacks::protect(regions, catalog, &earlier, &wanted, &mut entries, update)?;
+        for redefinition in absent_stacks::redefinitions(regions, &earlier, &wanted) {
+            if update {
+                redefinition.check_update(catalog).map_err(|error| error.to_string())?;
+            } else if let Some(entry) = redefinition.entry_of_absent_owner(catalog) {
+                entries.insert(entry);
+            }
+        }
 
         // Third, an update must not change a managed policy's ARN while a role or user still needs the old one.
         if update {
