@@ -5,8 +5,7 @@
 //! and `install` compares the cluster with it. The ready file lists the catalog's stacks, and `keyrum failover` uses it
 //! to give the place of each finding.
 //!
-//! The *ready file* (`--ready-file`) describes a running cluster to the user's scripts. Keyrum *loads* the resources of
-//! KMS and IAM, and *skips* all others.
+//! The *ready file* (`--ready-file`) describes a running cluster to the user's scripts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -55,7 +55,7 @@ pub(crate) struct WantedKey {
     pub(crate) grants: Vec<SeededGrant>,
 }
 
-/// Where a member comes from, which decides what becomes of its differences.
+/// Where a key comes from, which decides what becomes of its differences.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySource {
     /// A file in Keyrum's or local-kms's format. The key is created with its policy, and a difference is only a warning.
@@ -94,7 +94,7 @@ pub(crate) fn symmetric_seed(region: Region, key: KeyRef) -> KeySeed {
 }
 
 impl DescribedKey {
-    /// Returns the member in one Region of a key that is created with its final settings.
+    /// Returns the settings in one Region of a key that is created with its final settings.
     fn plain_wanted_key(&self, region: &Region, source: KeySource) -> WantedKey {
         WantedKey {
             at: self.at.clone(),

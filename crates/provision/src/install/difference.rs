@@ -1,9 +1,7 @@
 //! Collects the ways in which a cluster differs from its seed files, and renders the *notice* that lists them.
 //!
-//! The comparisons in `key_update`, `identity_update` and `leftovers` fill in a resource's [`Differences`], and
-//! `install` gathers those in one [`Notice`]. An *update* is a start with `--update-stacks`. A *change* is a difference
-//! that an update resolves, such as "the tag team differs from the template". A *remark* is one that it leaves, such as
-//! "the tag owner was added outside the template".
+//! A *change* is a difference that an update resolves, such as "the tag team differs from the template". A *remark* is
+//! one that it leaves, such as "the tag owner was added outside the template".
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 //!
 //! A key's ID is a hash of its stack's name and its logical ID, so the name decides which keys a template gets. If
 //! neither the user nor the data directory names a file's stack, `stack_names` *guesses* a name from the file's path.
-//! If that stack exists, the file *takes it over*. `install` calls [`check`] for each guess before it changes anything.
+//! If that stack exists, the file *takes it over*.
 //!
 //! The rule: a takeover causes a warning. It is rejected if the stack is recorded with a file at another path, and the
 //! contents show that the new file belongs to another service, which would then share a key.
@@ -13,8 +13,6 @@
 //!
 //! A warning suffices because a takeover removes nothing. With `--update-stacks` it could, so a takeover is then also
 //! rejected if it would remove a resource. The user must name the stack to allow that.
-//!
-//! A *leftover* is a resource that still exists, although an earlier edit removed it from its template.
 
 use std::collections::{BTreeMap, BTreeSet};
 

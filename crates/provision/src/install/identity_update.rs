@@ -1,10 +1,7 @@
 //! Compares roles, users and managed policies with their stacks, and returns the identities to store.
-//! Here, an *identity* is one of those three kinds, which is narrower than in the glossary.
 //!
-//! `plan` passes each of the stacks' identities to [`prepare`], and then to [`update`] if it exists already. An
-//! update keeps an identity's unique ID, creation date, access keys and groups. An identity's *parts* are its tags and
-//! policies, with names such as `tag team` and `inline policy audit`. An update removes a part only if a template once
-//! set it, so a tag that was added with TagRole stays.
+//! An update keeps an identity's unique ID, creation date, access keys and groups. An update removes a part only if a
+//! template once set it, so a tag that was added with TagRole stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,11 +3,6 @@
 //! Every start lists the leftovers, and an *update* (`--update-stacks`) removes them.
 //! It deletes a leftover alias, role, user or managed policy. CloudFormation would also schedule the deletion of a
 //! removed key. Keyrum only disables it, so that an edit can never make a ciphertext unreadable.
-//!
-//! The *notice* tells the user about each leftover: as a *change* if an update acts on it, and otherwise as a *remark*.
-//!
-//! `Stacks` is the cluster's record of the resources that templates have created, and the `Catalog` lists the stacks
-//! that are loaded now.
 
 use std::collections::BTreeMap;
 

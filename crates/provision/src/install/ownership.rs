@@ -1,20 +1,11 @@
-//! Works out which resources belong to which *stack*, that is, to which loaded template, state or export.
+//! Works out which resources belong to which stack.
 //!
 //! The inputs are today's templates and the *record* that an earlier launch stored in every Region. The result is the
-//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy. An entry
-//! includes the resource's [`Provenance`], such as its *parts*: the tags and policies that a template has set.
+//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy.
 //!
 //! Suppose that an edit removes a key's tag `team`, and a role. [`wanted_entries`] then has neither. [`new_record`]
 //! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update*
 //! (`--update-stacks`) removes both.
-//!
-//! An identity's provenance also has its *companions*: the stacks of its account that were loaded with it. Any of them
-//! may have given it a policy, so `absent_stacks` rejects an update that would remove a policy while a companion is not
-//! loaded.
-//!
-//! Here, an *identity* is only a role, user or managed policy. A *seed* describes a key to create, with its aliases and
-//! replicas. The *catalog* lists the loaded stacks and their resources. A [`CanonicalName`] identifies a resource even
-//! if an identity's partition, path or case changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,11 +2,7 @@
 //!
 //! Suppose that a template moves `policy/audit` to `policy/team/audit`. `--update-stacks` also rewrites the attachments
 //! that the templates define. A role to which the policy was attached through the API would keep an ARN that no longer
-//! exists. `install` therefore calls [`check`] before an update changes anything. A *holder* of a policy is an identity
-//! that has it attached, or as its permissions boundary.
-//!
-//! `recorded` has an *entry* for each resource that a template has created. An entry `is_leftover` if no template
-//! defines the resource any more.
+//! exists. A *holder* of a policy is an identity that has it attached, or as its permissions boundary.
 
 use keyrum_state::{IamSettings, Identity, StackResource, Stacks};
 

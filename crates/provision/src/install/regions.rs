@@ -1,11 +1,7 @@
 //! Reads and changes the running Regions while seed files are installed.
 //!
-//! `install` and its modules reach the cluster through [`Regions`], which finds a resource by its ARN in the states
-//! that it last read. Keys and aliases belong to one Region. An *identity*, which here is only a role, user or managed
-//! policy, is always changed in the home Region.
-//!
-//! A *stack* is one loaded template, state or export. Every Region stores the *record*, a [`Stacks`] value that lists the resources of
-//! all stacks, so that the next *start* (launch of Keyrum) knows what they created.
+//! [`Regions`] finds a resource by its ARN in the states that it last read. Keys and aliases belong to one Region. An
+//! identity is always changed in the home Region.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,12 +2,10 @@
 //! parameters that do not fit a nested stack.
 //!
 //! For example, a key policy may name a role whose own policy names the key. Keyrum computes IDs before it creates
-//! anything, so it loads both. AWS cannot create either one first, so the warning shows `Key -> Role -> Key`.
-//! `template` calls [`check`] once it has translated the templates into keys and identities. Values that cannot be
-//! evaluated are ignored here.
+//! anything, so it loads both. AWS cannot create either one first, so the warning shows `Key -> Role -> Key`. Values
+//! that cannot be evaluated are ignored here.
 //!
-//! A `TemplateNode` is a value in a template, and not a Raft node. A `Scope` evaluates the values of one stack. SAM, the
-//! Serverless Application Model, expands one definition, such as a function, into several resources.
+//! SAM, the Serverless Application Model, expands one definition, such as a function, into several resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 

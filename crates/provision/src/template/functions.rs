@@ -1,5 +1,4 @@
-//! Evaluates the conditions and intrinsic functions of a CloudFormation template. A [`TemplateNode`] here is a value in the
-//! template, not a Raft node, and a [`Problem`] is an error at one of its lines.
+//! Evaluates the conditions and intrinsic functions of a CloudFormation template.
 //!
 //! For example, [`Scope::evaluate`] turns `!Sub 'alias/${Stage}'` into `alias/dev` if the parameter `Stage` is `dev`.
 //! A [`Scope`] is the evaluator of one stack, and has further methods in other modules: `references`, `parameters` and
@@ -235,7 +234,9 @@ impl Scope<'_> {
             // `first` and `second` are the two levels of keys. A fourth argument may have a `DefaultValue`.
             ("Fn::FindInMap", [map, first, second, options @ ..]) => {
                 let [map, first, second] = self.operands([map, first, second])?;
-                let (map, first, second) = (map.text()?, first.text()?, second.text()?);
+                let map = map.text()?;
+                let first = first.text()?;
+                let second = second.text()?;
                 let value = self
                     .stack
                     .template

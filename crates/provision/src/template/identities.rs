@@ -1,16 +1,12 @@
 //! Translates the IAM resources of CloudFormation templates into *identities*: the roles, users and managed policies
 //! that the IAM API would store.
 //!
-//! `template` calls [`translate`] with the evaluated resources of all stacks. A *holder* is a role, user or group,
-//! which holds policies. It lists some in its own properties, and gets others from resources that name it, such as an
-//! `AWS::IAM::Policy` with `Roles`. Each holder's policies are therefore collected first, and the roles and users are
-//! built last.
+//! A *holder* is a role, user or group, which holds policies. It lists some in its own properties, and gets others from
+//! resources that name it, such as an `AWS::IAM::Policy` with `Roles`. Each holder's policies are therefore collected
+//! first, and the roles and users are built last.
 //!
 //! Deviation: a group is not created. Each of its members gets the group's policies instead, so the inline policy
 //! `extra` of the group `team` becomes each member's policy `team@extra`.
-//!
-//! Throughout, an `item` is a template resource with its evaluated properties, and `item.scope` resolves names and
-//! values within its stack. A `TemplateNode` is a value in a template, not a Raft node, and its `at` is its file and line.
 
 use std::collections::BTreeMap;
 

@@ -3,10 +3,6 @@
 //! For example, the stack `keys` exports a key's ARN under the name `key`, and `app` reads it with `!ImportValue key`.
 //! If both stacks are loaded, [`Scope::import`] finds the export and evaluates it in the scope of `keys`. Otherwise the
 //! value is *missing*, unless the user has *supplied* it with `--seed-parameter key=VALUE`.
-//!
-//! A [`Scope`] is the evaluator of one stack, and `functions` calls these methods of it. A [`TemplateNode`] is a value in a
-//! template, and `at` is the line to which a result or error points. A stack's `target` has its name, account and
-//! Region.
 
 use super::functions::Scope;
 use super::node::{Needs, Result, TemplateNode, Value};

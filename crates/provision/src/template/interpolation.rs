@@ -3,9 +3,6 @@
 //! A part may be *missing*, as is a parameter without a default. The text is then *unknown*, but its start may still
 //! matter: `!Sub 'arn:aws:s3:::${Bucket}'` cannot be a key's ARN, whatever `Bucket` is. All three forms therefore end
 //! in [`Scope::join`], which keeps that start, and lists the *needs*: the values that the user would have to supply.
-//!
-//! A [`Scope`] is the evaluator of one stack, and `functions` calls these methods of it. A [`TemplateNode`] is a value in a
-//! template. `charge` counts bytes toward the evaluation's size limit.
 
 use super::document::VALUE_BYTES;
 use super::functions::Scope;

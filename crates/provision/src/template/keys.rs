@@ -1,8 +1,7 @@
 //! Translates keys, replica keys and aliases into key seeds.
 //!
 //! A *key seed* describes a key to create, together with its replicas and its aliases in each Region. An
-//! `AWS::KMS::Key`, an `AWS::KMS::ReplicaKey` of it and their aliases therefore become one seed. `template`
-//! calls [`translate`] with the evaluated resources of all stacks.
+//! `AWS::KMS::Key`, an `AWS::KMS::ReplicaKey` of it and their aliases therefore become one seed.
 //!
 //! Each key and each replica also becomes a [`WantedKey`], with the policy and state that it gets once it exists.
 
@@ -132,8 +131,8 @@ impl Keys {
         Ok(())
     }
 
-    /// Adds the member for a key or replica key, and reports it as loaded. Returns the key, with the other
-    /// settings, which go into its seed.
+    /// Adds a key or replica key, and reports it as loaded. Returns the key, with the other settings, which go into its
+    /// seed.
     fn add_wanted_key(&mut self, item: &Evaluated<'_>, report: &mut Report) -> Result<(KeyRef, RegionalSettings)> {
         let properties = &item.properties;
         let target = &item.scope.stack.target;

@@ -6,8 +6,7 @@
 //!
 //! [`unused_override`] finds the opposite mistake: a supplied value, or *override*, that no template mentions.
 //!
-//! A need is *conditional* if another missing value may make it unnecessary. A `Scope` evaluates the values of one
-//! stack, and a *skipped* resource is one that Keyrum does not create.
+//! A need is *conditional* if another missing value may make it unnecessary.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,5 @@
 //! Defines the parsed form of a CloudFormation template: a tree of values, each with its file and line.
 //!
-//! Every module of the template loader uses these types. A [`TemplateNode`] is one value in a template's tree, and has nothing
-//! to do with a node of a cluster. A [`Problem`] is an error at a line.
-//!
 //! Some values are *missing*: the template is valid, but only a deployment to AWS would know them. For example, let
 //! `Name` be a parameter without a default. Then `!Sub 'arn:aws:s3:::${Name}/*'` evaluates to [`Value::Unknown`], which
 //! holds the problem "the user must supply `Name`". The loader reports it only if it reads the value, as with
@@ -32,8 +29,8 @@ pub(crate) struct Problem {
 /// What is known about a value with missing parts. The examples are for `!Sub 'arn:aws:s3:::${Name}/*'`.
 #[derive(Debug, Clone)]
 pub(super) struct Missing {
-    /// The name of the first part that is missing or derived (see [`TemplateNode::derived_from`]): `Name`. Where the value
-    /// cannot affect access, as in a policy statement about S3, `arn:aws:placeholder:::Name` replaces it.
+    /// The name of the first part that is missing or derived (see [`TemplateNode::derived_from`]): `Name`. Where the
+    /// value cannot affect access, as in a policy statement about S3, `arn:aws:placeholder:::Name` replaces it.
     pub(super) name: String,
     /// The known start of the value, which can show whose ARN it is: `arn:aws:s3:::`.
     pub(super) prefix: String,

@@ -1,9 +1,8 @@
 //! Holds the *overrides*: the `--seed-parameter NAME=VALUE` pairs that supply values to CloudFormation templates, such
 //! as a template's parameter or `AWS::Region`.
 //!
-//! `Stage=prod` applies to every stack, and `orders:Stage=dev` replaces it in the stack `orders`. The evaluation of
-//! templates looks values up here. Each lookup is remembered, so that `missing::unused_override` can report a name that
-//! no template mentions.
+//! `Stage=prod` applies to every stack, and `orders:Stage=dev` replaces it in the stack `orders`. Each lookup is
+//! remembered, so that `missing::unused_override` can report a name that no template mentions.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -8,9 +8,6 @@
 //!
 //! For a Parameter Store type, such as `AWS::SSM::Parameter::Value<String>`, the parent or the default gives only a
 //! path. A supplied value comes first, and then the one that a loaded stack stores under that path.
-//!
-//! A [`Scope`] is the evaluator of one stack. A [`TemplateNode`] is a value in a template, and `at` is the line of the
-//! reference.
 
 use super::functions::Scope;
 use super::node::{Result, TemplateNode, Value};

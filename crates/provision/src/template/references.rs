@@ -1,15 +1,11 @@
 //! Resolves a CloudFormation template's references to resources and pseudo parameters.
 //!
-//! `functions` calls these methods of [`Scope`], the evaluator of one stack, for `Ref` and `Fn::GetAtt`. `keys` and
-//! `identities` take their IDs and ARNs from the same methods, so that a reference always matches the resource. The
-//! value of `!GetAtt X.Arn` depends on `X`:
+//! `keys` and `identities` take their IDs and ARNs from these methods of [`Scope`] too, so that a reference always
+//! matches the resource. The value of `!GetAtt X.Arn` depends on `X`:
 //!
 //! - If Keyrum *loads* `X`, as it does a key or a role, the ARN follows from the stack and the template.
 //! - If Keyrum *skips* `X`, as it does a queue, the user may *supply* the ARN with `--seed-parameter X.Arn=VALUE`.
 //!   Otherwise it is *derived* from the table in `derived`, or else it is *missing*.
-//!
-//! A [`TemplateNode`] is a value in a template, not a Raft node, and `at` is the line to which a result or error points. A
-//! stack's `target` says where it is deployed: under which name, and in which account and Region.
 
 use std::fmt::Display;
 

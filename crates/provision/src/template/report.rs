@@ -1,20 +1,13 @@
 //! Collects which resources of the CloudFormation templates were loaded and which were skipped. The result is a summary
 //! that is printed at startup, and the *catalog*, which describes the loaded stacks to other code.
 //!
-//! Keyrum *loads* the resources of KMS and IAM, and *skips* all others. Every step that reads the templates adds to one
-//! [`Report`]. For a template with a key and a bucket, the summary is:
+//! Every step that reads the templates adds to one [`Report`]. For a template with a key and a bucket, the summary is:
 //!
 //! ```text
 //!   stack app in us-east-1, account 111122223333
 //!     Key: arn:aws:kms:us-east-1:111122223333:key/...
 //!     skipped Bucket (AWS::S3::Bucket)
 //! ```
-//!
-//! A policy may refer to a value that Keyrum has not loaded. The value is *derived* if Keyrum computed it for a skipped
-//! resource, such as a queue's ARN, and *missing* if only a deployment to AWS would know it. A *placeholder* is a dummy
-//! ARN that replaces such a value where it cannot change whether a KMS request is allowed.
-//!
-//! A [`TemplateNode`] is a value in a template, not a Raft node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

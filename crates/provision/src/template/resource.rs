@@ -1,12 +1,7 @@
 //! Checks how a CloudFormation template declares a resource. For the resources that Keyrum *loads*, which are those of
 //! KMS and IAM, it also evaluates the functions in the properties, such as `Ref` and `Fn::Sub`.
 //!
-//! `template` makes an [`Evaluated`] of each KMS and IAM resource, which `keys` and `identities` then translate. The
-//! *attributes* of a resource are the fields beside its `Type`, such as `Properties` and `DependsOn`.
-//!
-//! A `TemplateNode` is a value of the template with its line, not a Raft node. A `Scope` evaluates the values of one stack. A
-//! value is *unknown* if only a deployment would know it. A resource with a `sam_owner` is a role that SAM generates,
-//! and shares the definition of its function or state machine.
+//! The *attributes* of a resource are the fields beside its `Type`, such as `Properties` and `DependsOn`.
 
 use std::collections::BTreeMap;
 

@@ -6,11 +6,6 @@
 //!
 //! Source: AWS SAM Developer Guide, "AWS::Serverless::Function", "AWS::Serverless::StateMachine" and
 //! "AWS SAM policy templates".
-//!
-//! A [`TemplateNode`] is a value in a template, not a Raft node. Its `at` is its file and line, and `at.text(..)` or
-//! `at.map(..)` builds a new value whose errors point to that line. A [`Scope`] evaluates functions such as `!Ref`
-//! within one stack. A value is *unknown* if only a deployment would know it. It is passed on, and becomes an error
-//! when it is read.
 
 use keyrum_state::aws_policies;
 
