@@ -48,4 +48,4 @@ pub use index::{Schema, Search, SearchResult, Term};
 pub use ranges::{IndexRange, Ranges};
 pub use row::{AppendDone, LogRow};
 pub use snapshot::SnapshotReader;
-pub use store::{LogRange, Store, StoreConfig};
+pub use store::{LogRange, Store, StoreConfig, VoteFile};

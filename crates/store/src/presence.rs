@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use crate::disk::FileChange;
-use crate::journal::{self, LOG};
+use crate::journal::{self, HISTORY, LOG};
 use crate::mutex::lock;
 use crate::open_file::{OpenFile, OpenFiles, require_unchanged};
 use crate::store::shared::Shared;
@@ -80,6 +80,15 @@ impl Store {
         shared.check()?;
         shared.check_log_files().map_err(|error| shared.poison(error))?;
         self.check_snapshot_exists()
+    }
+
+    /// Makes the reads that saving a vote makes. Blocks. A failure leaves the store usable, because nothing was written.
+    pub fn probe_reads(&self) -> Result<(), StoreError> {
+        let shared = &self.inner.shared;
+        shared.check_log_files()?;
+
+        let dir = shared.dir()?;
+        [LOG, HISTORY].into_iter().try_for_each(|subdir| journal::list_segments(&*dir, subdir).map(drop))
     }
 
     /// Fails if the newest snapshot that was registered has no file.

@@ -77,6 +77,15 @@ impl Default for StoreConfig {
     }
 }
 
+/// A file that saving a vote writes and syncs.
+#[derive(Debug, Clone, Copy)]
+pub enum VoteFile {
+    /// The log's newest segment.
+    Log,
+    /// The file that records how much of the log was acknowledged.
+    Mark,
+}
+
 /// A node's durable storage: its Raft log, vote, event history, snapshots and small named values.
 ///
 /// Log entries, log IDs and votes are opaque bytes. One writer executes all changes to the log and the metadata in
@@ -327,10 +336,14 @@ impl Store {
         inner.send(queued)
     }
 
-    /// Queues a write and a sync of the log that change no data. `done` runs once they have finished. Like
+    /// Queues a write and a sync of a file that change no data. `done` runs once they have finished. Like
     /// [`append`](Self::append), this does not block.
-    pub fn probe(&self, done: AppendDone) {
-        if let Err((done, error)) = self.inner.send(QueuedRequest { request: Request::Probe, done }) {
+    pub fn probe_write(&self, file: VoteFile, done: AppendDone) {
+        let request = match file {
+            VoteFile::Log => Request::ProbeLog,
+            VoteFile::Mark => Request::ProbeMark,
+        };
+        if let Err((done, error)) = self.inner.send(QueuedRequest { request, done }) {
             done(Err(error));
         }
     }

@@ -76,3 +76,18 @@ async fn the_check_finds_a_hung_disk_in_an_idle_region() {
     assert!(error.contains(&hung) && error.contains("disk"), "{error}");
     fault(&cluster, "heal").await;
 }
+
+/// Catches a check or a guard that relies on a follower that could not save a vote, and a probe that stops that follower.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_finds_an_unreadable_disk() {
+    let (cluster, leader, [unreadable, _]) = start_region().await;
+    cluster.wait_for_agreement().await;
+    fault(&cluster, &format!("read-fails {unreadable}")).await;
+
+    let error = error_of(&cluster, &["status", "--check"]).await;
+    assert!(error.contains(&unreadable) && error.contains("could not save a vote"), "{error}");
+    assert!(error_of(&cluster, &["remove", &leader]).await.contains("nothing was changed"));
+
+    fault(&cluster, "heal 1").await;
+    cluster.command(&["status", "--check"]).await;
+}

@@ -124,6 +124,9 @@ pub struct NodeStatus {
     /// How long its oldest unsynced log entry or vote has been waiting for the disk, in milliseconds.
     #[serde(default)]
     pub oldest_unsynced_ms: u64,
+    /// Whether the probe could not read its disk, so that the next election would stop it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_unreadable: bool,
     /// The jump of its clock, in milliseconds, that suspends deletion and expiry until an operator accepts it.
     #[serde(default)]
     pub unconfirmed_clock_jump_ms: Option<u64>,
@@ -154,11 +157,11 @@ impl NodeStatus {
         self.voter_sets.clone().unwrap_or_else(as_one_set)
     }
 
-    /// Returns whether the node can store log entries, and so counts toward a quorum.
+    /// Returns whether the node can store log entries and votes, and so counts toward a quorum.
     pub fn can_acknowledge(&self) -> bool {
         let is_stalled = self.not_ready.as_ref().is_some_and(|why| why.cause == Cause::Stalled);
         let is_disk_hung = u128::from(self.oldest_unsynced_ms) >= UNSYNCED_AGE_MAX.as_millis();
-        self.stopped.is_none() && !is_stalled && !is_disk_hung
+        self.stopped.is_none() && !is_stalled && !is_disk_hung && !self.disk_unreadable
     }
 
     /// Returns the other voters that the node is known not to reach.
@@ -304,6 +307,7 @@ impl Group {
             clock_offset_ms: view.state.clock_offset_ms(),
             channels: self.remote_regions().iter().map(|to| channel_status(&view.state, to)).collect(),
             tls: inner.directory.links.credentials().map(|credentials| credentials.status()),
+            disk_unreadable: false,
             keys_trouble: None,
             audit_trouble: None,
             process: None,

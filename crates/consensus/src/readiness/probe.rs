@@ -1,4 +1,4 @@
-//! Tests, on request, everything that a node would need in a failover: its links, its disk and its Raft task.
+//! Tests, on request, what a node would need in a failover: its links, its disk and its Raft task.
 //!
 //! Readiness describes what a node does now, and an idle follower neither writes nor opens connections. A verdict on
 //! what would happen after a failure needs this evidence too.
@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_store::VoteFile;
 use keyrum_types::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -31,6 +32,7 @@ const SLOW_WRITE_AGE_MAX: Duration = Duration::from_secs(5);
 pub struct Probe {
     reaches: BTreeSet<NodeId>,
     failure: Option<NotReady>,
+    is_disk_unreadable: bool,
 }
 
 impl From<Probe> for ProbedNode {
@@ -40,8 +42,8 @@ impl From<Probe> for ProbedNode {
 }
 
 impl Group {
-    /// Connects to every other member, writes to the disk, and queries the Raft task. It changes neither the log nor the
-    /// state. A write that fails stops the node, as any other would.
+    /// Connects to every other member, uses the disk as saving a vote does, and queries the Raft task. It changes neither
+    /// the log, the vote nor the state. A write that fails stops the node, as any other would.
     pub async fn probe(&self) -> Probe {
         self.inner.probe(self.inner.members()).await
     }
@@ -53,19 +55,29 @@ impl Inner {
         let peers = nodes.into_iter().filter(|node| *node != self.config.node);
         let probe_link = |node| async move { links::probe(self, node).await.then_some(node) };
         let links = join_all(peers.map(probe_link));
-        let local = timeout(PROBE_TIMEOUT, probe_disk_and_raft(self));
+        let mut is_disk_unreadable = false;
+        let local = timeout(PROBE_TIMEOUT, async {
+            probe_writes(self).await?;
+            probe_reads(self).await.inspect_err(|_| is_disk_unreadable = true)?;
+            self.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))
+        });
         let (links, local) = tokio::join!(links, local);
 
         let local = local.unwrap_or_else(|_| {
             let reason = "its Raft task does not respond; check the host's CPU and disk, or restart the node";
             Err(hung_disk_reason(self).unwrap_or_else(|| Cause::Stalled.because(reason)))
         });
-        Probe { reaches: links.into_iter().flatten().collect(), failure: local.err() }
+        Probe { reaches: links.into_iter().flatten().collect(), failure: local.err(), is_disk_unreadable }
     }
 }
 
-/// Waits for a write to the disk and for a response of the Raft task. Returns the reason if either fails.
-async fn probe_disk_and_raft(inner: &Inner) -> Result<(), NotReady> {
+async fn probe_reads(inner: &Inner) -> Result<(), NotReady> {
+    let store = inner.store.clone();
+    let read = inner.world.blocking.run(move || store.probe_reads()).await;
+    read.map_err(|error| Cause::Disk.because(format!("it could not save a vote: {error}")))
+}
+
+async fn probe_writes(inner: &Inner) -> Result<(), NotReady> {
     // A further write would only lengthen the queue.
     if let Some(hung) = hung_disk_reason(inner) {
         return Err(hung);
@@ -80,7 +92,7 @@ async fn probe_disk_and_raft(inner: &Inner) -> Result<(), NotReady> {
         )));
     }
 
-    inner.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))
+    probe_write(inner, VoteFile::Mark).await.map(drop)
 }
 
 /// Returns how long a write takes now.
@@ -92,21 +104,24 @@ async fn disk_latency(inner: &Inner) -> Result<Duration, NotReady> {
     }
 
     // A write may have waited for others, so one that narrowly misses the limit gets a second chance.
-    let latency = probe_disk(inner).await?;
+    let latency = probe_write(inner, VoteFile::Log).await?;
     let is_narrow_miss = latency > WRITE_LATENCY_MAX && latency < WRITE_LATENCY_MAX * 2;
-    if is_narrow_miss { probe_disk(inner).await } else { Ok(latency) }
+    if is_narrow_miss { probe_write(inner, VoteFile::Log).await } else { Ok(latency) }
 }
 
 /// Writes to the disk, and returns how long that took.
-async fn probe_disk(inner: &Inner) -> Result<Duration, NotReady> {
+async fn probe_write(inner: &Inner, file: VoteFile) -> Result<Duration, NotReady> {
     let started = Instant::now();
     let write = inner.pending_writes.begin();
     let (sender, written) = oneshot::channel();
-    inner.store.probe(Box::new(move |result| {
-        drop(write);
-        // The probe may have timed out by now.
-        drop(sender.send(result));
-    }));
+    inner.store.probe_write(
+        file,
+        Box::new(move |result| {
+            drop(write);
+            // The probe may have timed out by now.
+            drop(sender.send(result));
+        }),
+    );
 
     match written.await {
         Ok(Ok(())) => Ok(started.elapsed()),
@@ -123,6 +138,7 @@ impl NodeStatus {
     #[must_use]
     pub fn with_probe(mut self, probe: Probe) -> Self {
         self.reaches = Some(probe.reaches);
+        self.disk_unreadable = probe.is_disk_unreadable;
         if let Some(failure) = probe.failure {
             self.ready = Some(false);
             self.not_ready = Some(failure);

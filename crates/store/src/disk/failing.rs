@@ -301,7 +301,7 @@ mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     use super::*;
-    use crate::{LogRow, RealDisk, Store, StoreConfig};
+    use crate::{LogRow, RealDisk, Store, StoreConfig, VoteFile};
 
     const FAULT_ID: u64 = 7;
 
@@ -425,6 +425,28 @@ mod tests {
         assert_eq!(store.read_history(0, usize::MAX).unwrap(), rows);
         store.close();
         assert_eq!(open().unwrap().read_history(0, usize::MAX).unwrap(), rows);
+    }
+
+    /// Catches a read or a sync of a vote that the probe omits, so that a node passes and then fails in an election.
+    #[test]
+    fn the_probe_fails_wherever_a_vote_would() {
+        let probe_write = |store: &Store, file| {
+            let (sender, done) = channel();
+            store.probe_write(file, Box::new(move |result| sender.send(result).unwrap()));
+            done.recv().unwrap()
+        };
+
+        for after in 0..4 {
+            for fault in [DiskFault::ReadFails { after }, DiskFault::SyncFails { after }] {
+                let (_dir, store, _) = store_with_fault(fault);
+                let (_other_dir, voter, _) = store_with_fault(fault);
+
+                let probed = probe_write(&store, VoteFile::Log)
+                    .and_then(|()| probe_write(&store, VoteFile::Mark))
+                    .and_then(|()| store.probe_reads());
+                assert_eq!(probed.is_ok(), voter.save_vote(vec![2]).is_ok(), "{fault:?}");
+            }
+        }
     }
 
     /// Catches a read fault that has no effect, and a failed read that is mistaken for an empty directory.

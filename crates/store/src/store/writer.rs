@@ -73,7 +73,9 @@ pub(crate) enum Request {
     FlushHistory,
     RegisterSnapshot(LogIndex),
     /// Shows that the log's file accepts and syncs a write.
-    Probe,
+    ProbeLog,
+    /// Shows the same for the mark.
+    ProbeMark,
     /// Changes nothing. The maintenance that follows every request writes the buffered history rows.
     Wake,
     Close,
@@ -256,9 +258,15 @@ impl Writer {
                 }
                 return Ok(());
             }
-            Request::Probe if self.pending_rows.is_empty() => return self.log.journal.probe(),
+            Request::ProbeLog if self.pending_rows.is_empty() => return self.log.journal.probe(),
             // The commit of the pending rows is evidence enough.
-            Request::Probe => return Ok(()),
+            Request::ProbeLog => return Ok(()),
+            // The mark may cover only synced records.
+            Request::ProbeMark if self.log.switches.is_off(Mechanism::LogSync) => return Ok(()),
+            Request::ProbeMark => {
+                self.is_mark_behind = false;
+                return self.log.update_mark();
+            }
             Request::Wake => return Ok(()),
             Request::Vote(vote) => {
                 self.log.metadata.vote = Some(vote);
