@@ -2,12 +2,15 @@
 //! still serves after any one of them is lost.
 //!
 //! Readiness cannot show this, because it describes only what each node does now. The check therefore has every node
-//! *probe* what a failover would need of it: new connections to its peers, a write to its disk, and its Raft task.
+//! *probe* what a failover would need of it: new connections to its peers, the disk operations of a vote, and its Raft
+//! task. The path from clients is not probed: only injected faults are known to cut it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::{Connectivity, NodeStatus, Role};
+use keyrum_peers::faults::{Fault, FaultScope};
 use keyrum_runtime::World;
 use keyrum_types::{NodeId, Region};
 use serde::{Deserialize, Serialize};
@@ -56,15 +59,22 @@ pub async fn check_cluster(cluster: &RunningCluster) -> ProbeReport {
 pub async fn check_cluster_region(cluster: &RunningCluster, region: &Region) -> ProbeReport {
     let world = World::real();
     let nodes = cluster.nodes_of(region);
-    check_region(region, || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect()).await
+    let admins = || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect();
+    check_region(region, admins, &BTreeSet::new()).await
 }
 
-/// Checks the Region of these nodes. If an election is in progress, waits for its result.
-pub async fn check_region(region: &Region, nodes: impl Fn() -> Vec<AdminClient>) -> ProbeReport {
+/// Checks the Region of these nodes. If an election is in progress, waits for its result. `cut_by_network` has the nodes
+/// that clients cannot reach because of a fault that was injected outside the node.
+pub async fn check_region(
+    region: &Region,
+    nodes: impl Fn() -> Vec<AdminClient>,
+    cut_by_network: &BTreeSet<NodeId>,
+) -> ProbeReport {
     let started = Instant::now();
     loop {
         let group = GroupStatus::query(region, nodes()).await.probe().await;
-        let problems = match judge(region, group.statuses()) {
+        let cut_off = &cut_off_from_clients(&group).await | cut_by_network;
+        let problems = match judge(region, group.statuses(), &cut_off) {
             Ok(()) => Vec::new(),
             Err(Problem::NoCommonLeader(_)) if started.elapsed() < group.election_wait() => {
                 sleep(ELECTION_POLL_INTERVAL).await;
@@ -84,8 +94,23 @@ pub async fn check_region(region: &Region, nodes: impl Fn() -> Vec<AdminClient>)
     }
 }
 
-/// Decides from the statuses after a probe whether a Region keeps the promise.
-fn judge(region: &Region, statuses: &[NodeStatus]) -> Result<(), Problem> {
+/// Returns the nodes whose injected faults keep all requests away.
+async fn cut_off_from_clients(group: &GroupStatus) -> BTreeSet<NodeId> {
+    let blocks_clients = |fault: &Fault| match fault {
+        Fault::Cut { with: FaultScope::Clients, .. } | Fault::Outage { .. } => true,
+        Fault::Lose { with: FaultScope::Clients, share, .. } => *share >= 1.0,
+        _ => false,
+    };
+
+    // Only the nodes of a test cluster list faults.
+    let faults = join_all(group.admins().iter().map(AdminClient::faults)).await;
+    let nodes = group.statuses().iter().zip(faults);
+    let cut_off = nodes.filter(|(_, faults)| faults.iter().flatten().any(|active| blocks_clients(&active.fault)));
+    cut_off.map(|(status, _)| status.node).collect()
+}
+
+/// Decides from the statuses after a probe whether a Region keeps the promise. Clients cannot reach `cut_off`.
+fn judge(region: &Region, statuses: &[NodeStatus], cut_off: &BTreeSet<NodeId>) -> Result<(), Problem> {
     let newest = statuses.iter().max_by_key(|status| (status.term, status.role == Role::Leader, status.node));
     let newest = newest.ok_or_else(|| Problem::Lasting(format!("{region}: no node responds")))?;
     let voters = newest.voter_sets();
@@ -115,15 +140,30 @@ fn judge(region: &Region, statuses: &[NodeStatus]) -> Result<(), Problem> {
         return Err(Problem::Lasting(format!("{region}: its leader does not reach a quorum, because {}", links())));
     }
 
-    // The others must be able to do without each voter.
-    let is_fatal = |lost: &NodeId| connectivity.quorum_without(&voters, Some(*lost)).is_none();
+    let open_to_clients = &voters.all() - cut_off;
+    let client_faults = || {
+        let nodes = Vec::from_iter(cut_off.iter().map(|id| format!("{region}/{id}"))).join(" and ");
+        format!("an injected fault cuts {nodes} off from clients; clear it with `keyrum fault heal`")
+    };
+    if open_to_clients.is_empty() {
+        return Err(Problem::Lasting(format!("{region}: does not serve, because {}", client_faults())));
+    }
+
+    // Without each voter, a quorum must remain, and a node that passes requests to whichever of its members leads.
+    let is_fatal = |lost: &NodeId| {
+        connectivity.quorum_without(&voters, Some(*lost)).is_none_or(|quorum| {
+            let reaches_quorum = |node: NodeId| quorum.iter().all(|member| connectivity.reaches(node, *member));
+            !open_to_clients.iter().any(|node| node != lost && reaches_quorum(*node))
+        })
+    };
     let indispensable = Vec::from_iter(voters.all().into_iter().filter(is_fatal).map(|id| format!("{region}/{id}")));
     if voters.all().len() < TOLERANT_VOTERS_MIN || indispensable.is_empty() {
         return Ok(());
     }
     let cause = match voters.unfinished_change() {
         Some(_) => "a membership change is unfinished; run the check again".to_owned(),
-        None => links(),
+        None if cut_off.is_empty() => links(),
+        None => client_faults(),
     };
     Err(Problem::Lasting(format!(
         "{region}: would stop serving without {}, because {cause}",
@@ -160,7 +200,19 @@ mod tests {
     use crate::membership::guard::tests::probed_region;
 
     fn verdict(statuses: &[NodeStatus]) -> Result<(), Problem> {
-        judge(&"us-east-1".parse().unwrap(), statuses)
+        judge(&"us-east-1".parse().unwrap(), statuses, &BTreeSet::new())
+    }
+
+    /// Catches a Region that passes although a loss would leave its clients no node, and one that fails although it would not.
+    #[test]
+    fn a_node_that_clients_cannot_reach_does_not_serve() {
+        for (nodes, cut_off, passes) in
+            [(3, &[2][..], true), (3, &[2, 3], false), (3, &[1, 2], false), (5, &[1, 2, 3], true), (1, &[1], false)]
+        {
+            let cut_off = BTreeSet::from_iter(cut_off.iter().copied());
+            let verdict = judge(&"us-east-1".parse().unwrap(), &probed_region(nodes, &[]), &cut_off);
+            assert_eq!(verdict.is_ok(), passes, "{cut_off:?} of {nodes}: {verdict:?}");
+        }
     }
 
     /// Catches a Region that passes although the loss of its leader would stop it, and a missing link that fails a Region

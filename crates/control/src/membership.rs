@@ -110,6 +110,11 @@ impl GroupStatus {
         Self { region: region.clone(), admins, statuses }
     }
 
+    /// Returns the clients of the nodes that respond, in the order of their statuses.
+    pub(crate) fn admins(&self) -> &[AdminClient] {
+        &self.admins
+    }
+
     /// Returns the statuses of the nodes that respond.
     pub(crate) fn statuses(&self) -> &[NodeStatus] {
         &self.statuses

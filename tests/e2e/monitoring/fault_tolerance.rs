@@ -91,3 +91,18 @@ async fn the_check_finds_an_unreadable_disk() {
     fault(&cluster, "heal 1").await;
     cluster.command(&["status", "--check"]).await;
 }
+
+/// Catches a check that passes although clients reach only the leader, and one that fails while they reach two nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_counts_only_nodes_that_clients_reach() {
+    let (cluster, leader, [one, other]) = start_region().await;
+    fault(&cluster, &format!("cut {one} --clients")).await;
+    fault(&cluster, &format!("cut {other} --clients")).await;
+    let error = error_of(&cluster, &["status", "--check"]).await;
+    assert!(error.contains(&format!("would stop serving without {leader}")) && error.contains("clients"), "{error}");
+
+    fault(&cluster, "heal 2").await;
+    cluster.command(&["status", "--check"]).await;
+    cluster.command(&["kill", &leader]).await;
+    wait_until_serving(&cluster).await;
+}

@@ -28,10 +28,12 @@ use serde_json::Value;
 
 use super::inject::InjectedFault;
 use super::{Run, panic_message};
-use crate::cluster;
+use crate::cluster::{self, NodeLocation};
 use crate::harness::{Inspection, NodeView, Nodes};
+use crate::network::link_faults::LinkFault;
 use crate::node::{AdminAction, Machine};
 use crate::operator::admin;
+use crate::{CLIENT_HOSTS, client_host};
 
 pub(crate) struct ActiveScript {
     /// The progress of the script's task. This is not the simulator's `Run`.
@@ -257,10 +259,15 @@ impl Run {
     fn check_fault_tolerance(&mut self, region: Region, reply: ControlReply) {
         let world = self.operator.world.clone();
         let nodes = self.inventory.nodes_in(cluster::index_of(&region));
+        let blocks = |fault: LinkFault| fault.blocks_traffic() || matches!(fault, LinkFault::Lose(1_000_000));
+        let is_cut_off = |node: &&NodeLocation| {
+            (0..CLIENT_HOSTS).any(|client| self.link_faults.between(&node.host(), &client_host(client)).any(blocks))
+        };
+        let cut_off = nodes.iter().filter(is_cut_off).map(|location| location.node).collect();
 
         drop(self.operator.start(&mut self.hosts, async move {
             let admins = || nodes.iter().map(|node| admin(&world, *node)).collect();
-            reply.send(Ok(check_region(&region, admins).await.problems.into()))
+            reply.send(Ok(check_region(&region, admins, &cut_off).await.problems.into()))
         }));
     }
 
