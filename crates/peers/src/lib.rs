@@ -6,6 +6,7 @@
 
 pub mod certs;
 pub mod codec;
+mod disk_scheduler;
 mod domain_key;
 pub mod faults;
 mod latency;
@@ -16,6 +17,7 @@ mod revocation;
 mod rpc;
 mod tls_credentials;
 
+pub use disk_scheduler::ProcessDiskScheduler;
 pub use domain_key::{DomainKeyChecker, DomainKeyIdentity, DomainKeyMismatch};
 pub use latency::SimulatedLink;
 pub use links::{Dialed, Handshake, Links, Purpose};

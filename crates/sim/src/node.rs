@@ -1,14 +1,13 @@
 //! A simulated machine that runs one node: its disk, its clocks and the node's process.
 //!
 //! A `Machine` survives crashes, and each *boot* starts a new process on it. `Machine::run_node` is that process. While
-//! it is up, the *run*, the simulator's main loop, observes and controls the node through a `NodeHandle`. A crash drops
-//! the process and its handle, and the next boot finds only what is on the disk.
+//! it is up, the run observes and controls the node through a `NodeHandle`. A crash drops the process and its handle,
+//! and the next boot finds only what is on the disk.
 //!
 //! Each boot builds the node with `RunningNode::assemble` from `keyrum-node`, the function that also builds a real
 //! node. A simulated node therefore runs the same startup checks as a real one.
 
 mod blueprint;
-mod disk_scheduler;
 mod domain_key;
 mod raft_events;
 mod restore;

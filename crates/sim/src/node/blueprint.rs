@@ -1,12 +1,8 @@
 //! Builds the `Blueprint` of a simulated node: the configuration, and the simulated disk, network, clock and entropy,
-//! from which `keyrum-node` assembles the node. `Machine::run_node` needs a new one for each *boot*, which is one start
-//! of the node's process.
+//! from which `keyrum-node` assembles the node. Each boot needs a new one.
 //!
-//! The `World` is the node's access to time, randomness and the network. The *inventory* lists the current nodes of
-//! every Region, and takes the place of the files from which a real node learns its peers' addresses.
-//!
-//! The *deployment* holds the cluster's settings, and a *scenario* is the TOML file that describes a run. The *domain
-//! key* is the versioned root key that encrypts a Region's secrets.
+//! The *inventory* lists the current nodes of every Region, and takes the place of the files from which a real node
+//! learns its peers' addresses.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +15,7 @@ use keyrum_consensus::{GroupConfig, ReadMode};
 use keyrum_crypto::{RegionKey, RegionPublicKey};
 use keyrum_endpoint::EndpointSettings;
 use keyrum_node::assembly::{Blueprint, NodeError, StartRecord, Storage, attestation_roots};
-use keyrum_peers::{Links, NodeName};
+use keyrum_peers::{Links, NodeName, ProcessDiskScheduler};
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::{Options, ProxyToken};
@@ -27,7 +23,6 @@ use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Req
 use keyrum_state::Enforcement;
 use keyrum_types::{NodeId, Region};
 
-use super::disk_scheduler::ProcessDiskScheduler;
 use super::{Machine, secret_entropy};
 use crate::clock_and_entropy::SeededEntropy;
 use crate::cluster::{ADMIN_TOKEN, CLUSTER, Inventory, NodeLocation, account};

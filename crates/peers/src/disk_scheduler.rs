@@ -13,9 +13,9 @@ use keyrum_store::{AfterSync, DiskScheduler, WriterStep};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// The disk scheduler for one start of a node's process.
+/// The disk scheduler for one start of a simulated node's process.
 #[derive(Debug)]
-pub(super) struct ProcessDiskScheduler {
+pub struct ProcessDiskScheduler {
     /// The machine's disk latency, which the faults `slow-disk` and `hung-disk` raise.
     latency: &'static SimulatedDiskLatency,
     /// Wakes the writer when there is something to write.
@@ -23,7 +23,8 @@ pub(super) struct ProcessDiskScheduler {
 }
 
 impl ProcessDiskScheduler {
-    pub(super) fn new(latency: &'static SimulatedDiskLatency) -> Arc<Self> {
+    /// Returns a scheduler for a disk with this latency.
+    pub fn new(latency: &'static SimulatedDiskLatency) -> Arc<Self> {
         Arc::new(Self { latency, has_request: Arc::default() })
     }
 }
