@@ -6,10 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
+#[cfg(not(test))]
+use std::{net::TcpListener, thread::sleep};
 
 use keyrum_types::Entropy;
+#[cfg(test)]
+use mock_host::{TcpListener, sleep};
+
+#[cfg(test)]
+pub(crate) mod mock_host;
 
 /// The first port of the first block.
 const FIRST_PORT: u16 = 18_000;
@@ -112,8 +119,11 @@ pub fn wait_for_killed(limit: Duration, mut is_free: impl FnMut() -> bool) {
         if is_free() {
             return;
         }
-        #[expect(clippy::disallowed_methods, reason = "runs during startup, outside any async task")]
-        std::thread::sleep(POLL_INTERVAL);
+        #[cfg_attr(
+            not(test),
+            expect(clippy::disallowed_methods, reason = "runs during startup, outside any async task")
+        )]
+        sleep(POLL_INTERVAL);
     }
 }
 
@@ -142,7 +152,10 @@ pub fn wildcard_address() -> IpAddr {
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    #[expect(clippy::disallowed_methods, reason = "only reserves or probes a port, and never accepts a connection")]
+    #[cfg_attr(
+        not(test),
+        expect(clippy::disallowed_methods, reason = "only reserves or probes a port, and never accepts a connection")
+    )]
     TcpListener::bind(address)
 }
 
@@ -152,12 +165,12 @@ mod tests {
 
     const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    /// An entropy source that selects the first block to try. Each test uses a different block.
-    struct StartBlock(u8);
+    /// An entropy source that starts every search at the first block.
+    struct FirstBlock;
 
-    impl Entropy for StartBlock {
+    impl Entropy for FirstBlock {
         fn fill(&self, bytes: &mut [u8]) {
-            bytes.copy_from_slice(&[self.0, 0]);
+            bytes.fill(0);
         }
     }
 
@@ -166,8 +179,8 @@ mod tests {
     fn two_clusters_share_no_port() {
         let (mut ours, mut theirs) = (PortAllocator::default(), PortAllocator::default());
         // Both allocators start at the same block, and each needs more ports than one block has.
-        let mut allocated: Vec<_> = (0..120).map(|_| ours.allocate(LOCAL, &StartBlock(100)).unwrap()).collect();
-        allocated.extend((0..120).map(|_| theirs.allocate(LOCAL, &StartBlock(100)).unwrap()));
+        let mut allocated: Vec<_> = (0..120).map(|_| ours.allocate(LOCAL, &FirstBlock).unwrap()).collect();
+        allocated.extend((0..120).map(|_| theirs.allocate(LOCAL, &FirstBlock).unwrap()));
         let total = allocated.len();
         allocated.sort_unstable();
         allocated.dedup();
@@ -179,13 +192,13 @@ mod tests {
     #[test]
     fn previous_ports_are_reused_without_conflicts() {
         let mut first_run = PortAllocator::default();
-        let previous: Vec<_> = (0..3).map(|_| first_run.allocate(LOCAL, &StartBlock(110)).unwrap()).collect();
+        let previous: Vec<_> = (0..3).map(|_| first_run.allocate(LOCAL, &FirstBlock).unwrap()).collect();
         drop(first_run);
 
         // After a restart, the cluster gets its previous ports back, and a new port is none of them.
         let mut second_run = PortAllocator::default();
         assert!(previous.iter().all(|port| second_run.try_reuse(loopback(*port))));
-        let new_port = second_run.allocate(LOCAL, &StartBlock(110)).unwrap();
+        let new_port = second_run.allocate(LOCAL, &FirstBlock).unwrap();
         assert!(!previous.contains(&new_port), "{new_port} of {previous:?}");
         // Another cluster cannot use the block until it is released.
         let mut other = PortAllocator::default();
@@ -196,25 +209,20 @@ mod tests {
 
     /// Catches a cluster that gets new ports because its killed processes still hold the previous ones.
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "a sleeping thread simulates a process that is slow to exit")]
     fn ports_of_dying_processes_are_waited_for() {
         let mut first_run = PortAllocator::default();
-        let previous = loopback(first_run.allocate(LOCAL, &StartBlock(115)).unwrap());
+        let previous = loopback(first_run.allocate(LOCAL, &FirstBlock).unwrap());
         let node = listen(previous).unwrap();
-        let dying = std::thread::spawn(move || {
-            std::thread::sleep(10 * POLL_INTERVAL);
-            drop((node, first_run));
-        });
+        mock_host::release_after(10 * POLL_INTERVAL, (node, first_run));
         wait_for_previous_ports(&[previous]);
         assert!(PortAllocator::default().try_reuse(previous));
-        dying.join().unwrap();
     }
 
     /// Catches an explicitly configured port that is withheld from its own node, or given to another node.
     #[test]
     fn configured_ports_are_left_to_their_nodes() {
         let mut ports = PortAllocator::default();
-        let free = ports.allocate(LOCAL, &StartBlock(120)).unwrap();
+        let free = ports.allocate(LOCAL, &FirstBlock).unwrap();
         let first = block_of(free).unwrap();
         drop(ports);
 
@@ -222,6 +230,6 @@ mod tests {
         ports.exclude_configured(first);
         assert!(ports.try_reuse(loopback(free)));
         assert!(is_free(loopback(first)), "the allocator holds a port that was configured for a node");
-        assert_ne!(block_of(ports.allocate(LOCAL, &StartBlock(120)).unwrap()), Some(first));
+        assert_ne!(block_of(ports.allocate(LOCAL, &FirstBlock).unwrap()), Some(first));
     }
 }

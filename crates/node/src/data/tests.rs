@@ -5,37 +5,25 @@
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 
 use super::*;
+use crate::ports::mock_host;
 
 /// An entropy source that returns the bytes 0, 1, 2 and so on.
 pub(super) struct CountingEntropy;
 
-/// A second entropy source, so that regenerated keys differ from the original ones.
+/// A second entropy source, so that regenerated keys and ports differ from the original ones.
 struct OtherEntropy;
-
-/// Chooses a block of ports that no other test of this process has. The port allocator is the only caller that requests
-/// two random bytes, so the entropy sources below pass such requests here.
-fn choose_port_block(bytes: &mut [u8; 2]) {
-    static BLOCK: AtomicU16 = AtomicU16::new(0);
-    *bytes = BLOCK.fetch_add(1, Ordering::Relaxed).to_le_bytes();
-}
 
 impl Entropy for OtherEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        match bytes.try_into() {
-            Ok(block) => choose_port_block(block),
-            Err(_) => bytes.fill(0xa5),
-        }
+        bytes.fill(0xa5);
     }
 }
 
 impl Entropy for CountingEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        if let Ok(block) = bytes.try_into() {
-            return choose_port_block(block);
-        }
         bytes.iter_mut().enumerate().for_each(|(at, byte)| *byte = at as u8);
     }
 }
@@ -46,10 +34,7 @@ struct UniqueEntropy(std::sync::atomic::AtomicU8);
 
 impl Entropy for UniqueEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        match bytes.try_into() {
-            Ok(block) => choose_port_block(block),
-            Err(_) => bytes.fill(self.0.fetch_add(1, Ordering::Relaxed)),
-        }
+        bytes.fill(self.0.fetch_add(1, Ordering::Relaxed));
     }
 }
 
@@ -72,7 +57,7 @@ fn ports_are_remembered() {
     let first = claim(root.path(), &requested).unwrap();
     let record = first.record().clone();
     drop(first);
-    let second = claim(root.path(), &requested).unwrap();
+    let second = DataDir::claim(root.path(), &requested, UnlistedRegions::Run, &OtherEntropy).unwrap();
     assert_eq!(*second.record(), record);
     let mut ports: Vec<_> =
         record.regions.iter().flat_map(|r| &r.nodes).flat_map(|n| [n.api, n.peer, n.admin]).collect();
@@ -146,9 +131,8 @@ fn a_failed_start_has_no_lasting_effect() {
     assert!(!root.exists());
 
     // A claim that fails because a port is in use removes the directory too.
-    #[expect(clippy::disallowed_methods, reason = "the test occupies a real port")]
-    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let port = 4600;
+    let _listener = mock_host::TcpListener::bind((Ipv4Addr::LOCALHOST, port).into()).unwrap();
     let mut conflicting = requested.clone();
     let plan = conflicting.regions[0].nodes[0].get_mut();
     plan.peer = port;
@@ -195,7 +179,6 @@ fn io_errors_include_advice() {
 
 /// Catches two processes that write to the same data directory.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a thread acts as a killed process that releases the lock late")]
 fn only_one_process_can_claim_a_directory() {
     let root = tempfile::tempdir().unwrap();
     let requested = topology(&["us-east-1"], 1);
@@ -204,12 +187,8 @@ fn only_one_process_can_claim_a_directory() {
     assert!(text.contains("in use by another keyrum process"), "{text}");
 
     // A killed process still holds the lock for a moment.
-    let dying = std::thread::spawn(move || {
-        std::thread::sleep(KILLED_PROCESS_WAIT / 10);
-        drop(first);
-    });
+    mock_host::release_after(KILLED_PROCESS_WAIT / 10, first);
     claim(root.path(), &requested).unwrap();
-    dying.join().unwrap();
 }
 
 /// Catches a node ID that is used twice, even after its node was removed.

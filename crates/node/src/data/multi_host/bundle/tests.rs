@@ -91,18 +91,13 @@ fn names(nodes: &[NodeName]) -> Vec<String> {
 
 /// Catches a node that fails to start because a slow `cluster bundle` holds the directory.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a thread acts as the command")]
 fn a_starting_node_waits_for_a_slow_command() {
     let hosts = Hosts::new(9);
     let locked = hosts.claim_first_host(&topology_text("10.0.0.2"));
     let topology = Topology::load(&hosts.path("x.toml")).unwrap();
     let starting = DataDir::read(&hosts.path("one")).unwrap();
-    let command = std::thread::spawn(move || {
-        std::thread::sleep(crate::data::KILLED_PROCESS_WAIT * 3 / 2);
-        drop(locked);
-    });
+    crate::ports::mock_host::release_after(crate::data::KILLED_PROCESS_WAIT * 3 / 2, locked);
     starting.update_addresses(&topology).unwrap();
-    command.join().unwrap();
 }
 
 /// Catches a host that lacks a file or has one that it must not have, especially the CA's private key. Also catches a
