@@ -41,7 +41,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     // The library that tests preload into a node's process. It handles only files, and knows nothing of Keyrum.
     ("powerloss", &[]),
-    // Shared by the unit tests of `server` and `endpoint`, so it must stay below both.
+    // It must stay below every crate whose unit tests use it.
     ("http-fixtures", &["sigv4"]),
     // Detects the tools and privileges that tests need.
     ("prerequisites", &[]),

@@ -19,6 +19,8 @@ mod rewind;
 mod rpc;
 mod snapshot;
 mod state_machine;
+#[cfg(test)]
+mod test_node;
 
 pub use election::timing::{Timing, TimingError};
 pub use group::Group;

@@ -363,7 +363,7 @@ mod tests {
 
     /// Catches a rejected courier, a node of another Region that connects for another purpose or claims a false Region,
     /// and a courier connection within one Region.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn another_region_may_only_connect_as_a_courier() {
         let dir = tempfile::tempdir().unwrap();
         let other: Region = "eu-west-1".parse().unwrap();
@@ -396,7 +396,7 @@ mod tests {
     }
 
     /// Catches a failed handshake between nodes of one cluster.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn nodes_of_one_cluster_connect() {
         let dir = tempfile::tempdir().unwrap();
         let (one, two) = (links(dir.path(), "c", 1), links(dir.path(), "c", 2));
@@ -407,7 +407,7 @@ mod tests {
 
     /// Catches a peer that is accepted although it has another cluster's CA or ID, another node's certificate, an
     /// operator certificate or no certificate.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn peers_without_a_matching_certificate_are_rejected() {
         let (cluster_dir, other_ca_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let server = links(cluster_dir.path(), "c", 2);
@@ -445,7 +445,7 @@ mod tests {
     }
 
     /// Catches nodes with different domain keys that can connect, and a rejected node that does not learn why.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn nodes_with_different_domain_keys_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let with_key = |node: NodeId, byte: u8| {
@@ -476,7 +476,7 @@ mod tests {
     }
 
     /// Catches a node that mistakes another node for the one that it meant to reach.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_wrong_node_at_an_address_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         let (one, two) = (links(dir.path(), "c", 1), links(dir.path(), "c", 2));

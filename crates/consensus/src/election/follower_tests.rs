@@ -1,18 +1,16 @@
 //! Tests of one follower, with the test in the role of its peers.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
-use keyrum_peers::{CallError, Links, RpcKind};
-use keyrum_runtime::World;
-use keyrum_store::{SimDisk, Store, StoreConfig};
+use keyrum_peers::{CallError, RpcKind};
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::raft::format::{AppendResponse, Format};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::test_node::{config, start, world};
 use crate::{Group, GroupConfig, Timing};
 
 /// The ID of the node under test.
@@ -23,22 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Starts a node without peers. The node's peer directory gets the node's own address, so that the test can send it
 /// RPCs.
 async fn follower(timing: Timing) -> Group {
-    let region: keyrum_types::Region = "us-east-1".parse().unwrap();
-    let links = Links::simulated("follower", &region, NODE);
-    let config = GroupConfig {
-        cluster_id: "follower".to_owned(),
-        region,
-        node: NODE,
-        listen: "127.0.0.1:0".to_owned(),
-        peers: BTreeMap::new(),
-        remote_regions: BTreeMap::new(),
-        bootstrap: false,
-        snapshot_every: 1000,
-        timing,
-    };
-
-    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default());
-    let group = Group::start(config, World::real(), store.unwrap(), links).await.unwrap();
+    let config = GroupConfig { peers: BTreeMap::new(), bootstrap: false, timing, ..config(NODE) };
+    let group = start(&world(), config).await;
     group.inner.directory.learn_addr(NODE, &group.peer_addr().to_string());
     group
 }
@@ -66,7 +50,7 @@ async fn append(group: &Group, term: u64, leader: u64) -> Result<AppendResponse,
 /// Catches a late append from an earlier leader of the same term that is mistaken for data loss, and a real divergence
 /// within one term that is missed or can be cleared. openraft allows several leaders in one term, and orders them by
 /// node ID.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leaders_of_one_term_are_ordered_by_node() {
     let group = follower(Timing::default()).await;
     let term = 5;
@@ -86,7 +70,7 @@ async fn leaders_of_one_term_are_ordered_by_node() {
 }
 
 /// Catches a follower with a short election timeout that votes while a default leader still serves lease reads.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_short_election_timeout_respects_the_leaders_lease() {
     let election_timeout = Duration::from_millis(100);
     let group = follower(Timing::new(None, Some(election_timeout)).unwrap()).await;

@@ -1,50 +1,35 @@
 //! Tests of races between membership changes.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use keyrum_peers::Links;
 use keyrum_runtime::World;
-use keyrum_store::{SimDisk, Store, StoreConfig};
 use keyrum_types::NodeId;
 use openraft::{EntryPayload, RaftState};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::raft::types::{Membership, Peer, TypeConfig};
+use crate::test_node::{self, config, world};
 use crate::{Group, GroupConfig, ReadMode, Voters};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts node 1 as the only voter of a new group, or another node that waits to be added.
-async fn start(node: NodeId) -> Group {
-    let region: keyrum_types::Region = "us-east-1".parse().unwrap();
-    let links = Links::simulated("members", &region, node);
-    let config = GroupConfig {
-        cluster_id: "members".to_owned(),
-        region,
-        node,
-        listen: "127.0.0.1:0".to_owned(),
-        peers: BTreeMap::from([(node, "127.0.0.1:0".to_owned())]),
-        remote_regions: BTreeMap::new(),
-        bootstrap: node == 1,
-        snapshot_every: 1000,
-        timing: Default::default(),
-    };
-
-    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default()).unwrap();
-    Group::start(config, World::real(), store, links).await.unwrap()
+async fn start(world: &World, node: NodeId) -> Group {
+    test_node::start(world, GroupConfig { bootstrap: node == 1, ..config(node) }).await
 }
 
 /// Catches a promotion that rejects a new learner as "not a member" because openraft's metrics do not show it yet.
 ///
 /// openraft publishes its metrics after it has handled all queued requests. On one thread, the test queues the addition
 /// and then a callback, so the callback starts the promotion between the addition and the next publication.
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_learner_is_promoted_before_the_metrics_show_it() {
-    let (leader, learner) = (start(1).await, start(2).await);
+    let world = world();
+    let leader = start(&world, 1).await;
+    let learner = start(&world, 2).await;
     leader.ready().await.unwrap();
     // A leader accepts membership changes only once it has committed an entry.
     leader.read(ReadMode::Linearizable).await.unwrap();
@@ -85,9 +70,10 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
 }
 
 /// Catches a joint configuration that outlives the leader who wrote it, and one that the status shows as one set.
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_finishes_an_interrupted_removal() {
-    let groups = [start(1).await, start(2).await, start(3).await];
+    let world = world();
+    let groups = [start(&world, 1).await, start(&world, 2).await, start(&world, 3).await];
     let [leader, followers @ ..] = &groups;
     let addr = |group: &Group| group.peer_addr().to_string();
     for group in followers {

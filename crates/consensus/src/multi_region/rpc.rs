@@ -213,13 +213,13 @@ mod tests {
 
     use keyrum_peers::{CallError, Links, NodeName, PeerClient, Purpose, certs};
     use keyrum_runtime::{BoxFuture, World};
-    use keyrum_store::{RealDisk, Store, StoreConfig};
+    use keyrum_store::SimDisk;
     use keyrum_types::SealedMaterial;
 
     use super::*;
     use crate::GroupConfig;
+    use crate::test_node::{CLUSTER_ID, config, open_store, world};
 
-    const CLUSTER_ID: &str = "c";
     const LOCAL_REGION: &str = "us-east-1";
     const REMOTE_REGION: &str = "eu-west-1";
     const TIMEOUT: Duration = Duration::from_secs(5);
@@ -249,35 +249,29 @@ mod tests {
     }
 
     /// Starts node 1, the only node of a Region. `remote` is another Region and the address of its node 1.
-    async fn start(dir: &Path, region: &str, remote: Option<(&str, String)>) -> Group {
+    async fn start(world: &World, dir: &Path, region: &str, remote: Option<(&str, String)>) -> Group {
         let remote = remote.map(|(region, addr)| (region.parse().unwrap(), BTreeMap::from([(1, addr)])));
         let config = GroupConfig {
-            cluster_id: CLUSTER_ID.to_owned(),
             region: region.parse().unwrap(),
-            node: 1,
             listen: "127.0.0.1:0".to_owned(),
-            peers: BTreeMap::from([(1, "127.0.0.1:0".to_owned())]),
             remote_regions: remote.into_iter().collect(),
-            bootstrap: true,
-            snapshot_every: 1000,
-            timing: Default::default(),
+            ..config(1)
         };
-
-        let store = Store::open(RealDisk::shared(), &dir.join(region), StoreConfig::default()).unwrap();
-        Group::start(config, World::real(), store, links(dir, region)).await.unwrap()
+        Group::start(config, world.clone(), open_store(&SimDisk::new()), links(dir, region)).await.unwrap()
     }
 
     /// Catches a node of another Region that can use the RPCs for Raft, proposals, reads, clocks or membership. Also
     /// catches a sending Region that is not read from the certificate, and a delivery from within the same Region.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn a_node_of_another_region_may_only_deliver() {
         let dir = tempfile::tempdir().unwrap();
         let names = [LOCAL_REGION, REMOTE_REGION].map(|region| (region.parse().unwrap(), 1));
         certs::ensure(&dir.path().join("certs"), CLUSTER_ID, &names).unwrap();
-        let local = start(dir.path(), LOCAL_REGION, None).await;
+        let world = world();
+        let local = start(&world, dir.path(), LOCAL_REGION, None).await;
         local.ready().await.unwrap();
         let addr = local.peer_addr().to_string();
-        let remote = start(dir.path(), REMOTE_REGION, Some((LOCAL_REGION, addr.clone()))).await;
+        let remote = start(&world, dir.path(), REMOTE_REGION, Some((LOCAL_REGION, addr.clone()))).await;
         let region: Region = LOCAL_REGION.parse().unwrap();
 
         let empty_delivery = Delivery::probe(Some(2));
@@ -307,7 +301,7 @@ mod tests {
                 move || Some(addr.clone()),
                 purpose,
                 links(dir.path(), from),
-                World::real(),
+                world.clone(),
             )
         };
 

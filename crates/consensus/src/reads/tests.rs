@@ -2,45 +2,21 @@
 //! queries the voters for whether they still follow it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use keyrum_peers::Links;
-use keyrum_runtime::{World, spawn};
+use keyrum_peers::ProcessDiskScheduler;
+use keyrum_runtime::{Blocking, SimulatedDiskLatency, spawn};
 use keyrum_state::{Caller, Command, command};
-use keyrum_store::{DiskFault, DiskFaults, FailingDisk, RealDisk, SimDisk, Store, StoreConfig};
+use keyrum_store::SimDisk;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::GroupConfig;
 use crate::raft::types::Vote;
+use crate::test_node::{config, start, start_on, world};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Starts a node on a simulated disk, which does not need a thread.
-async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> Group {
-    let store = Store::open(SimDisk::new().shared(), Path::new("node"), StoreConfig::default());
-    start_on(store.unwrap(), node, peers, world).await
-}
-
-async fn start_on(store: Store, node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> Group {
-    let region: keyrum_types::Region = "us-east-1".parse().unwrap();
-    let config = GroupConfig {
-        cluster_id: "reads".to_owned(),
-        region: region.clone(),
-        node,
-        listen: peers[&node].clone(),
-        peers: peers.clone(),
-        remote_regions: BTreeMap::new(),
-        bootstrap: true,
-        snapshot_every: 1000,
-        timing: Default::default(),
-    };
-    let links = Links::simulated("reads", &region, node);
-    Group::start(config, world, store, links).await.unwrap()
-}
 
 /// Waits until `condition` holds, and panics after 20 seconds.
 async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
@@ -53,10 +29,9 @@ async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
 
 /// Catches a node that confirms a leader after it has voted for or learned of a later one, and a deposed leader that
 /// still confirms itself.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_follows_one_leader() {
-    let single_node = BTreeMap::from([(1, "127.0.0.1:0".to_owned())]);
-    let group = start(1, &single_node, World::real()).await;
+    let group = start(&world(), config(1)).await;
     group.ready().await.unwrap();
     let inner = &group.inner;
     group.read(ReadMode::Linearizable).await.unwrap();
@@ -100,10 +75,11 @@ async fn a_node_follows_one_leader() {
 
 /// Catches a read that is served with the index of a leader that lacks entries which this node has applied. Two
 /// separate groups stand in for the diverged logs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_read_index_before_the_applied_entry_is_rejected() {
+    let world = world();
     let start_alone = async |node| {
-        let group = start(node, &BTreeMap::from([(node, "127.0.0.1:0".to_owned())]), World::real()).await;
+        let group = start(&world, config(node)).await;
         group.ready().await.unwrap();
         group
     };
@@ -124,21 +100,17 @@ async fn a_read_index_before_the_applied_entry_is_rejected() {
 }
 
 /// Catches a linearizable read that waits until the followers have synced earlier entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reads_do_not_wait_for_disks() {
-    let dir = tempfile::tempdir().unwrap();
-    let faults = Arc::new(DiskFaults::default());
-    #[expect(clippy::disallowed_methods, reason = "only the operating system can choose free ports")]
-    let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let addrs = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
-    let peers: BTreeMap<NodeId, String> = (1..).zip(addrs).collect();
-    drop(listeners);
+    let latency: &SimulatedDiskLatency = Box::leak(Box::default());
+    let mut world = world();
+    world.blocking = Blocking::Slowed(latency);
 
+    let peers: BTreeMap<_, _> = (1..=3).map(|node| (node, config(node).listen)).collect();
     let mut groups = Vec::new();
     for node in peers.keys() {
-        let disk = FailingDisk::wrap(RealDisk::shared(), faults.clone());
-        let store = Store::open(disk, &dir.path().join(node.to_string()), StoreConfig::default());
-        groups.push(start_on(store.unwrap(), *node, &peers, World::real()).await);
+        let disk = SimDisk::new().scheduled_by(ProcessDiskScheduler::new(latency));
+        groups.push(start_on(&disk, &world, GroupConfig { peers: peers.clone(), ..config(*node) }).await);
     }
 
     for group in &groups {
@@ -149,8 +121,7 @@ async fn reads_do_not_wait_for_disks() {
     let leader = groups.iter().find(|group| group.is_leader()).unwrap();
 
     // Slow down every disk, and read while a write waits for its syncs.
-    let by = Duration::from_secs(3);
-    faults.inject(1, DiskFault::Slow { by });
+    latency.ms.store(3000, Ordering::Relaxed);
     let before = leader.status().last_log;
     let proposer = leader.clone();
     let write = spawn(async move {
@@ -166,7 +137,7 @@ async fn reads_do_not_wait_for_disks() {
     assert!(!write.is_finished(), "the read waited for a disk");
 
     // Let the write finish. The leader then records the commit index that it sends.
-    faults.clear(1);
+    latency.ms.store(0, Ordering::Relaxed);
     let write_result = timeout(TIMEOUT, write).await.unwrap().unwrap().unwrap();
     let sent_commit_index = || leader.inner.directory.sent_commit_index.load(Ordering::SeqCst);
     eventually("the commit index is sent to a follower", || sent_commit_index() >= write_result.index).await;
@@ -191,17 +162,16 @@ fn older_versions_reject_unknown_read_requests() {
 
 /// Catches a read that blocks its thread while entries are being applied, a read that is never woken afterwards, and a
 /// read index below the index of the current view.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_does_not_block_its_thread_while_entries_are_applied() {
-    let single_node = BTreeMap::from([(1, "127.0.0.1:0".to_owned())]);
-    let group = start(1, &single_node, World::real()).await;
+    let group = start(&world(), config(1)).await;
     group.ready().await.unwrap();
     group.read(ReadMode::Linearizable).await.unwrap();
     assert!(group.inner.index_by_quorum_check().await.is_some());
     for mode in [ReadMode::Linearizable, ReadMode::Lease] {
         let shared = group.inner.shared.clone();
         let (release, released) = std::sync::mpsc::channel::<()>();
-        let (locked_sender, locked) = oneshot::channel();
+        let (locked_sender, locked) = std::sync::mpsc::channel();
         // Hold the state's lock on another thread, as the state machine does while it applies entries.
         let applying = std::thread::Builder::new().spawn(move || {
             let _guard = shared.lock_for_update();
@@ -209,7 +179,7 @@ async fn a_read_does_not_block_its_thread_while_entries_are_applied() {
             // The test task sends the release. If the read blocks that task's thread, this wait times out.
             released.recv_timeout(TIMEOUT).is_ok()
         });
-        locked.await.unwrap();
+        locked.recv().unwrap();
 
         let mut read = std::pin::pin!(group.read(mode));
         let early = timeout(Duration::from_millis(50), &mut read).await;

@@ -10,7 +10,7 @@ impl Cluster {
 
 /// Catches a group that bootstraps before all its nodes are online or bootstraps twice, and an initial member that lost
 /// its data and helps the group to lose acknowledged writes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_bootstraps_once_all_nodes_are_online() {
     let cluster = Cluster::multi_host(3);
     let first = cluster.start(1).await;
@@ -30,7 +30,7 @@ async fn a_group_bootstraps_once_all_nodes_are_online() {
     third.shutdown().await;
     first.shutdown().await;
     // Node 1 loses its data. Together with node 2, it would form a quorum that lacks key 2.
-    std::fs::remove_dir_all(cluster.dir.path().join("node-1")).unwrap();
+    cluster.replace_disk(1, SimDisk::new());
     let first = cluster.start(1).await;
     let second = cluster.start(2).await;
     let stopped = timeout(Duration::from_secs(20), first.stopped()).await;

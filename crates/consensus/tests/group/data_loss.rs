@@ -1,27 +1,13 @@
 //! Tests of nodes that have lost some or all of their data.
 
-use std::path::{Path, PathBuf};
-
 use super::*;
 
 mod repeated_term;
 
 impl Cluster {
-    fn data_dir(&self, node: NodeId) -> PathBuf {
-        self.dir.path().join(format!("node-{node}"))
-    }
-
-    /// Copies a stopped node's data directory, and returns the path of the copy.
-    fn back_up(&self, node: NodeId) -> PathBuf {
-        let copy = self.dir.path().join(format!("copy-{node}"));
-        copy_dir(&self.data_dir(node), &copy);
-        copy
-    }
-
-    /// Replaces a stopped node's data directory with a copy.
-    fn restore(&self, node: NodeId, copy: &Path) {
-        std::fs::remove_dir_all(self.data_dir(node)).unwrap();
-        std::fs::rename(copy, self.data_dir(node)).unwrap();
+    /// Returns a copy of a stopped node's disk.
+    fn back_up(&self, node: NodeId) -> SimDisk {
+        lock(&self.hosts[&node].disk).copy()
     }
 
     /// Starts a quorum while all other nodes are stopped, and waits until it serves reads. Among nodes with equal logs,
@@ -54,19 +40,6 @@ async fn stop_together(groups: &[Group]) {
     futures_util::future::join_all(groups.iter().map(Group::shutdown_without_handover)).await;
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_dir(&entry.path(), &to)
-        } else {
-            std::fs::copy(entry.path(), to).unwrap();
-        }
-    }
-}
-
 /// Waits until the node stops itself, and returns the reason.
 async fn wait_for_stop_reason(group: &Group) -> String {
     let stopped = timeout(Duration::from_secs(20), group.stopped()).await;
@@ -75,7 +48,7 @@ async fn wait_for_stop_reason(group: &Group) -> String {
 
 /// Catches a follower that keeps running on an older copy of its disk. The next failure could then lose acknowledged
 /// writes, the follower might never catch up, or the leader might fail.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_on_an_older_disk_is_notified_and_stops() {
     let cluster = Cluster::with_nodes(3);
     let mut groups = cluster.start_all().await;
@@ -95,7 +68,7 @@ async fn a_follower_on_an_older_disk_is_notified_and_stops() {
     }
     // On the backup, the follower stops, and the group continues without it.
     groups[follower_index].shutdown().await;
-    cluster.restore(node, &copy);
+    cluster.replace_disk(node, copy);
     groups[follower_index] = cluster.start(node).await;
     let reason = wait_for_stop_reason(&groups[follower_index]).await;
     for part in [&format!("the data of node {node} is older than the node"), "another id"] {
@@ -112,7 +85,7 @@ async fn a_follower_on_an_older_disk_is_notified_and_stops() {
 
 /// Catches a write that is acknowledged but never applied, because a node that was restored from a copy reuses request
 /// IDs and gets the results of the earlier requests.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_on_an_older_disk_does_not_reuse_request_ids() {
     let cluster = Cluster::with_nodes(3);
     let groups = cluster.start_all().await;
@@ -128,7 +101,7 @@ async fn a_node_on_an_older_disk_does_not_reuse_request_ids() {
     for group in [&third, &groups[0], &groups[1]] {
         group.shutdown().await;
     }
-    cluster.restore(3, &copy);
+    cluster.replace_disk(3, copy);
     let groups = [cluster.start(1).await, cluster.start(2).await];
     groups[0].ready().await.unwrap();
     let third = cluster.start(3).await;
@@ -142,7 +115,7 @@ async fn a_node_on_an_older_disk_does_not_reuse_request_ids() {
 
 /// Catches a node that has entries which the others lost, and that discards them, serves them alongside the others'
 /// state, or advises the operator to remove the only copy.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_entries_that_its_leader_lost_stops_and_keeps_them() {
     let cluster = Cluster::with_nodes(3);
     let groups = cluster.start_all().await;
@@ -161,7 +134,7 @@ async fn a_node_with_entries_that_its_leader_lost_stops_and_keeps_them() {
     groups[1].shutdown().await;
 
     // Restore node 1 to before those keys. It forms a quorum with node 3, and only node 2 has the keys.
-    cluster.restore(1, &copy);
+    cluster.replace_disk(1, copy);
     let mut others = cluster.start_together([1, 3]).await;
     // This quorum may not know of node 2's last terms. The tests in `repeated_term` cover a leader of such a term.
     while others[0].status().term <= groups[1].status().term {
@@ -182,7 +155,7 @@ async fn a_node_with_entries_that_its_leader_lost_stops_and_keeps_them() {
 
 /// Catches a voter that lost all its data and rejoins as if it had never voted, whether it starts before or after its
 /// peers.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_without_data_stops() {
     let cluster = Cluster::with_nodes(3);
     let groups = cluster.start_all().await;
@@ -192,7 +165,7 @@ async fn a_voter_without_data_stops() {
     groups[0].add_learner(4, addr).await.unwrap();
     groups[0].promote(4).await.unwrap();
     fourth.shutdown().await;
-    std::fs::remove_dir_all(cluster.data_dir(4)).unwrap();
+    cluster.replace_disk(4, SimDisk::new());
     let fourth = cluster.start(4).await;
     let reason = wait_for_stop_reason(&fourth).await;
     assert!(reason.contains("node 4 is a voter in its Region but has no data"), "{reason}");
@@ -202,7 +175,7 @@ async fn a_voter_without_data_stops() {
     for group in &groups {
         group.shutdown().await;
     }
-    std::fs::remove_dir_all(cluster.data_dir(4)).unwrap();
+    cluster.replace_disk(4, SimDisk::new());
     let fourth = cluster.start(4).await;
     assert_eq!(fourth.status().stopped, None);
     let restarted = cluster.start_all().await;

@@ -61,26 +61,26 @@ async fn fail_over(candidate_fault: Option<Fault>, voter_fault: Option<Fault>) {
 }
 
 /// Catches a candidate that drops a late vote, or starts another election while its voter is saving the vote.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_with_a_slow_disk_elects_a_leader() {
     fail_over(None, Some(SLOW_DISK)).await;
 }
 
 /// Catches nodes that start another election while the winner of the last one is saving its vote.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_candidate_and_a_voter_with_slow_disks_elect_a_leader() {
     fail_over(Some(SLOW_DISK), Some(SLOW_DISK)).await;
 }
 
 /// Catches votes and heartbeats that are dropped because their round trip exceeds half the election timeout.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_behind_a_slow_link_elects_a_leader() {
     let delay = Fault::Delay { with: FaultScope::Nodes, direction: Direction::Both, by_ms: 190, jitter_ms: 0 };
     fail_over(None, Some(delay)).await;
 }
 
 /// Catches slow voters that form a quorum without their candidate, and depose each winner before its first heartbeat.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn four_nodes_with_slow_disks_elect_a_leader() {
     let cluster = Cluster::with_nodes(5);
     let (old_leader, followers) = start(&cluster).await;
@@ -93,7 +93,7 @@ async fn four_nodes_with_slow_disks_elect_a_leader() {
 
 /// Catches a forwarded write or membership change that keeps waiting for a deposed leader, and a resubmitted write
 /// that is applied twice.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn requests_move_to_the_new_leader() {
     let cluster = Cluster::with_nodes(3);
     let (old_leader, followers) = start(&cluster).await;
@@ -101,7 +101,7 @@ async fn requests_move_to_the_new_leader() {
     let block_outbound = Fault::Cut { with: FaultScope::Nodes, direction: Direction::Out };
     cluster.inject(old_leader.node(), block_outbound);
     let follower = &followers[0];
-    let add = follower.add_learner(4, free_addrs(1).remove(0));
+    let add = follower.add_learner(4, addr_of(4));
     let (created, read, added) = tokio::join!(
         create_key(follower, 2),
         follower.read(ReadMode::Linearizable),
@@ -112,13 +112,13 @@ async fn requests_move_to_the_new_leader() {
     added.expect("the membership change moves to the new leader in time").unwrap();
 
     // End the partition. The resubmitted write must have been applied only once.
-    cluster.faults[&old_leader.node()].clear(None);
+    cluster.hosts[&old_leader.node()].faults.clear(None);
     eventually("the old leader has caught up", async || has_key(&old_leader.state(), 2)).await;
     assert_eq!(old_leader.state().total_keys(), 2);
 }
 
 /// Catches a leader that hands over to a follower that is down or isolated, when it shuts down or is removed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_to_a_follower_that_responds() {
     // One follower is isolated or else crashes, and the leader is removed or else shuts down.
     for (is_follower_isolated, is_leader_removed) in [(false, false), (true, false), (false, true)] {
@@ -143,7 +143,7 @@ async fn leadership_is_handed_to_a_follower_that_responds() {
 }
 
 /// Catches a leader that stops without a handover because no heartbeat is acknowledged in time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_on_slow_links() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.timing = Timing::new(None, Some(LONG_ELECTION_TIMEOUT)).unwrap();
@@ -156,7 +156,7 @@ async fn leadership_is_handed_over_on_slow_links() {
 }
 
 /// Catches a node that keeps retrying a write or a membership change after its shutdown has begun.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_has_shut_down_rejects_changes() {
     let cluster = Cluster::with_nodes(1);
     let group = cluster.start_all().await.remove(0);

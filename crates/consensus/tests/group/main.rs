@@ -1,18 +1,19 @@
-//! Tests of Raft groups whose nodes run in one process, with real sockets, mutual TLS and real files.
-
-#![allow(clippy::disallowed_methods, reason = "tests get free ports from the operating system")]
+//! Tests of Raft groups whose nodes run in one process, with mutual TLS over an in-memory network.
+//!
+//! The quick tests use simulated disks and a paused clock, so that a busy machine causes no election or timeout.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyrum_consensus::{Group, GroupConfig, ProposeError, ReadError, ReadMode, Role, StartError, Timing};
+use keyrum_http_fixtures::world_with_running_clock;
 use keyrum_peers::faults::{Direction, Fault, FaultScope, Faults, NodeFaultRequest};
-use keyrum_peers::{DomainKeyIdentity, Links, certs};
-use keyrum_runtime::{World, with_request_deadline};
+use keyrum_peers::{DomainKeyIdentity, Links, ProcessDiskScheduler, certs};
+use keyrum_runtime::{Blocking, SimulatedDiskLatency, World, lock, with_request_deadline};
 use keyrum_state::{Caller, Command, Event, FEATURE_LEVEL_SUPPORTED, KeyRef, MaterialVersion, command};
-use keyrum_store::{FailingDisk, RealDisk, Store, StoreConfig};
+use keyrum_store::{FailingDisk, RealDisk, SimDisk, Store, StoreConfig};
 use keyrum_types::{AccountId, KeyId, KeySpec, KeyUsage, MaterialId, NodeId, Origin, Region, SealedMaterial};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -62,14 +63,26 @@ fn create_key_command(number: u64) -> Command {
     })
 }
 
-/// Returns addresses with free ports. On Linux, each test process has its own loopback address, so that no other
-/// process takes a port before it is used, or while its node is stopped.
-fn free_addrs(count: usize) -> Vec<String> {
-    let [_, high, middle, low] = std::process::id().to_be_bytes();
-    let host =
-        if cfg!(target_os = "linux") { Ipv4Addr::new(127, 128 | high, middle, low) } else { Ipv4Addr::LOCALHOST };
-    let listeners: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind((host, 0)).unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+fn addr_of(node: NodeId) -> String {
+    format!("127.0.0.{node}:4600")
+}
+
+/// The parts of a node that survive its restarts.
+struct Host {
+    world: World,
+    faults: Arc<Faults>,
+    disk: Mutex<SimDisk>,
+    disk_latency: &'static SimulatedDiskLatency,
+}
+
+impl Host {
+    fn new(mut world: World) -> Self {
+        let disk_latency =
+            Box::leak(Box::new(SimulatedDiskLatency { healthy_sync_ms: 1.into(), ..Default::default() }));
+        world.blocking = Blocking::Slowed(disk_latency);
+        let faults = Faults::new(&region(), world.entropy.clone());
+        Self { world, faults, disk: Mutex::default(), disk_latency }
+    }
 }
 
 /// The directory, addresses and settings from which a test starts the nodes of one Region.
@@ -80,22 +93,25 @@ struct Cluster {
     /// Whether the nodes start as if each ran on its own host.
     is_multi_host: bool,
     timing: Timing,
-    faults: BTreeMap<NodeId, Arc<Faults>>,
+    has_real_disks: bool,
+    hosts: BTreeMap<NodeId, Host>,
 }
 
 impl Cluster {
     /// Prepares `nodes` initial members, which take a snapshot every `snapshot_every` entries. Two more node IDs get
-    /// certificates and fault injection, so that a test can add them later.
+    /// certificates and hosts, so that a test can add them later.
     fn new(nodes: u64, snapshot_every: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let peers = (1..=nodes).zip(free_addrs(nodes as usize)).collect();
+        let world = world_with_running_clock();
+        let peers = (1..=nodes).map(|node| (node, addr_of(node))).collect();
         let cluster = Self {
             dir,
             peers,
             snapshot_every,
             is_multi_host: false,
             timing: Timing::default(),
-            faults: (1..=nodes + 2).map(|node| (node, Faults::new(&region(), World::real().entropy))).collect(),
+            has_real_disks: false,
+            hosts: (1..=nodes + 2).map(|node| (node, Host::new(world.clone()))).collect(),
         };
         let names: Vec<_> = (1..=nodes + 2).map(|node| (region(), node)).collect();
         certs::ensure(&cluster.certs(), CLUSTER, &names).unwrap();
@@ -106,6 +122,11 @@ impl Cluster {
     fn with_nodes(nodes: u64) -> Self {
         let snapshot_every = 1000;
         Self::new(nodes, snapshot_every)
+    }
+
+    /// Prepares members whose stores have real files and threads, which need a running clock.
+    fn on_real_disks(nodes: u64) -> Self {
+        Self { has_real_disks: true, ..Self::with_nodes(nodes) }
     }
 
     fn certs(&self) -> std::path::PathBuf {
@@ -135,27 +156,46 @@ impl Cluster {
     /// Starts a node whose domain key has this fingerprint.
     async fn start_with_domain_key(&self, config: GroupConfig, fingerprint: [u8; 8]) -> Result<Group, StartError> {
         let node = config.node;
+        let host = &self.hosts[&node];
+        let mut world = host.world.clone();
+        let disk = if self.has_real_disks {
+            world.blocking = Blocking::Threads;
+            FailingDisk::wrap(RealDisk::shared(), host.faults.disk().clone())
+        } else {
+            lock(&host.disk).scheduled_by(ProcessDiskScheduler::new(host.disk_latency)).shared()
+        };
         let dir = self.dir.path().join(format!("node-{node}"));
-        let faults = self.faults[&node].clone();
-        let disk = FailingDisk::wrap(RealDisk::shared(), faults.disk().clone());
         let store = Store::open(disk, &dir, StoreConfig::default()).unwrap();
+
         let domain_key = DomainKeyIdentity {
             fingerprint: keyrum_types::Fingerprint(fingerprint),
             file: format!("key-of-{node}").into(),
         };
         let links = Links::mutual_tls(&self.certs(), CLUSTER, &region(), node, World::real().clock).unwrap();
-        let links = links.with_domain_key(domain_key).with_faults(faults);
+        let links = links.with_domain_key(domain_key).with_faults(host.faults.clone());
         if self.is_multi_host {
-            Group::start_multi_host(config, World::real(), store, links).await
+            Group::start_multi_host(config, world, store, links).await
         } else {
-            Group::start(config, World::real(), store, links).await
+            Group::start(config, world, store, links).await
         }
     }
 
-    /// Injects a fault on a node, and returns the fault's number.
-    fn inject(&self, node: NodeId, fault: Fault) -> u64 {
-        let request = NodeFaultRequest { number: None, fault, for_ms: None };
-        self.faults[&node].inject(request).unwrap()
+    fn inject(&self, node: NodeId, fault: Fault) {
+        let host = &self.hosts[&node];
+        match fault {
+            Fault::SlowDisk { by_ms } if !self.has_real_disks => {
+                host.disk_latency.healthy_sync_ms.fetch_add(by_ms, Ordering::Relaxed);
+            }
+            Fault::SyncFails { after } if !self.has_real_disks => lock(&host.disk).fail_sync_after(after),
+            fault => {
+                host.faults.inject(NodeFaultRequest { number: None, fault, for_ms: None }).unwrap();
+            }
+        }
+    }
+
+    /// Replaces the simulated disk of a stopped node.
+    fn replace_disk(&self, node: NodeId, disk: SimDisk) {
+        *lock(&self.hosts[&node].disk) = disk;
     }
 
     async fn start_all(&self) -> Vec<Group> {
@@ -172,7 +212,7 @@ impl Cluster {
 
 /// Creates the key with this number, and returns the log index of its entry.
 async fn create_key(group: &Group, number: u64) -> Result<u64, ProposeError> {
-    let now = World::real().clock.now();
+    let now = keyrum_http_fixtures::world().clock.now();
     let result = group.propose(Some(caller()), now, create_key_command(number)).await?;
     result.outcome.unwrap();
     Ok(result.index)
@@ -197,9 +237,18 @@ fn leader(groups: &[Group]) -> usize {
 }
 
 /// Catches a lost command or a stale linearizable read on any node, and data that a restart loses.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn any_node_serves_writes_and_reads_and_data_survives_a_restart() {
-    let cluster = Cluster::with_nodes(3);
+    write_read_and_restart(&Cluster::with_nodes(3)).await;
+}
+
+/// Catches a lost command or a stale read that needs a race between threads, and data that real files lose.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn extended_data_survives_a_restart_with_real_files_and_threads() {
+    write_read_and_restart(&Cluster::on_real_disks(3)).await;
+}
+
+async fn write_read_and_restart(cluster: &Cluster) {
     let groups = cluster.start_all().await;
     for number in 0..30 {
         let group = &groups[number as usize % 3];
@@ -235,7 +284,7 @@ async fn any_node_serves_writes_and_reads_and_data_survives_a_restart() {
 }
 
 /// Catches a leader that stops without transferring its leadership, and a group that is unavailable afterwards.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_on_shutdown() {
     let cluster = Cluster::with_nodes(3);
     let mut groups = cluster.start_all().await;
@@ -248,7 +297,7 @@ async fn leadership_is_handed_over_on_shutdown() {
 }
 
 /// Catches a request that succeeds without a quorum, and one that ignores its caller's earlier deadline.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_requests_fail_at_their_deadline() {
     let cluster = Cluster::with_nodes(3);
     let mut groups = cluster.start_all().await;
@@ -281,7 +330,7 @@ async fn without_a_quorum_requests_fail_at_their_deadline() {
 
 /// Catches a snapshot that does not compact the log, does not install on a node that lags, or
 /// loses the history of a key.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn snapshots_compact_the_log_and_install_on_a_lagging_node() {
     let (nodes, snapshot_every) = (3, 50);
     let cluster = Cluster::new(nodes, snapshot_every);
@@ -318,7 +367,7 @@ async fn snapshots_compact_the_log_and_install_on_a_lagging_node() {
 }
 
 /// Catches a Region that grows faster than its snapshot interval, so that a restart has to replay almost its whole log.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_growing_region_takes_snapshots() {
     let (nodes, snapshot_every) = (1, 50);
     let cluster = Cluster::new(nodes, snapshot_every);
@@ -331,7 +380,7 @@ async fn a_growing_region_takes_snapshots() {
 }
 
 /// Catches a node that cannot join or leave a running group.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_join_as_learners_are_promoted_and_removed() {
     let cluster = Cluster::with_nodes(3);
     let groups = cluster.start_all().await;
@@ -358,7 +407,7 @@ async fn nodes_join_as_learners_are_promoted_and_removed() {
 
 /// Catches the promotion of a node that was never reached. A quorum could then depend on it, and a group of one could
 /// not even remove it again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_catch_up_is_not_promoted() {
     for nodes in [1, 3] {
         let cluster = Cluster::with_nodes(nodes);
@@ -367,8 +416,7 @@ async fn a_node_that_does_not_catch_up_is_not_promoted() {
         // Send the changes to the leader, and then to a follower that forwards them, if there is one.
         for receiving_node in [leader(&groups), (leader(&groups) + 1) % groups.len()] {
             let receiving_node = &groups[receiving_node];
-            let addr = free_addrs(1).remove(0);
-            receiving_node.add_learner(ABSENT_NODE, addr).await.unwrap();
+            receiving_node.add_learner(ABSENT_NODE, addr_of(ABSENT_NODE)).await.unwrap();
             let promoted = timeout(Duration::from_secs(1), receiving_node.promote(ABSENT_NODE)).await;
             assert!(promoted.is_err(), "{nodes} nodes: {promoted:?}");
             let status = groups[leader(&groups)].status();
@@ -382,7 +430,7 @@ async fn a_node_that_does_not_catch_up_is_not_promoted() {
 }
 
 /// Catches a node with the wrong domain key that starts, joins or keeps running, and a group that such a node disrupts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_another_domain_key_does_not_join() {
     let cluster = Cluster::with_nodes(3);
     let groups = cluster.start_all().await;
@@ -413,7 +461,7 @@ async fn a_node_with_another_domain_key_does_not_join() {
 
     // This node reaches no peer at startup, so it detects the mismatch only when the leader connects.
     let mut without_peers = config;
-    without_peers.listen = free_addrs(1).remove(0);
+    without_peers.listen = addr_of(4);
     without_peers.peers.clear();
     let mismatched = cluster.start_with_domain_key(without_peers.clone(), WRONG_DOMAIN_KEY).await;
     let mismatched = mismatched.unwrap();
@@ -440,7 +488,7 @@ async fn a_node_with_another_domain_key_does_not_join() {
 
 /// Catches a leader that raises the feature level while a voter is down or a learner is unreachable, and a leader that
 /// does not raise it once all members have responded.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_feature_level_waits_for_unreachable_members() {
     let cluster = Cluster::with_nodes(3);
     let mut groups = cluster.start_all().await;
@@ -460,7 +508,7 @@ async fn the_feature_level_waits_for_unreachable_members() {
     // The voter is back, but now a learner accepts connections and never responds.
     let restarted = cluster.start(node).await;
     restarted.ready().await.unwrap();
-    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let unresponsive = cluster.hosts[&node].world.network.listen("127.0.0.1:0").await.unwrap();
     let addr = unresponsive.local_addr().unwrap().to_string();
     groups[0].add_learner(ABSENT_NODE, addr).await.unwrap();
     assert_level_unchanged().await;

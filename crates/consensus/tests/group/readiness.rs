@@ -9,16 +9,16 @@ use super::*;
 
 const TEN_MINUTES_MS: i64 = 600_000;
 
-/// The system clock plus an offset.
+/// The correct clock plus an offset.
 struct SkewedClock {
-    system: Arc<dyn Clock>,
+    correct: Arc<dyn Clock>,
     offset_ms: AtomicI64,
 }
 
 impl Clock for SkewedClock {
     fn now(&self) -> UnixMillis {
         let offset = self.offset_ms.load(Ordering::Relaxed);
-        UnixMillis(self.system.now().0.saturating_add_signed(offset))
+        UnixMillis(self.correct.now().0.saturating_add_signed(offset))
     }
 }
 
@@ -27,21 +27,15 @@ fn cause(group: &Group) -> Option<Cause> {
 }
 
 /// Catches a node with a wrong clock that is ready, stays unready once corrected, or takes its peers down with it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn only_the_node_with_the_wrong_clock_is_not_ready() {
-    let cluster = Cluster::with_nodes(3);
-    let others = [cluster.start(1).await, cluster.start(2).await];
-    // Start node 3 with a clock that the test controls.
-    let mut world = World::real();
-    let links = Links::mutual_tls(&cluster.certs(), CLUSTER, &region(), 3, world.clock.clone());
-    let links = links
-        .unwrap()
-        .with_domain_key(DomainKeyIdentity { fingerprint: keyrum_types::Fingerprint(DOMAIN_KEY), file: "key".into() });
-    let clock = Arc::new(SkewedClock { system: world.clock, offset_ms: AtomicI64::new(TEN_MINUTES_MS) });
+    let mut cluster = Cluster::with_nodes(3);
+    let world = &mut cluster.hosts.get_mut(&3).unwrap().world;
+    let clock = Arc::new(SkewedClock { correct: world.clock.clone(), offset_ms: AtomicI64::new(TEN_MINUTES_MS) });
     world.clock = clock.clone();
-    let directory = cluster.dir.path().join("node-3");
-    let store = Store::open(RealDisk::shared(), &directory, StoreConfig::default()).unwrap();
-    let skewed = Group::start(cluster.config(3), world, store, links).await.unwrap();
+
+    let others = [cluster.start(1).await, cluster.start(2).await];
+    let skewed = cluster.start(3).await;
     for (offset, expected) in
         [(TEN_MINUTES_MS, Some(Cause::Clock)), (5_000, None), (-TEN_MINUTES_MS, Some(Cause::Clock))]
     {
@@ -56,7 +50,7 @@ async fn only_the_node_with_the_wrong_clock_is_not_ready() {
 }
 
 /// Catches a follower that counts as ready because it can connect to its leader, although the leader cannot reach it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_needs_inbound_connections() {
     let cluster = Cluster::with_nodes(3);
     let mut groups = cluster.start_all().await;
@@ -74,7 +68,7 @@ async fn a_follower_needs_inbound_connections() {
 }
 
 /// Catches an idle node that stays ready although a background write of its store has failed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_failed_background_write_stops_an_idle_node() {
     let cluster = Cluster::with_nodes(1);
     let group = cluster.start_all().await.remove(0);
@@ -82,7 +76,7 @@ async fn a_failed_background_write_stops_an_idle_node() {
     create_key(&group, 0).await.unwrap();
     // The next append is synced, but the sync of the store's mark, which follows within a second, fails.
     cluster.inject(1, Fault::SyncFails { after: 1 });
-    let _ = create_key(&group, 1).await;
+    create_key(&group, 1).await.unwrap();
     let stopped = timeout(Duration::from_secs(20), group.stopped()).await;
     stopped.expect("the node stops without another write");
 }
@@ -90,7 +84,7 @@ async fn a_failed_background_write_stops_an_idle_node() {
 /// Catches a node whose sync never returns but that stays ready, stays the leader, or does not recover with its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extended_a_hung_disk_ends_readiness_and_leadership() {
-    let cluster = Cluster::with_nodes(3);
+    let cluster = Cluster::on_real_disks(3);
     let mut others = cluster.start_all().await;
     let hung = others.remove(leader(&others));
     cluster.inject(hung.node(), Fault::SlowDisk { by_ms: 300_000 });
@@ -104,15 +98,16 @@ async fn extended_a_hung_disk_ends_readiness_and_leadership() {
     create_key(&others[0], 2).await.unwrap();
     assert_eq!(cause(&hung), Some(Cause::Disk));
 
-    cluster.faults[&hung.node()].clear(None);
+    cluster.hosts[&hung.node()].faults.clear(None);
     eventually("the node recovers", async || cause(&hung).is_none() && has_key(&hung.state(), 2)).await;
 }
 
 /// Catches a leader that stays ready on its last probe, and counts toward a quorum, while its threads are blocked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the node needs a runtime that the test can block")]
 async fn extended_a_node_whose_probe_has_stopped_is_not_ready() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let cluster = Arc::new(Cluster::with_nodes(1));
+    let cluster = Arc::new(Cluster::on_real_disks(1));
     let starting = cluster.clone();
     let group = runtime.spawn(async move { starting.start_all().await.remove(0) }).await.unwrap();
     eventually("the node is ready", async || cause(&group).is_none()).await;
@@ -131,7 +126,7 @@ async fn extended_a_node_whose_probe_has_stopped_is_not_ready() {
 /// Catches a node that stays ready although the measurements of its free space have stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extended_a_measurement_of_free_space_expires() {
-    let cluster = Cluster::with_nodes(1);
+    let cluster = Cluster::on_real_disks(1);
     let group = cluster.start_all().await.remove(0);
     group.report_free_space(Some(u64::MAX));
     eventually("the node is ready", async || cause(&group).is_none()).await;

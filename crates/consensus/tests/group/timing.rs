@@ -4,7 +4,7 @@ use super::*;
 
 /// Catches a leader without a quorum that resumes its heartbeats before a follower with a longer election timeout can
 /// vote for another node.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_quorum_of_slower_nodes_replaces_a_cut_off_leader() {
     let cluster = Cluster::with_nodes(5);
     // Nodes 2 to 4 have the default election timeout. Node 5 never starts, so a quorum without node 1 needs all three.

@@ -35,8 +35,7 @@ async fn respond(node: NodeId, removals: Removals, request: Request<Incoming>) -
     json!(NodeStatus { term, leader: Some(leader), ..status(node, role, &[1, 2, 3]) })
 }
 
-async fn mock_node(node: NodeId, removals: Removals) -> AdminClient {
-    let world = World::real();
+async fn mock_node(world: &World, node: NodeId, removals: Removals) -> AdminClient {
     let mut listener = world.network.listen("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let service = service_fn(move |request| {
@@ -51,15 +50,16 @@ async fn mock_node(node: NodeId, removals: Removals) -> AdminClient {
             spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
         }
     });
-    AdminClient::with_token(&world, addr, "token".to_owned())
+    AdminClient::with_token(world, addr, "token".to_owned())
 }
 
 /// Catches a removal that times out because the leader that removes itself is deposed before it learns the outcome, and
 /// a removal that is repeated on a node other than the new leader.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_removal_of_a_deposed_leader_is_repeated_on_its_successor() {
     let (region, removals): (Region, Removals) = ("us-east-1".parse().unwrap(), Arc::default());
-    let admins = join_all([1, 2, 3].map(|node| mock_node(node, removals.clone()))).await;
+    let world = keyrum_http_fixtures::world();
+    let admins = join_all([1, 2, 3].map(|node| mock_node(&world, node, removals.clone()))).await;
     let group = GroupStatus::query(&region, admins).await;
     let leader = NodeName { region, id: 1 };
     let removed = tokio::time::timeout(Duration::from_secs(20), group.remove(&leader)).await;

@@ -64,7 +64,7 @@ async fn injected_status(faults: &ApiFaults, operation: &str, region: &str, name
 }
 
 /// Catches a fault that affects requests outside its filters, or more requests than its limit.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fault_affects_only_matching_requests() {
     let faults = Arc::<ApiFaults>::default();
     let filtered = ApiFault {
@@ -90,7 +90,7 @@ async fn a_fault_affects_only_matching_requests() {
 }
 
 /// Catches a fault that affects the wrong fraction of requests, or whose seed does not determine which ones.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_seed_determines_which_requests_are_affected() {
     let sample = async |seed| {
         let faults = Arc::<ApiFaults>::default();

@@ -68,7 +68,7 @@ async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Catches a response that lacks a header that AWS KMS always sends.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_response_has_the_standard_headers() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
@@ -91,7 +91,7 @@ async fn every_response_has_the_standard_headers() {
 }
 
 /// Catches a request that is executed in the wrong Region, as the wrong caller, or with the wrong read mode.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn scope_and_headers_choose_region_account_and_mode() {
     let world = world();
     let (_server, nodes) = start(&world, Limits::default()).await;
@@ -141,7 +141,7 @@ async fn scope_and_headers_choose_region_account_and_mode() {
 
 /// Catches stale reads that all go to one node, a stopped node that still gets requests, and a Region that does not
 /// report why all of its nodes have stopped.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_take_turns_unless_one_leads() {
     let world = world();
     let (_server, nodes) = start(&world, Limits::default()).await;
@@ -172,7 +172,7 @@ async fn nodes_take_turns_unless_one_leads() {
 }
 
 /// Catches checks that run in a different order than in AWS KMS.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn checks_come_in_order() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
@@ -191,7 +191,7 @@ async fn checks_come_in_order() {
 }
 
 /// Catches STS responses that SDKs cannot parse, and STS requests that get a response in the KMS format.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sts_returns_the_caller_identity() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
@@ -222,7 +222,7 @@ async fn sts_returns_the_caller_identity() {
 
 /// Catches an error for another service that its SDK cannot parse, or that does not name Keyrum. Also catches an
 /// invalid KMS request that is reported as an unsupported service.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn other_services_get_an_error_that_names_keyrum() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
@@ -273,7 +273,7 @@ async fn other_services_get_an_error_that_names_keyrum() {
 }
 
 /// Catches hooks that cannot be reached or lose their status.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hooks_are_served() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
@@ -293,7 +293,7 @@ async fn hooks_are_served() {
 
 /// Catches an oversized body that closes the connection instead of getting an API error, for each way of sending a
 /// body.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_bodies_get_an_error() {
     let world = world();
     let (_server, _) = start(&world, Limits::default()).await;
@@ -369,7 +369,7 @@ async fn idle_http2_connections_stay_open() {
 }
 
 /// Catches a graceful shutdown that interrupts a request in flight, or accepts a new one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_finishes_requests_in_flight() {
     let world = world();
     let (server, _) = start(&world, Limits::default()).await;

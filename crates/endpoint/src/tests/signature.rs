@@ -244,9 +244,9 @@ async fn extended_signatures_from_boto3_and_the_cli_are_accepted() {
 
 /// Catches a proxy that changes signed content: hop-by-hop headers, repeated headers, extra spaces, unusual queries, or
 /// the HTTP/2 host.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn signatures_survive_the_proxy() {
-    let world = World::real();
+    let world = world();
     let fixture = fixture(&world).await;
     let body = r#"{"KeyId":"k"}"#;
     let now_seconds = world.clock.now().0 / 1000;
@@ -305,7 +305,7 @@ impl Handler for EchoClientDetails {
 }
 
 /// Catches a node that reports the proxy's details instead of the client's, or that accepts forged ones.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_details_survive_the_proxy_and_cannot_be_forged() {
     let memory_world = world();
     let token = ProxyToken::from_admin_token(ADMIN_TOKEN);

@@ -54,7 +54,7 @@ async fn send(world: &World, method: &str, path: &str, headers: &[(&str, &str)])
 
 /// Catches a web page that can reset the cluster or use its keys from a developer's browser, including through DNS
 /// rebinding. Also catches an SDK or tool that is rejected because of the host name that it uses.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_pages_are_rejected_and_sdks_are_accepted() {
     let world = world();
     let _server = start_server(&world, Routes::All).await;
@@ -103,7 +103,7 @@ async fn foreign_pages_are_rejected_and_sdks_are_accepted() {
 }
 
 /// Catches an admin API that a page can reach.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operator_listener_rejects_all_pages() {
     let world = world();
     let _server = start_server(&world, Routes::OperatorsOnly).await;
@@ -116,7 +116,7 @@ async fn an_operator_listener_rejects_all_pages() {
 }
 
 /// Catches an allowed web application that its browser blocks because CORS headers are missing.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn allowed_origins_get_cors_headers() {
     let world = world();
     let _server = start_server(&world, Routes::All).await;

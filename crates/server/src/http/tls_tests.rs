@@ -114,7 +114,7 @@ async fn send_over_tls(
 const TLS_VERSIONS: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS13, &rustls::version::TLS12];
 
 /// Catches an unsupported TLS or HTTP version, and reported TLS details that differ from the connection's.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_tls_and_http_versions_are_supported() {
     let (world, files) = (world(), TestCertificate::new());
     let cert = files.renew();
@@ -142,7 +142,7 @@ async fn both_tls_and_http_versions_are_supported() {
 }
 
 /// Catches a plain HTTP request that is served or gets no explanation, and a local proxy that is rejected.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn plain_http_requests_get_an_error() {
     let (world, files) = (world(), TestCertificate::new());
     let _server = start(&world, files.tls().unwrap()).await;

@@ -169,7 +169,7 @@ fn names(names: &[IdentityName]) -> Vec<String> {
 
 /// Catches a plan that is applied twice or in part, a restart that undoes an operator's change or recreates a deleted
 /// identity, and an invalid plan that is accepted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_plan_creates_only_missing_identities() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
@@ -216,7 +216,7 @@ async fn a_plan_creates_only_missing_identities() {
 
 /// Catches a plan that is partly applied before another part is rejected, including for a conflict with an existing
 /// identity.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_plan_is_applied_completely_or_not_at_all() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
@@ -244,7 +244,7 @@ async fn a_plan_is_applied_completely_or_not_at_all() {
 
 /// Catches identities that are reported as different, or are replaced, because the file was saved with other line
 /// endings.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn line_endings_are_ignored_when_comparing_identities() {
     let fixture = Fixture::new().await;
     let saved_with = |line_end: &str| {
@@ -266,7 +266,7 @@ async fn line_endings_are_ignored_when_comparing_identities() {
 
 /// Catches an access key whose secret is missing or belongs to another key, a key that still works after it was
 /// deactivated, and operations that succeed on a key that does not exist.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn access_keys_resolve_to_their_secret_and_caller() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
@@ -316,7 +316,7 @@ async fn access_keys_resolve_to_their_secret_and_caller() {
 
 /// Catches a plan that removes an access key that it does not describe, or that reports the user as different because
 /// of that key.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn access_keys_outside_the_plan_are_kept() {
     let fixture = Fixture::new().await;
     fixture.apply(&plan(), KEEP_EXISTING).await;
@@ -343,7 +343,7 @@ async fn access_keys_outside_the_plan_are_kept() {
 
 /// Catches a cached secret that is still returned after its access key was deleted, deactivated, given a new secret or
 /// reassigned to another user; and a session that still works after the key that seals its token was deleted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cached_secrets_are_invalidated_with_their_keys() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
@@ -395,7 +395,7 @@ async fn cached_secrets_are_invalidated_with_their_keys() {
 
 /// Catches revoked credentials that still work through a node that has not applied the revocation yet, and a session
 /// that such a node issues for them. The request contexts here are those that such a node would build.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use keyrum_http_fixtures::world_with_running_clock;
 use keyrum_runtime::World;
 use keyrum_types::Region;
 use keyrum_xks::{
@@ -27,16 +28,16 @@ fn call_context() -> CallContext<'static> {
 
 /// Sets up a mock proxy and a mock HSM. Returns each with its client, the name of a key and a ciphertext of that key.
 async fn set_up_proxy_and_hsm(
+    world: &World,
     mocks: [MockKeyStore; 2],
 ) -> [(MockKeyStore, Client, &'static str, keyrum_xks::ExternalCiphertext); 2] {
-    let world = World::real();
     let region: Region = "us-east-1".parse().unwrap();
     let [proxy, hsm] = mocks;
     proxy.create_default_keys().unwrap();
     let mock_and_path = (&proxy, "/kms/xks/v1");
     let credential = proxy.credential().unwrap();
-    let proxy_client = Client::for_mock_proxy(&world, &region, mock_and_path, credential);
-    let hsm_client = Client::for_hsm(&world, Hsm::Mock(hsm.clone()));
+    let proxy_client = Client::for_mock_proxy(world, &region, mock_and_path, credential);
+    let hsm_client = Client::for_hsm(world, Hsm::Mock(hsm.clone()));
     hsm_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
     hsm_client.create_key(ARN, &call_context()).await.unwrap();
     let proxy_ciphertext = proxy_client.encrypt(PROXY_KEY, b"a", b"", &call_context()).await.unwrap();
@@ -46,11 +47,11 @@ async fn set_up_proxy_and_hsm(
 
 /// Catches a fault that has no effect, persists after it is cleared, is not counted, or makes a ciphertext permanently
 /// undecryptable.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_fault_takes_effect_and_can_be_cleared() {
-    let world = World::real();
+    let world = world_with_running_clock();
     let mocks = [(); 2].map(|()| MockKeyStore::in_memory(&world));
-    for (mock, client, key, earlier_ciphertext) in set_up_proxy_and_hsm(mocks).await {
+    for (mock, client, key, earlier_ciphertext) in set_up_proxy_and_hsm(&world, mocks).await {
         let is_hsm = key == ARN;
         let encrypt = async |timeout| {
             let call = CallContext { timeout, ..call_context() };
@@ -97,11 +98,11 @@ async fn each_fault_takes_effect_and_can_be_cleared() {
 }
 
 /// Catches an injected rotation that leaves earlier ciphertexts decryptable, or that loses them permanently.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn clearing_a_rotation_fault_restores_earlier_ciphertexts() {
-    let world = World::real();
+    let world = world_with_running_clock();
     let [(mock, client, key, earlier_ciphertext), _] =
-        set_up_proxy_and_hsm([(); 2].map(|()| MockKeyStore::in_memory(&world))).await;
+        set_up_proxy_and_hsm(&world, [(); 2].map(|()| MockKeyStore::in_memory(&world))).await;
     let rotates = KeyStoreFault::StoreRotates { key: None };
     let (number, duration) = (1, None);
     mock.inject_fault(number, &rotates, duration).unwrap();
@@ -118,30 +119,24 @@ async fn clearing_a_rotation_fault_restores_earlier_ciphertexts() {
 
 /// Catches a locked-out user that can log in or loses an existing login, and a fault that another process does not see
 /// or that does not expire.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lockout_prevents_logins_until_it_expires() {
-    let world = World::real();
+    let world = world_with_running_clock();
     let dir = tempfile::tempdir().unwrap();
     let open = || MockKeyStore::open(&world, dir.path()).unwrap();
     let other_proxy = MockKeyStore::in_memory(&world);
-    let [_, (_, client, key, encrypted)] = set_up_proxy_and_hsm([other_proxy, open()]).await;
+    let [_, (_, client, key, encrypted)] = set_up_proxy_and_hsm(&world, [other_proxy, open()]).await;
     let (injector, duration) = (open(), Duration::from_millis(300));
     let number = 7;
     injector.inject_fault(number, &KeyStoreFault::StoreLocksOut, Some(duration)).unwrap();
     client.decrypt(key, &encrypted, b"", &call_context()).await.unwrap();
     let new_client = Client::for_hsm(&world, Hsm::Mock(open()));
-    // On a busy machine the fault may already have expired, so check the lockout only while it is active.
-    if injector.active_faults().unwrap().len() == 1 {
-        let locked = new_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await;
-        let active = injector.active_faults().unwrap();
-        if let Some(fault) = active.first() {
-            let expected = ProxyError::UserLockedOut;
-            assert!(matches!(locked, Err(CallError::Rejected { error, .. }) if error == expected));
-            assert_eq!((fault.number, fault.affected_requests), (number, 1));
-        }
-    }
-    while !injector.active_faults().unwrap().is_empty() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let locked = new_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await;
+    assert!(matches!(locked, Err(CallError::Rejected { error: ProxyError::UserLockedOut, .. })));
+    let fault = injector.active_faults().unwrap().remove(0);
+    assert_eq!((fault.number, fault.affected_requests), (number, 1));
+
+    tokio::time::sleep(duration).await;
+    assert!(injector.active_faults().unwrap().is_empty());
     new_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await.unwrap();
 }

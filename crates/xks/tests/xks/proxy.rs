@@ -1,4 +1,5 @@
-//! Tests the client against the mock proxy, over real sockets and TLS.
+//! Tests the client against the mock proxy, over TLS. The sockets are real, unless a test needs a timeout or a closed
+//! port.
 
 use std::time::Duration;
 
@@ -28,7 +29,14 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let world = World::real();
+        Self::start_in(World::real(), "localhost").await
+    }
+
+    async fn in_memory() -> Self {
+        Self::start_in(keyrum_http_fixtures::world(), "127.0.0.1").await
+    }
+
+    async fn start_in(world: World, loopback_host: &str) -> Self {
         let mock = MockKeyStore::in_memory(&world);
         for (name, usage) in
             [(USABLE_KEY, &[KeyUse::Encrypt, KeyUse::Decrypt][..]), (ENCRYPT_ONLY_KEY, &[KeyUse::Encrypt])]
@@ -39,7 +47,7 @@ impl Fixture {
         let listener = mock.listen("127.0.0.1:0", PATH).await.unwrap();
         let proxy = Proxy {
             host: HOST.to_owned(),
-            address: format!("localhost:{}", listener.addr().port()),
+            address: format!("{loopback_host}:{}", listener.addr().port()),
             path: PATH.to_owned(),
             ca_certificates,
         };
@@ -163,9 +171,9 @@ async fn each_fault_has_its_error() {
 }
 
 /// Catches a request that exceeds its timeout, in the handshake or while it waits for the response.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_respect_their_timeout() {
-    let fixture = Fixture::start().await;
+    let fixture = Fixture::in_memory().await;
     let slow = MockFaults { delay_ms: 60_000, ..MockFaults::default() };
     fixture.mock.set_faults(&slow).unwrap();
     // This listener accepts connections but never responds.
@@ -182,9 +190,9 @@ async fn requests_respect_their_timeout() {
 }
 
 /// Catches a misconfigured store that gets the wrong error, or that works anyway.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_misconfiguration_has_its_error() {
-    let fixture = Fixture::start().await;
+    let fixture = Fixture::in_memory().await;
     let credential = || fixture.mock.credential().unwrap();
     let other_mock = MockKeyStore::in_memory(&fixture.world);
     let another_path = Proxy { path: "/other/kms/xks/v1".to_owned(), ..fixture.proxy.clone() };

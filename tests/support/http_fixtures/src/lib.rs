@@ -1,7 +1,7 @@
-//! The fixtures that the unit tests of `keyrum-server` and `keyrum-endpoint` share: an in-memory network, an HTTP
-//! client, a request signer and sample requests.
+//! The fixtures that the tests of several crates share: an in-memory network, an HTTP client, a request signer and
+//! sample requests.
 //!
-//! This crate must not depend on `keyrum-server`. Cargo would link a second copy of that crate into its own unit tests,
+//! This crate must not depend on any of them. Cargo would link a second copy of that crate into its own unit tests,
 //! with incompatible types.
 
 mod client;
@@ -10,4 +10,4 @@ pub mod samples;
 pub mod signer;
 
 pub use client::{Client, TestResponse, authorization, exchange, request};
-pub use network::{UNREACHABLE_ADDR, world};
+pub use network::{UNREACHABLE_ADDR, world, world_with_running_clock};

@@ -1,4 +1,5 @@
-//! An in-memory network, with a frozen clock and predictable random bytes.
+//! An in-memory network, with predictable clocks and random bytes. While tokio's clock is paused, a test that uses
+//! them depends neither on the host's ports nor on its speed.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -11,6 +12,7 @@ use keyrum_runtime::{Blocking, BoxFuture, BoxStream, Listener, Network, World};
 use keyrum_types::{Clock, Entropy, UnixMillis};
 use tokio::io::duplex;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// Returns a world with an in-memory network and a frozen clock.
 pub fn world() -> World {
@@ -20,6 +22,23 @@ pub fn world() -> World {
     world.network = Arc::new(MemoryNetwork::default());
     world.blocking = Blocking::Inline;
     world
+}
+
+/// Returns a [`world`] whose wall clock advances with tokio's clock.
+pub fn world_with_running_clock() -> World {
+    let mut world = world();
+    world.clock = Arc::new(RunningClock { started: Instant::now() });
+    world
+}
+
+struct RunningClock {
+    started: Instant,
+}
+
+impl Clock for RunningClock {
+    fn now(&self) -> UnixMillis {
+        UnixMillis(FrozenClock.now().0 + self.started.elapsed().as_millis() as u64)
+    }
 }
 
 struct FrozenClock;
@@ -45,14 +64,23 @@ type AcceptQueue = mpsc::UnboundedSender<BoxStream>;
 /// An address at which connection attempts hang forever.
 pub const UNREACHABLE_ADDR: &str = "127.0.0.1:7";
 
+/// The lowest port that a listener on port 0 gets. No such port is assigned twice.
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
 #[derive(Default)]
 struct MemoryNetwork(Arc<Mutex<BTreeMap<String, AcceptQueue>>>);
 
 impl Network for MemoryNetwork {
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        let mut accept_queues = self.0.lock().unwrap();
+        let mut addr: SocketAddr = addr.parse().unwrap();
+        if addr.port() == 0 {
+            addr.set_port(FIRST_EPHEMERAL_PORT + accept_queues.len() as u16);
+        }
+
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.0.lock().unwrap().insert(addr.to_owned(), sender);
-        let listener = MemoryListener(receiver, addr.parse().unwrap());
+        accept_queues.insert(addr.to_string(), sender);
+        let listener = MemoryListener(receiver, addr);
         Box::pin(async move { Ok(Box::new(listener) as Box<dyn Listener>) })
     }
 

@@ -1,11 +1,9 @@
 //! Tests of snapshots that overlap with a running build, or replace a damaged one.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::pin;
 
-use keyrum_peers::Links;
-use keyrum_runtime::{Blocking, World};
+use keyrum_runtime::Blocking;
 use keyrum_state::{Command, State, command};
 use keyrum_store::{RealDisk, SimDisk, Store, StoreConfig};
 use keyrum_types::Region;
@@ -18,6 +16,7 @@ use crate::raft::types::{LogId, SnapshotMeta, Vote};
 use crate::readiness::Cause;
 use crate::snapshot::SnapshotSource;
 use crate::state_machine::StateMachine;
+use crate::test_node::{self, STORE_DIR, config, world};
 
 const SNAPSHOT_EVERY: u64 = 10;
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,22 +31,8 @@ async fn start() -> Group {
 }
 
 async fn start_on(disk: &SimDisk) -> Group {
-    let listen = "127.0.0.1:0".to_owned();
-    let config = GroupConfig {
-        cluster_id: "compaction".to_owned(),
-        region: region(),
-        node: 1,
-        peers: BTreeMap::from([(1, listen.clone())]),
-        listen,
-        remote_regions: BTreeMap::new(),
-        bootstrap: true,
-        snapshot_every: SNAPSHOT_EVERY,
-        timing: Default::default(),
-    };
-
-    let store = Store::open(disk.shared(), Path::new("node"), StoreConfig::default()).unwrap();
-    let links = Links::simulated("compaction", &region(), 1);
-    let group = Group::start(config, World::real(), store, links).await.unwrap();
+    let config = GroupConfig { snapshot_every: SNAPSHOT_EVERY, ..config(1) };
+    let group = test_node::start_on(disk, &world(), config).await;
     group.ready().await.unwrap();
 
     group.snapshot().await.unwrap();
@@ -66,7 +51,7 @@ async fn write(group: &Group, count: u64) -> LogIndex {
 }
 
 /// Catches a requested snapshot that is lost, or returns an earlier state, because another one was being built.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_requested_during_a_build_is_taken() {
     let group = start().await;
     // Start a build that cannot finish while the test holds the writer's lock.
@@ -83,7 +68,7 @@ async fn a_snapshot_requested_during_a_build_is_taken() {
 }
 
 /// Catches a node that takes no more snapshots after openraft has ignored one trigger.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_that_becomes_due_during_a_build_is_taken() {
     let group = start().await;
     // Start a build that cannot finish while the test holds the writer's lock.
@@ -126,7 +111,7 @@ async fn an_installed_snapshot_supersedes_a_build() {
 }
 
 /// Catches a node that is ready without a snapshot, does not name the file, or replaces it only after another entry.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_snapshot_is_named_until_it_is_replaced() {
     let disk = SimDisk::new();
     let group = start_on(&disk).await;
@@ -134,7 +119,7 @@ async fn a_lost_snapshot_is_named_until_it_is_replaced() {
 
     // The replacement cannot be written while the test holds the writer's lock.
     let writer = group.inner.shared.snapshot_writer.lock().await;
-    assert!(disk.delete_files(Path::new("node"), "snapshots"));
+    assert!(disk.delete_files(Path::new(STORE_DIR), "snapshots"));
     group.check_files();
     let why = group.not_ready().unwrap();
     assert!(why.cause == Cause::Disk && why.reason.contains(".snap: deleted"), "{why:?}");

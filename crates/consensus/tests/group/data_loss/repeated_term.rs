@@ -33,7 +33,7 @@ async fn repeat_a_term(later_leader: LaterLeader) -> (Cluster, Vec<Group>) {
     let mut cluster = Cluster::with_nodes(3);
     stop_together(&cluster.start_all().await).await;
 
-    // From here on, a slow machine must not cause an election.
+    // From here on, only the test starts elections.
     cluster.timing = Timing::new(None, Some(Duration::from_secs(30))).unwrap();
     let mut groups = cluster.start_together([1, 2, 3]).await;
     while !groups[0].is_leader() {
@@ -62,14 +62,14 @@ async fn repeat_a_term(later_leader: LaterLeader) -> (Cluster, Vec<Group>) {
         }
     }
 
-    cluster.restore(1, &copy);
+    cluster.replace_disk(1, copy);
     let others = cluster.start_together([1, 3]).await;
     assert_eq!(others[0].status().last_log_leader, leadership, "the term was not repeated");
     (cluster, others)
 }
 
 /// Catches a node that serves its own entries in place of those that the leader has at the same positions.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_ahead_of_its_leader_stops_instead_of_serving_a_read() {
     let (cluster, others) = repeat_a_term(LaterLeader::Nobody).await;
     create_key(&others[0], NEW_KEY).await.unwrap();
@@ -87,7 +87,7 @@ async fn a_node_that_is_ahead_of_its_leader_stops_instead_of_serving_a_read() {
 }
 
 /// Catches a node that no client reads from, and that therefore stays ready and acknowledges entries that it lacks.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_idle_node_that_is_ahead_of_its_leader_stops() {
     let (cluster, _others) = repeat_a_term(LaterLeader::Nobody).await;
     let reason = wait_for_stop_reason(&cluster.start(2).await).await;
@@ -95,7 +95,7 @@ async fn an_idle_node_that_is_ahead_of_its_leader_stops() {
 }
 
 /// Catches a node that keeps running because the leader's log has grown past its own, with the same IDs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_its_leader_has_overtaken_stops() {
     let (cluster, others) = repeat_a_term(LaterLeader::Nobody).await;
     for number in NEW_KEY..=NEW_KEY + LOST_KEY {
@@ -110,7 +110,7 @@ async fn a_node_that_its_leader_has_overtaken_stops() {
 
 /// Catches lost entries that are discarded, or served by one node alone, after their holder has deposed the leader. Any
 /// node can win the next election: node 2 then restores the entries, and another winner makes it stop.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_later_term_restores_the_lost_entries_or_stops() {
     let (mut cluster, others) = repeat_a_term(LaterLeader::Node2).await;
     cluster.timing = Timing::default();
@@ -128,7 +128,7 @@ async fn a_node_with_a_later_term_restores_the_lost_entries_or_stops() {
 }
 
 /// Catches a leader that learns of a later term of its own, and panics or resumes that term without its entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_lost_a_later_term_stops() {
     let (cluster, others) = repeat_a_term(LaterLeader::Node1).await;
     let second = cluster.start(2).await;

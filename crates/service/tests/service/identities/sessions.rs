@@ -4,7 +4,7 @@ use super::*;
 
 /// Catches a trust policy condition that never matches because the request lacks a value for its condition key. An
 /// Allow would then admit no caller, and a Deny would block none.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trust_policies_see_the_request_condition_keys() {
     let fixture = Fixture::new().await;
     let mut applied = fixture.service.group().applied();
@@ -52,7 +52,7 @@ async fn trust_policies_see_the_request_condition_keys() {
 
 /// Catches a session that has the wrong identity, outlives its expiry, works without its token or with another
 /// session's token, or survives the deletion or recreation of its role.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_needs_its_token_and_its_role() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
@@ -133,7 +133,7 @@ async fn a_session_needs_its_token_and_its_role() {
 
 /// Catches a role that any caller can assume, a denial that reveals whether a role exists, and invalid parameters that
 /// are accepted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
