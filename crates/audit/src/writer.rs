@@ -436,7 +436,7 @@ mod tests {
 
     /// Catches three bugs with required records: a response before its record is in the file, a request that is
     /// accepted while writes fail, and a trail that does not recover afterwards.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn required_records_are_written_or_the_request_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let trail_dir = dir.path().join("trail");
@@ -463,7 +463,7 @@ mod tests {
     }
 
     /// Catches a record with characters that a terminal would interpret, or that hide other characters from a reader.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn terminal_control_characters_are_escaped() {
         let dir = tempfile::tempdir().unwrap();
         let trail = start(dir.path(), NOT_REQUIRED);
@@ -479,7 +479,7 @@ mod tests {
 
     /// Catches requests that block forever, or a buffer that grows without bound, while writes fail and records are not
     /// required.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn records_that_are_not_required_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let trail_dir = dir.path().join("trail");
@@ -498,7 +498,7 @@ mod tests {
     }
 
     /// Catches a probe that passes without the audit directory, leaves something behind, or tests optional records.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_probe_finds_the_failure_of_an_idle_trail() {
         for required in [true, false] {
             let parent = tempfile::tempdir().unwrap();

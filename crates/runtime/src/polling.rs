@@ -119,9 +119,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::sync::Arc;
 
-    use futures_util::future::join_all;
+    use futures_util::future::{join, join_all};
     use keyrum_types::{Clock, UnixMillis};
-    use tokio::time::Instant;
+    use tokio::time::{Instant, advance};
 
     use super::*;
 
@@ -154,8 +154,12 @@ mod tests {
     }
 
     /// Catches simultaneous checks that start a thread each, and a hung check that stops the checks of other nodes.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn checks_share_one_thread_unless_it_hangs() {
+        // Tokio does not advance a paused clock by itself while a blocking task runs.
+        let (_running, ended) = mpsc::channel::<()>();
+        crate::spawn(Blocking::Threads.run(move || ended.recv()));
+
         let name = || std::thread::current().name().map(str::to_owned);
         for thread in join_all((0..100).map(|_| Blocking::Threads.poll(name))).await {
             assert_eq!(thread.as_deref(), Some("keyrum-poll"));
@@ -163,9 +167,17 @@ mod tests {
 
         // The first check hangs until the second has run.
         let (release, released) = mpsc::channel();
-        let hung = Blocking::Threads.poll(move || released.recv_timeout(Duration::from_secs(20)));
+        let (begin, begun) = oneshot::channel();
+        let hung = Blocking::Threads.poll(move || {
+            begin.send(()).unwrap();
+            released.recv_timeout(Duration::from_secs(20))
+        });
         let other = Blocking::Threads.poll(move || release.send(()));
-        assert_eq!(futures_util::future::join(hung, other).await, (Ok(()), Ok(())));
+        crate::spawn(async {
+            begun.await.unwrap();
+            advance(QUEUE_WAIT_MAX).await;
+        });
+        assert_eq!(join(hung, other).await, (Ok(()), Ok(())));
     }
 
     /// Catches a change to a file that leaves its stamp as it was.

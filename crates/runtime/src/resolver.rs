@@ -171,8 +171,11 @@ mod tests {
 
     /// Catches a lookup that starts over whenever its caller times out, so that no connection ever opens. Also catches an
     /// address that is kept after it has changed or has ceased to exist.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_lookup_serves_later_callers() {
+        // A lookup's thread reads the real clock. With the paused clock far ahead, no lookup counts as timed out.
+        sleep(Duration::from_secs(86_400)).await;
+
         let (resolver, answers) = scripted();
         for _ in 0..3 {
             assert!(timeout(Duration::from_millis(1), resolver.resolve("host:1")).await.is_err());
@@ -193,7 +196,7 @@ mod tests {
     }
 
     /// Catches known addresses that are forgotten because no name server responds.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn addresses_outlive_a_lookup_that_times_out() {
         let (resolver, answers) = scripted();
         answers.send(Some("192.0.2.1")).unwrap();

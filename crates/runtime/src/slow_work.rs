@@ -111,34 +111,48 @@ mod tests {
     use std::sync::Arc;
     use std::task::Poll;
 
+    use futures_util::FutureExt as _;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::time::timeout;
+    use tokio::time::{advance, timeout};
 
     use super::*;
     use crate::blocking::Blocking;
     use crate::tasks::spawn;
 
-    fn work_for(duration: Duration) {
-        let start = Instant::now();
-        while start.elapsed() < duration {
-            std::hint::spin_loop();
-        }
+    fn idle_limiter(permits: usize) -> Arc<SlowWorkLimiter> {
+        BUSY_TIME.set(Duration::ZERO);
+        Arc::new(SlowWorkLimiter::new(permits))
     }
 
-    /// Catches slow work that starves other tasks until all of it is done, or that leaves the calling thread.
+    /// Advances the paused clock without letting another task run.
+    fn work_for(duration: Duration) {
+        advance(duration).now_or_never();
+    }
+
+    /// Catches slow work that bypasses the limiter, or that leaves the calling thread.
     #[tokio::test]
+    async fn slow_work_yields_after_a_full_batch() {
+        BUSY_TIME.set(BATCH_DURATION);
+        let mut call = pin!(Blocking::Threads.compute_on_calling_thread(|| std::thread::current().id()));
+        assert!(is_pending(call.as_mut()).await);
+        assert_eq!(call.await, std::thread::current().id());
+    }
+
+    /// Catches slow work that starves other tasks until all of it is done.
+    #[tokio::test(start_paused = true)]
     async fn slow_work_lets_others_go_first() {
         const CALLS: usize = 50;
         let done = Arc::new(AtomicUsize::new(0));
-        let test_thread = std::thread::current().id();
+        let limiter = idle_limiter(2);
         let calls: Vec<_> = (0..CALLS)
             .map(|_| {
                 let done = done.clone();
-                spawn(Blocking::Threads.compute_on_calling_thread(move || {
+                let work = move || {
                     work_for(BATCH_DURATION);
                     done.fetch_add(1, Ordering::Relaxed);
-                    std::thread::current().id()
-                }))
+                };
+                let limiter = limiter.clone();
+                spawn(async move { limiter.run(work).await })
             })
             .collect();
         // These exchanges need the thread to poll its sockets four times.
@@ -152,16 +166,16 @@ mod tests {
         let before = done.load(Ordering::Relaxed);
         assert!(before < CALLS / 2, "{before} computations finished before the socket exchanges");
         for call in calls {
-            assert_eq!(call.await.unwrap(), test_thread);
+            call.await.unwrap();
         }
         assert_eq!(done.load(Ordering::Relaxed), CALLS);
     }
 
     /// Catches results that are returned one by one between computations, or are held until all computations are done.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn results_are_returned_in_batches() {
         const CALLS: usize = 40;
-        let limiter = Arc::new(SlowWorkLimiter::new(1));
+        let limiter = idle_limiter(1);
         let [computed, returned] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
         let calls: Vec<_> = (0..CALLS)
             .map(|_| {
@@ -183,7 +197,6 @@ mod tests {
         for call in calls {
             largest_batch = largest_batch.max(call.await.unwrap());
         }
-        // A stall of the host can shorten some batches, but not all of them.
         assert!(largest_batch > 1, "no results were returned in a batch");
     }
 
@@ -192,9 +205,9 @@ mod tests {
     }
 
     /// Catches a result that is held for the sake of a canceled caller.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_canceled_caller_does_not_delay_a_result() {
-        let limiter = SlowWorkLimiter::new(1);
+        let limiter = idle_limiter(1);
         let held = limiter.permits.acquire().await.unwrap();
         let mut first = pin!(limiter.run(|| 1));
         let mut second = Box::pin(limiter.run(|| 2));
@@ -208,11 +221,10 @@ mod tests {
     }
 
     /// Catches a result that is held although no other caller is waiting.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_caller_never_waits() {
-        let limiter = SlowWorkLimiter::new(1);
+        let limiter = idle_limiter(1);
         for _ in 0..3 {
-            BUSY_TIME.set(Duration::ZERO);
             let mut call = pin!(limiter.run(|| ()));
             assert!(!is_pending(call.as_mut()).await);
         }

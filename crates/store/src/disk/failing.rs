@@ -326,6 +326,9 @@ mod tests {
         let path = dir.path().join("store");
         let store = Store::open(disk, &path, StoreConfig::default()).unwrap();
         append(&store, 0).unwrap();
+        // This also writes the mark, whose delayed write could otherwise reach the fault before the test does.
+        store.put_meta("name", &[0]).unwrap();
+
         assert_eq!(faults.affected_operations(FAULT_ID), 0);
         faults.inject(FAULT_ID, fault);
         (dir, store, faults)

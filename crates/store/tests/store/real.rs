@@ -213,13 +213,13 @@ fn the_mark_covers_the_whole_log_when_idle() {
     let store = open(dir.path()).unwrap();
     let mark = || fs::read(dir.path().join("mark")).unwrap();
     let before = mark();
-    append(&store, rows(0, 5, 100)).unwrap();
-    assert_eq!(mark(), before, "the append wrote the mark immediately");
     let since = Instant::now();
+    append(&store, rows(0, 5, 100)).unwrap();
     while mark() == before {
         assert!(since.elapsed() < DEADLINE, "the mark was never written");
         thread::yield_now();
     }
+    assert!(since.elapsed() >= Duration::from_secs(1), "the mark was written before it was due");
     assert_eq!(store.read_log(0, 9, usize::MAX).unwrap(), rows(0, 5, 100));
 }
 
@@ -276,10 +276,9 @@ fn a_log_truncated_under_steady_appends_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("node");
     let store = open(&data).unwrap();
-    append(&store, rows(0, 1, 100)).unwrap();
     let (log, mark) = (data.join("log").join("0".repeat(20)), data.join("mark"));
     let (short_log, old_mark) = (fs::read(&log).unwrap(), fs::read(&mark).unwrap());
-    let (started_at, mut next) = (Instant::now(), 1);
+    let (started_at, mut next) = (Instant::now(), 0);
     while fs::read(&mark).unwrap() == old_mark {
         assert!(started_at.elapsed() < DEADLINE, "the mark never advances");
         append(&store, rows(next, 1, 100)).unwrap();
@@ -287,7 +286,7 @@ fn a_log_truncated_under_steady_appends_is_rejected() {
         // Append slowly enough to stay in one segment, because starting a new segment also writes the mark.
         thread::sleep(Duration::from_millis(50));
     }
-    // Simulate a disk that kept the new mark, but lost the later appends.
+    // Simulate a disk that kept the new mark, but lost the appends.
     let mark_at_crash = fs::read(&mark).unwrap();
     store.close();
     fs::write(mark, mark_at_crash).unwrap();
