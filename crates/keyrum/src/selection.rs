@@ -20,6 +20,7 @@ use keyrum_control::discovery::run_file::RunFile;
 use keyrum_control::discovery::{RunningCluster, ephemeral};
 use keyrum_control::logical_ids::Lookup;
 use keyrum_control::membership::gossip;
+use keyrum_node::data::DataDir;
 use keyrum_node::topology::Topology;
 use keyrum_types::KeyId;
 
@@ -105,10 +106,9 @@ pub(crate) async fn data_dir(selector: &cli::ClusterSelector) -> Result<PathBuf,
 /// belongs to this user and its cluster listens at `url`, because another machine may use the same path.
 async fn query_data_dir(url: &str) -> Result<PathBuf, Failure> {
     let report = Controller::Remote(url.parse()?).status().await?;
-    // A node's directory is REGION/node-ID in the data directory.
-    let directory = report.nodes.first().and_then(|node| node.data.ancestors().nth(2));
     let user = rustix::process::geteuid().as_raw();
-    let directory = directory.filter(|directory| directory.metadata().is_ok_and(|metadata| metadata.uid() == user));
+    let directory = reported_directory(&report)
+        .filter(|directory| directory.metadata().is_ok_and(|metadata| metadata.uid() == user));
     match directory {
         Some(directory) if responds_at(directory, url).await => Ok(directory.to_owned()),
         _ => Err(format!("{url} belongs to another machine, container or user").into()),
@@ -185,7 +185,7 @@ pub(crate) async fn logical_key(
 
 /// Returns the controller of the selected cluster and its status, for a command that changes nothing. If no setting
 /// names a cluster and none is found, tries the default port, where a container or another directory's cluster may
-/// listen.
+/// listen. A copy of a project never selects its original that way.
 pub(crate) async fn inspect(selector: &cli::ClusterSelector) -> Result<(Controller, ClusterReport), Failure> {
     let controller = controller(selector).await?;
     let error = match controller.status().await {
@@ -194,11 +194,25 @@ pub(crate) async fn inspect(selector: &cli::ClusterSelector) -> Result<(Controll
     };
     if matches!((&error, select(selector)?), (ControlError::NotRunning(_), Selection::Default)) {
         let controller = Controller::Remote(format!("127.0.0.1:{}", cli::DEFAULT_PORT).parse()?);
-        if let Ok(report) = controller.status().await {
+        if let Ok(report) = controller.status().await
+            && !is_default_directory_a_copy_of(&report)
+        {
             return Ok((controller, report));
         }
     }
     Err(error.into())
+}
+
+/// Returns the data directory that a cluster reports, which may be a path on another machine.
+fn reported_directory(report: &ClusterReport) -> Option<&Path> {
+    // A node's directory is REGION/node-ID in the data directory.
+    report.nodes.first()?.data.ancestors().nth(2)
+}
+
+fn is_default_directory_a_copy_of(report: &ClusterReport) -> bool {
+    let cluster_id = |directory: &Path| Some(DataDir::read(directory).ok()?.record().cluster_id.clone());
+    let own = cluster_id(Path::new(cli::DEFAULT_DATA_DIR));
+    own.is_some() && own == reported_directory(report).and_then(cluster_id)
 }
 
 /// Returns the URL of a cluster's endpoint. Nodes that were started one by one record none.

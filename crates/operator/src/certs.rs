@@ -253,6 +253,10 @@ impl ClusterCerts {
                 Some(_) => TlsProbe::Unresponsive("starting".to_owned()),
                 None => TlsProbe::Stopped("not running".to_owned()),
             },
+            // The port belongs to a node of another directory.
+            Err(AdminError::Rejected { .. }) if condition.is_none() && !admin.is_running().await => {
+                TlsProbe::Stopped("not running".to_owned())
+            }
             Err(error) => TlsProbe::Unresponsive(format!("unreachable: {error}")),
         }
     }

@@ -52,6 +52,7 @@ async fn a_command_in_a_copy_does_not_reach_the_original() {
         // A copy of a stopped cluster has no run file.
         shell(&project, "rm copy/run.json");
         assert_fails("clock advance 8d", &project.join("copy"), "no cluster is running");
+        assert!(run("cluster certs rotate", &project.join("copy")).status.success());
         assert!(run("clock advance 1s", &project.join("link")).status.success());
     };
 
