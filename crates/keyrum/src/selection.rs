@@ -251,12 +251,16 @@ fn parse_endpoint_variable(url: &str) -> Result<EndpointUrl, String> {
 /// ephemeral directories are searched.
 async fn data_dir_for_endpoint(url: &str) -> Option<PathBuf> {
     let temporary = ephemeral::running().into_iter().map(|(directory, _)| directory);
-    for directory in [PathBuf::from(cli::DEFAULT_DATA_DIR)].into_iter().chain(temporary) {
-        if responds_at(&directory, url).await {
-            return Some(directory);
+    let candidates = Vec::from_iter([PathBuf::from(cli::DEFAULT_DATA_DIR)].into_iter().chain(temporary));
+    for directory in &candidates {
+        if responds_at(directory, url).await {
+            return Some(directory.clone());
         }
     }
-    None
+
+    // A suspended cluster cannot confirm its address, and would execute a request to it when it is continued.
+    let is_suspended_there = |run: RunFile| listens_at(&run, url) && run.is_suspended();
+    candidates.into_iter().find(|directory| RunFile::find(directory).is_ok_and(is_suspended_there))
 }
 
 /// Returns whether the cluster that responds at `url` is the one in `directory`.

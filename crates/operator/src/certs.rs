@@ -212,6 +212,10 @@ enum TlsProbe {
 
 impl ClusterCerts {
     fn open(directory: &Path) -> Result<Self, Failure> {
+        if let Ok(running) = RunningCluster::supervised(directory) {
+            running.check_nodes_not_suspended()?;
+        }
+
         let data_dir = DataDir::read(directory)?;
         Ok(Self { world: World::real(), cluster: RunningCluster::standalone(&data_dir)?, data_dir })
     }

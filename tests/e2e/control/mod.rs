@@ -11,4 +11,5 @@ mod discovery;
 mod gitignore;
 mod http;
 mod overload;
+#[cfg(target_os = "linux")]
 mod supervisor;

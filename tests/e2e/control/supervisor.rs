@@ -10,6 +10,12 @@ fn signal(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
 }
 
+async fn suspend(pid: u32) {
+    signal(pid, Signal::STOP);
+    let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    wait::until_true("the suspension", wait::LONG, async || status().contains("(stopped)")).await;
+}
+
 fn shell(directory: &Path, line: &str) {
     assert!(Command::new("sh").args(["-c", line]).current_dir(directory).status().unwrap().success(), "{line}");
 }
@@ -103,15 +109,12 @@ async fn a_paused_node_keeps_the_supervisor_running_beside_its_successor() {
 }
 
 /// Catches a command that hangs after Ctrl-Z, or that fails and still takes effect after `fg`.
-#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn commands_report_a_suspended_cluster() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     let data = cluster.data();
     let check_suspended = async |pid| {
-        signal(pid, Signal::STOP);
-        let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        wait::until_true("the suspension", wait::LONG, async || status().contains("(stopped)")).await;
+        suspend(pid).await;
         for words in ["status", "env", "fault status", "cluster status --check", "cluster stop"] {
             assert_fails(words, &data, "the cluster is suspended");
         }
@@ -124,13 +127,20 @@ async fn commands_report_a_suspended_cluster() {
     cluster.stop().await;
     let dev = start_dev(&data).await;
     check_suspended(dev.pid()).await;
+
+    // `keyrum env` selects an ephemeral cluster by its endpoint.
+    let ephemeral = Dev::start(&["--ephemeral", "--nodes", "1"]).await;
+    suspend(ephemeral.pid()).await;
+    let mut advance = Command::new(keyrum());
+    let output = advance.args(["clock", "advance", "8d"]).env("KEYRUM_ENDPOINT", &ephemeral.ready.endpoint).output();
+    assert!(combined_output(&output.unwrap()).contains("the cluster is suspended"));
 }
 
 /// Catches a query without a deadline, to a cluster whose process is not visible, as in a paused container.
 #[tokio::test]
 async fn a_query_to_a_silent_cluster_ends() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
-    cluster.signal(Signal::STOP);
+    suspend(cluster.pid()).await;
     let run_file = cluster.data().join("run.json");
     let text = std::fs::read_to_string(&run_file).unwrap();
     std::fs::write(&run_file, text.replace(&format!("\"pid\": {}", cluster.pid()), "\"pid\": 1")).unwrap();
