@@ -45,7 +45,8 @@ enum ConnectError {
     )]
     NoSupervisor,
     #[error("the cluster on {} does not respond ({cause}), because it exited without a graceful shutdown; start it \
-             again with `keyrum cluster up` or `keyrum dev`", directory.display())]
+             again with `keyrum cluster up` or `keyrum dev`. If you moved the directory while it ran, first stop it with \
+             Ctrl-C in its terminal", directory.display())]
     SupervisorGone { directory: PathBuf, cause: std::io::Error },
     #[error(
         "{cause}. This machine needs the operator certificate to connect to the cluster's nodes. Unpack a bundle \

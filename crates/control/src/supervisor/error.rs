@@ -35,7 +35,8 @@ pub enum SupervisorError {
          Keyrum, or run fewer nodes (`--nodes 1`) or Regions", .0.open, .0.limit
     )]
     TooFewDescriptors(keyrum_runtime::descriptors::Shortage),
-    #[error("the data directory {} was emptied, moved or replaced; put it back, or stop this cluster", .0.display())]
+    #[error("the data directory {} was emptied, moved or replaced. Keyrum keeps running while a node runs or is \
+         paused; put the directory back, or press Ctrl-C twice", .0.display())]
     DirectoryLost(std::path::PathBuf),
     #[error(
         "stopped, because the cluster's Raft logs are no longer in {}, and every node has stopped. Start Keyrum again \

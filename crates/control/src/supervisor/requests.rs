@@ -73,9 +73,7 @@ impl Supervisor {
     /// Executes one request. Requests that change nodes fail as busy during a reset.
     async fn execute(self: &Arc<Self>, request: Request, abandoned: &CancelFlag) -> Result<Reply, SupervisorError> {
         let changes_cluster = !matches!(request, Request::Processes | Request::Stop | Request::ApiFaults { .. });
-        // Without its directory, a paused node can still be killed or resumed.
-        let only_signals = matches!(request, Request::Kill { for_ms: None, .. } | Request::Resume { .. });
-        if changes_cluster && (!only_signals || self.check_directory_present().is_ok()) {
+        if changes_cluster {
             self.resume_after_full_disk().await?;
         }
 
