@@ -277,10 +277,10 @@ impl Supervisor {
         Some(slot.state.clone())
     }
 
-    /// Returns whether a node was running when it was last checked.
-    async fn is_running(&self, node: &NodeName) -> bool {
+    /// Returns whether a node was up when it was last checked, and no request has paused it.
+    async fn should_run(&self, node: &NodeName) -> bool {
         match self.slot(node) {
-            Ok(slot) => slot.lock().await.state == ProcessState::Running,
+            Ok(slot) => slot.lock().await.should_run(),
             Err(_) => false,
         }
     }

@@ -57,7 +57,7 @@ impl Supervisor {
         self.fault_rules().set_joining_region(region)?;
         let nodes = self.node_names();
         let updates = nodes.iter().map(|node| async move {
-            if self.is_running(node).await {
+            if self.should_run(node).await {
                 self.apply_fault_rules(node).await;
             }
         });

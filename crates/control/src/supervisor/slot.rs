@@ -20,6 +20,8 @@ pub(super) struct NodeSlot {
     pub(super) state: ProcessState,
     kills: u64,
     pauses: u64,
+    /// Whether the supervisor has paused the node, and not another program's signal.
+    is_pause_requested: bool,
     /// Increases with every operation, so that the timer of a time-limited fault can detect that the node was changed
     /// since.
     pub(super) generation: u64,
@@ -36,12 +38,23 @@ pub(super) fn has_free_space(dir: &Path) -> bool {
 
 impl NodeSlot {
     pub(super) fn new(name: NodeName, node: Box<dyn HostedNode>, dir: PathBuf) -> Self {
-        Self { name, node, state: ProcessState::Stopped, kills: 0, pauses: 0, generation: 0, dir, awaits_space: false }
+        Self {
+            name,
+            node,
+            state: ProcessState::Stopped,
+            kills: 0,
+            pauses: 0,
+            is_pause_requested: false,
+            generation: 0,
+            dir,
+            awaits_space: false,
+        }
     }
 
     /// Updates the state to that of the real process. Returns the exit status, once, if the node has exited on its own.
     pub(super) fn refresh(&mut self) -> Option<ExitStatus> {
         if let Some(Ok(is_paused)) = self.node.as_child().map(|child| child.is_paused()) {
+            self.is_pause_requested &= is_paused;
             self.state = if is_paused { ProcessState::Paused } else { ProcessState::Running };
         }
 
@@ -50,6 +63,10 @@ impl NodeSlot {
         // The node's own message is no evidence, because it cannot be written to a full disk.
         self.awaits_space = status.code().is_some() && !has_free_space(&self.dir);
         Some(status)
+    }
+
+    pub(super) fn should_run(&self) -> bool {
+        self.state == ProcessState::Running || self.state == ProcessState::Paused && !self.is_pause_requested
     }
 
     pub(super) fn has_stopped(&mut self) -> bool {
@@ -131,6 +148,7 @@ impl NodeSlot {
         if self.state == ProcessState::Running {
             self.node.pause().await?;
             self.state = ProcessState::Paused;
+            self.is_pause_requested = true;
             self.pauses += 1;
         }
         Ok(())

@@ -373,7 +373,7 @@ impl Supervisor {
         let respond_by = Instant::now() + START_TIMEOUT;
         let mut ready_by = None;
 
-        while self.is_running(node).await {
+        while self.should_run(node).await {
             let status = self.admin(node).status().await;
             match status.map(|status| status.not_ready) {
                 Ok(None) => return,

@@ -107,7 +107,7 @@ impl Supervisor {
             // The supervisor holds a node's lock while it starts the node, so the timeout must also cover the wait for
             // that lock.
             let ensure_saved = async {
-                if !self.is_running(&node).await {
+                if !self.should_run(&node).await {
                     return None;
                 }
                 self.admin(&node).ensure_key_files().await.ok()?
