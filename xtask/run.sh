@@ -124,17 +124,17 @@ quick_tier() {
 
 # The client packages need the binary, which `make test PROFILE=dev` has built.
 gate_tests() {
-  total_budget=780
+  total_budget=500
   # The next build uses only one core, and the client packages should be done before the real processes need both.
-  budget=300 lane 'client packages' clients/test.sh gate
-  budget=180 stage 'build the slow tests' build_slow_tests
+  budget=380 lane 'client packages' clients/test.sh gate
+  budget=80 stage 'build the slow tests' build_slow_tests
   exit_if_failed
 
-  budget=10 stage "the gate's list" check_gate_list
-  budget=170 stage 'simulations' run_long_simulations
-  budget=410 stage 'real processes and browser' run_with_cluster "${slow_targets[@]}"
+  budget=5 stage "the gate's list" check_gate_list
+  budget=70 stage 'simulations' run_long_simulations
+  budget=330 stage 'real processes and browser' run_with_cluster "${slow_targets[@]}"
   join_lanes
-  budget=10 stage 'one fixed simulation, to compare machines' run_fixed_simulation
+  budget=15 stage 'one fixed simulation, to compare machines' run_fixed_simulation
 }
 
 slow_tests() {
