@@ -17,13 +17,13 @@
 //! measured are 2, 3, 10 and 16. Batches of 3 use 20% more CPU time. Batches of 2 every 6 ms achieve only 260 rotations
 //! per second, with higher latency.
 //!
-//! Trade-off: even a fast machine rotates at most 333 multi-Region keys per second. Advancing the clock past the
-//! rotation date of 10,000 such keys takes about 30 seconds.
+//! Trade-off: even a fast machine rotates at most 333 multi-Region keys per second. A test cluster has no such limit,
+//! because someone waits for its clock to advance. Its requests are slower during a mass rotation.
 //!
 //! # Known limit: Encrypt latency during mass rotation
 //!
-//! Depending on the machine, Encrypt's p99 latency can double or triple while thousands of multi-Region keys rotate;
-//! see `benches/RESULTS.md`. With six or nine nodes on two cores, requests wait for a CPU even though the cores are
+//! Even with the rate limit, Encrypt's p99 latency can double or triple while thousands of multi-Region keys rotate.
+//! With six or nine nodes on two cores, requests wait for a CPU even though the cores are
 //! idle more than half of the time.
 //!
 //! Of the slow Encrypt requests (over 0.6 ms), 60% spend most of their time waiting for the leader to confirm its
@@ -87,11 +87,12 @@ const FEATURE_LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long startup waits for the latest feature level.
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The interval at which the leader starts batches of rotations of families (multi-Region primary keys with their
-/// replicas).
-///
-/// With batches of `FAMILY_ROTATION_BATCH_SIZE`, this gives about 310 rotations per second. Each rotation adds several
-/// entries to every Region's log and nobody waits for it, so it should not slow down requests.
+/// The number of families (multi-Region primary keys with their replicas) in a batch of rotations. Reads in every Region
+/// wait while the resulting entries are applied.
+const FAMILIES_PER_BATCH: usize = 6;
+const FAMILIES_PER_TEST_BATCH: usize = 64;
+
+/// The interval between two such batches, if they are rate-limited.
 const FAMILY_ROTATION_INTERVAL: Duration = Duration::from_millis(18);
 
 /// How long advancing the clock waits for the resulting work in other Regions, so that an unreachable Region cannot
@@ -431,7 +432,8 @@ impl Scheduler {
             let state = self.group.state();
             let time = state.region_time(self.world.clock.now());
             let has_deletions = state.next_due().is_some_and(|due| due <= time);
-            let due = due_rotations(&state, time);
+            let families_max = if self.test_clock { FAMILIES_PER_TEST_BATCH } else { FAMILIES_PER_BATCH };
+            let due = due_rotations(&state, time, families_max);
             let has_multi_region_keys = due.iter().any(|(key, _)| state.family(*key).is_some());
             (has_deletions, due, has_multi_region_keys)
         };
@@ -447,9 +449,9 @@ impl Scheduler {
             event_count += self.log.propose_as_region(command).await?.len();
         }
 
-        // The last batch needs no pause, which would slow down every step of a long clock advance.
-        let now = self.world.clock.now();
-        if has_multi_region_keys && due_in_ms(&self.group.state(), now) == Some(0) {
+        // A follower only waits for the leader's batches, so it pauses in a test cluster too.
+        let is_rate_limited = has_multi_region_keys && !(self.test_clock && self.group.is_leader());
+        if is_rate_limited && due_in_ms(&self.group.state(), self.world.clock.now()) == Some(0) {
             sleep_until(started + FAMILY_ROTATION_INTERVAL).await;
         }
         Ok(event_count)

@@ -27,10 +27,6 @@ use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest}
 use crate::request::resolve::AccountScope;
 use crate::{KeyInput, RequestContext, Service, ServiceError};
 
-/// The number of keys with replicas that are rotated in one batch. It is small because reads in every Region wait while
-/// the resulting entries are applied.
-pub(crate) const FAMILY_ROTATION_BATCH_SIZE: usize = 6;
-
 /// How long an on-demand rotation is reported as in progress, unless `hold_transient` is longer.
 ///
 /// Deviation: the rotation takes effect immediately, where AWS KMS needs a few minutes.
@@ -229,13 +225,13 @@ impl Scheduler {
     }
 }
 
-/// Returns the next batch of the rotations that are due by `time`.
-pub(crate) fn due_rotations(state: &State, time: UnixMillis) -> Vec<(KeyRef, UnixMillis)> {
+/// Returns the next batch of the rotations that are due by `time`, of which at most `families_max` have replicas.
+pub(crate) fn due_rotations(state: &State, time: UnixMillis, families_max: usize) -> Vec<(KeyRef, UnixMillis)> {
     let mut families = 0;
     let due = state.rotations_due_by(time).take(ROTATE_KEYS_MAX);
     due.take_while(|(key, _)| {
         families += usize::from(state.family(*key).is_some());
-        families <= FAMILY_ROTATION_BATCH_SIZE
+        families <= families_max
     })
     .collect()
 }
