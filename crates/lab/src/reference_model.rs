@@ -12,6 +12,7 @@
 
 mod access;
 mod aliases;
+mod call_log;
 mod entity;
 mod expectation;
 mod grants;
@@ -30,7 +31,7 @@ mod statement;
 mod uses;
 mod xml;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,8 +104,7 @@ pub struct Model {
     /// The topics to draw from. A seed lists some of them many times, so that their objects reach deep states.
     topics: Vec<Topic>,
     rounds: usize,
-    /// The latest calls with their outcomes, for a finding.
-    recent_calls: VecDeque<String>,
+    calls: call_log::CallLog,
 
     /// Every key, including the deleted ones.
     keys: Vec<key::Key>,
@@ -145,7 +145,7 @@ impl Model {
             clock_offset_ms: 0,
             topics,
             rounds: 0,
-            recent_calls: VecDeque::new(),
+            calls: call_log::CallLog::default(),
             keys: Vec::new(),
             aliases: BTreeMap::new(),
             grants: Vec::new(),

@@ -7,6 +7,7 @@ use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use super::access::Caller;
+use super::call_log::Call;
 use super::expectation::{Errors, difference, text};
 use super::indexes::RegionIndex;
 use super::{ACCOUNT, CHECK, GUEST_ACCOUNT, Model, Step, xml};
@@ -14,9 +15,6 @@ use crate::experiment::Outcome;
 use crate::state_checks::Finding;
 use crate::workload::api::QueryService;
 use crate::workload::cluster_map::NodeLocation;
-
-/// The number of calls that a finding shows.
-const RECENT_CALLS_MAX: usize = 4;
 
 /// The most pages of one list. It ends a list whose marker does not advance.
 const PAGES_MAX: usize = 100;
@@ -40,8 +38,7 @@ impl Request {
 impl Model {
     /// Returns a finding about the latest call.
     pub(super) fn finding(&self, problem: impl fmt::Display) -> Finding {
-        let calls = Vec::from_iter(self.recent_calls.iter().rev().map(String::as_str)).join("; before that, ");
-        Finding::new(CHECK, format_args!("{problem}, in {calls}"))
+        Finding::new(CHECK, format_args!("{problem}, in {}", self.calls.quote()))
     }
 
     /// Requires a response, or a part of it, to have the expected members.
@@ -61,14 +58,11 @@ impl Model {
         NodeLocation { region: region.0, node: self.rng.pick(&self.api.cluster().nodes_of(region.0)) }
     }
 
-    fn judge(&mut self, call: String, outcome: Outcome, errors: &Errors) -> Result<Option<Value>, Finding> {
+    fn judge(&mut self, mut call: Call<'_>, outcome: Outcome, errors: &Errors) -> Result<Option<Value>, Finding> {
         let result = if outcome.response().is_some() { "successful".to_owned() } else { outcome.to_string() };
-        let line = format!("{call}, which was {result}");
-        tracing::info!("{line}");
-        self.recent_calls.push_back(line);
-        if self.recent_calls.len() > RECENT_CALLS_MAX {
-            self.recent_calls.pop_front();
-        }
+        call.text += &format!(", which was {result}");
+        tracing::info!("{}", call.text);
+        self.calls.record(call, outcome.response());
         errors.judge(outcome).map_err(|expected| self.finding(expected))
     }
 
@@ -78,8 +72,8 @@ impl Model {
         let node = self.prepare(region, &caller);
         let reads = self.rng.pick(&[ReadMode::Linearizable, ReadMode::Lease]);
         let outcome = self.api.call_node(node, operation.name(), &input, reads).await;
-        let call = format!("{operation} {} by {} at {node}", summary(&input), self.describe(&caller));
-        self.judge(call, outcome, &errors)
+        let text = format!("{operation} {} by {} at {node}", summary(&input), self.describe(&caller));
+        self.judge(Call { text, region, input: &input, is_write: !operation.is_read_only() }, outcome, &errors)
     }
 
     /// Like [`Self::send`], but the request is sometimes a dry run, which must fail as the real one would.
@@ -157,7 +151,12 @@ impl Model {
         let node = self.prepare(RegionIndex::FIRST, caller);
         let credentials = self.api.credentials.take();
         let outcome = self.api.call_query(service, credentials.as_ref(), Some(node), action, &parameters).await;
-        let call = format!("{action} {} by {} at {node}", summary(input), self.describe(caller));
+        let call = Call {
+            text: format!("{action} {} by {} at {node}", summary(input), self.describe(caller)),
+            region: RegionIndex::FIRST,
+            input,
+            is_write: !action.starts_with("Get") && !action.starts_with("List"),
+        };
         Ok(self.judge(call, outcome, errors)?.map(|response| xml::result_of(action, &text(&response))))
     }
 
