@@ -6,6 +6,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use keyrum_control::faults::grammar;
 use keyrum_lab::scenario::fault_modes::why_only_in_lab;
+use keyrum_lab::scenario::fault_suggestions::faults_meant_by;
 
 use super::{ClusterSelector, Status};
 
@@ -66,13 +67,6 @@ impl Subcommand for Inject {
     }
 }
 
-/// Words that users try for a subcommand. By spelling alone, clap would suggest a fault for them, such as `tear` for
-/// `clear`.
-const SYNONYMS: [(&str, &[&str]); 2] = [
-    ("heal", &["clear", "clean", "cancel", "delete", "end", "lift", "remove", "repair", "reset", "restore", "undo"]),
-    ("status", &["list", "ls", "show"]),
-];
-
 /// Splits `keyrum fault "WORDS"`, the form that the client packages use, and explains words that only the lab accepts.
 pub(super) fn prepare(args: &mut Vec<OsString>) -> Result<(), clap::Error> {
     let usage_error = |message: String| clap::Error::raw(ErrorKind::InvalidSubcommand, message + "\n");
@@ -84,8 +78,11 @@ pub(super) fn prepare(args: &mut Vec<OsString>) -> Result<(), clap::Error> {
     let Some(name) = words.first().cloned() else {
         return Ok(());
     };
-    if let Some((command, _)) = SYNONYMS.iter().find(|(_, synonyms)| synonyms.contains(&name.as_str())) {
-        return Err(usage_error(format!("`keyrum fault {name}` is not a command; use `keyrum fault {command}`")));
+    let meant =
+        if ["list", "ls", "show"].contains(&name.as_str()) { Some(&["status"][..]) } else { faults_meant_by(&name) };
+    if let Some(meant) = meant {
+        let commands = meant.join("` or `keyrum fault ");
+        return Err(usage_error(format!("`keyrum fault {name}` is not a command; use `keyrum fault {commands}`")));
     }
 
     args.splice(2..3, words.into_iter().map(OsString::from));

@@ -8,6 +8,7 @@ use keyrum_peers::faults::PartitionShape;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
+use super::fault_suggestions::unknown_fault_error;
 use super::fault_table::FaultTable;
 use super::{Direction, FaultKind, Origin};
 
@@ -18,16 +19,15 @@ const CLI_NAMES: [(&str, FaultKind); 3] =
     [(CUT, FaultKind::Isolate), ("kill", FaultKind::Crash), ("flip", FaultKind::BitFlip)];
 
 /// Returns the kind with this name. A name from `keyrum fault` yields the kind that it means for one node.
-fn parse_kind(text: &str) -> Result<FaultKind, String> {
+pub(crate) fn parse_kind(text: &str) -> Result<FaultKind, String> {
     if text.contains(' ') {
         return Err(format!("a kind is one word; write `inject = {text:?}` in a [[fault]] table instead"));
     }
 
     let kind_names = FaultKind::ALL.map(|kind| (kind.name(), kind));
-    let mut all = CLI_NAMES.iter().chain(&kind_names);
-    let names: Vec<_> = all.clone().map(|(name, _)| *name).collect();
-    let found = all.find(|(name, _)| *name == text).map(|(_, kind)| *kind);
-    found.ok_or_else(|| format!("unknown fault kind {text:?}; the kinds are {}", names.join(", ")))
+    let all = || CLI_NAMES.into_iter().chain(kind_names);
+    let found = all().find(|(name, _)| *name == text).map(|(_, kind)| kind);
+    found.ok_or_else(|| unknown_fault_error(text, all().map(|(name, _)| name)))
 }
 
 impl<'de> Deserialize<'de> for FaultKind {

@@ -17,7 +17,8 @@ use super::{FaultKind, FaultPlan, NodeChoice, Origin};
 use crate::node_choice::next_node;
 
 /// The error for a fault of `keyrum fault` whose two ends are the same.
-pub(super) const SAME_TARGETS: &str = "its two targets are the same";
+pub(super) const SAME_TARGETS: &str =
+    "its two targets are the same; for the links inside a Region, name a node, or two different ones";
 
 /// The targets of a fault. Regions are plain names, because they are checked against the topology only after parsing.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,6 +20,7 @@ use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::fault_names::parse_kind;
 use super::fault_table::{FaultTable, Syntax};
 use super::{FaultKind, FaultPlan, Origin, Setting};
 use crate::formatting::compact_duration;
@@ -107,6 +108,10 @@ impl ParsedFault {
                         output lists its effects"
                     .to_owned(),
             );
+        }
+
+        if !grammar::is_fault(name) {
+            parse_kind(name)?;
         }
 
         let may_be_older = origin == Origin::Script && !arguments.iter().any(|word| is_option(word));

@@ -167,7 +167,7 @@ fn invalid_settings_are_reported_with_their_line() {
 #[test]
 fn invalid_faults_are_rejected() {
     for (settings, expected) in [
-        ("kind = \"meteor\"", "unknown fault kind \"meteor\"; the kinds are cut, kill, flip, crash, blackout, "),
+        ("kind = \"meteor\"", "unknown fault kind \"meteor\"; the usual ones are kill, pause, cut, "),
         ("kind = \"crash\"", "fault crash: this fault requires `for`"),
         ("kind = \"crash\"\nfor = \"soon\"", "\"soon\" is not a valid duration; use a value such as 500ms, 10s or 2m"),
         (

@@ -19,6 +19,8 @@ use super::lexer::{self, Line};
 use super::values::{Scope, VariableType, expand_constants, next_variable, unknown_name_error, uses_constant};
 use super::{Action, CLIENTS_MAX, Operand, RepeatLimit, Script, Statement};
 use crate::measure::METRICS;
+use crate::scenario::fault_names::parse_kind;
+use crate::scenario::fault_suggestions::faults_meant_by;
 use crate::scenario::{Event, ExecutionMode, FaultPlan, Scenario};
 
 /// The words that can begin a statement other than a KMS call.
@@ -462,6 +464,12 @@ impl Parser<'_> {
         if first.contains('=') {
             return usage("spaces around the = that saves a result, as in `key = us-east-1 CreateKey`");
         }
+
+        let is_fault = first == "heal" || parse_kind(first).is_ok();
+        if let Some(fault) = is_fault.then_some(first).or(faults_meant_by(first).map(|faults| faults[0])) {
+            return Err(format!("there is no statement `{first}`; did you mean `fault {fault}`?"));
+        }
+
         // A call begins with a Region, which contains a `-`, or with a `$variable` that holds a node.
         if !first.contains(['-', '$']) {
             return Err(unknown_name_error("statement", first, KEYWORDS));
