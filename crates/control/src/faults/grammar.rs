@@ -51,6 +51,12 @@ enum Kind {
   keyrum fault delay 50ms us-east-1 eu-west-1 --jitter 10ms")]
     Delay(Delay),
     /// Simulate packet loss. TCP retransmits each lost segment, which delays later data by at least 200ms
+    #[command(after_help = "Examples:
+  # Lose packets inside a Region, where Raft's messages go to and from the leader
+  keyrum fault lose 5% us-east-1/leader
+
+  # Lose packets only between us-east-1 and the other Regions
+  keyrum fault lose 5% us-east-1")]
     Lose(Lose),
     /// Limit the bandwidth of each link, in each direction
     ///
@@ -301,7 +307,8 @@ struct CorruptFile {
 /// Selects the connections that a network fault affects.
 #[derive(Debug, Args)]
 struct LinkSelector {
-    /// One or two nodes or Regions, such as us-east-1/2, us-east-1/leader, us-east-1/follower or eu-west-1
+    /// One or two nodes or Regions, such as us-east-1/2, us-east-1/leader, us-east-1/follower or eu-west-1. A Region
+    /// selects only its links to other Regions; for the links inside it, name a node
     #[arg(value_name = "PARTY", num_args = 1..=2, required = true)]
     parties: Vec<OrLeader<NodeOrRegion>>,
     /// Affect only the traffic that the first party receives (in) or sends (out)

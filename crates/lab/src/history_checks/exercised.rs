@@ -26,9 +26,7 @@ fn check(experiment: &History<'_>) -> CheckResult {
         }
         if fault.effects == Some(0) {
             let seconds = fault.from_us as f64 / 1e6;
-            let default_reason =
-                FaultKind::from_name(&fault.kind).map_or("it affected no request", FaultKind::why_no_effect);
-            let reason = fault.skipped.as_deref().unwrap_or(default_reason);
+            let reason = why_no_effect(fault);
             let message =
                 format_args!("this fault never took effect: {}, at {seconds:.1} s: {reason}", fault.description);
             builder.report_violation(message, Vec::new());
@@ -60,15 +58,30 @@ fn check(experiment: &History<'_>) -> CheckResult {
     builder.finish()
 }
 
+fn why_no_effect(fault: &FaultWindow) -> String {
+    match (&fault.skipped, &fault.region) {
+        (Some(reason), _) => reason.clone(),
+        (None, Some(region)) if is_between_regions(fault) && !fault.description.contains("--clients") => format!(
+            "it affects only links between Regions, and no message used them meanwhile; for the links inside {region}, \
+             name a node, such as {region}/leader"
+        ),
+        _ => FaultKind::from_name(&fault.kind).map_or("it affected no request", FaultKind::why_no_effect).to_owned(),
+    }
+}
+
+fn is_between_regions(fault: &FaultWindow) -> bool {
+    use FaultKind::{Bandwidth, Distant, Lose};
+    fault.nodes.is_empty() && matches!(FaultKind::from_name(&fault.kind), Some(Lose | Bandwidth | Distant))
+}
+
 /// Returns whether a fault can have affected a call. A fault without a duration can affect all later calls.
 pub fn may_affect_call(call: &Call, fault: &FaultWindow) -> bool {
     let kind = FaultKind::from_name(&fault.kind);
     let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::has_duration));
     // A fault is local if it affects only calls to its own Region. Faults of the courier, which delivers messages
     // between Regions, and of key stores are not local.
-    let is_between_regions = fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
     let is_local = kind.is_some_and(|kind| !matches!(kind.component(), Component::Courier | Component::KeyStores))
-        && !is_between_regions;
+        && !is_between_regions(fault);
     let reaches_region = !is_local || fault.region.as_ref().is_none_or(|region| *region == call.region);
     let overlaps_in_time = call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
         && until_us.is_none_or(|until_us| call.start_us <= until_us);
