@@ -95,9 +95,12 @@ impl ActiveRun {
             }
         };
         let quiesced = wait_until_ready(QUIESCE_TIMEOUT, all_clients(|progress| progress.is_idle.get())).await;
+        let idle_since_us = recorder.now_us();
         let recovered = match (self.injector.cleanup_errors(), quiesced) {
             (Some(error), _) => Err(error),
-            (None, Ok(())) => wait_until_ready(self.recovery_timeout, || self.observations.convergence_blocker()).await,
+            (None, Ok(())) => {
+                wait_until_ready(self.recovery_timeout, || self.observations.final_state_blocker(idle_since_us)).await
+            }
             (None, timed_out) => timed_out,
         };
         if let Err(cause) = recovered {

@@ -47,6 +47,8 @@ struct ObservedState {
     /// The latest observation by key ID and Region.
     latest_key_observations: BTreeMap<(String, String), MemberObservation>,
     recovery: Recovery,
+    /// The start of each of the last two polls, if it found the cluster converged and read every key.
+    converged_polls_us: [Option<u64>; 2],
     /// The latest time that any node has reported for its Region's clock.
     clock_ms: u64,
 }
@@ -85,10 +87,24 @@ impl Observations {
             .map(|(name, _)| name.id)
     }
 
+    /// Returns why the observations may not show the final state, if the last call ended at `idle_since_us`. It takes two
+    /// polls after that, because one can miss a message that Regions pass on between two of its requests.
+    pub(crate) fn final_state_blocker(&self, idle_since_us: u64) -> Option<String> {
+        let is_final = self.0.borrow().converged_polls_us.iter().all(|started_us| *started_us >= Some(idle_since_us));
+        let unread = || "the nodes or their multi-Region keys could not be read in two consecutive polls".to_owned();
+        (!is_final).then(|| self.convergence_blocker().unwrap_or_else(unread))
+    }
+
+    fn finish_poll(&self, started_us: u64, has_read_all_keys: bool) {
+        let is_converged = has_read_all_keys && self.convergence_blocker().is_none();
+        let polls = &mut self.0.borrow_mut().converged_polls_us;
+        *polls = [polls[1], is_converged.then_some(started_us)];
+    }
+
     /// Returns the reason why the cluster has not converged, or `None` if it has. In a converged cluster, all nodes
     /// respond, follow their Region's leader and have applied its whole log, and no message to another Region is
     /// pending.
-    pub(crate) fn convergence_blocker(&self) -> Option<String> {
+    fn convergence_blocker(&self) -> Option<String> {
         let state = self.0.borrow();
         let has_pending_messages = |status: &NodeStatus| status.channels.iter().any(|channel| channel.waiting > 0);
         let regions = state.nodes_by_region();
@@ -266,13 +282,20 @@ pub(crate) async fn observe(
             }
         }
 
-        poll_keys(&observations, &recorder, &mut api, &regions).await;
+        let has_read_all_keys = poll_keys(&observations, &recorder, &mut api, &regions).await;
+        observations.finish_poll(poll_started_us, has_read_all_keys);
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Reads the state of each multi-Region key from the leader of each Region.
-async fn poll_keys(observations: &Observations, recorder: &Recorder, api: &mut RecordingClient, regions: &[String]) {
+/// Reads the state of each multi-Region key from the leader of each Region. Returns whether all leaders responded.
+async fn poll_keys(
+    observations: &Observations,
+    recorder: &Recorder,
+    api: &mut RecordingClient,
+    regions: &[String],
+) -> bool {
+    let mut has_read_all = true;
     for key in polled_key_ids(recorder) {
         for (region, name) in regions.iter().enumerate() {
             let Some(node) = observations.leader(name) else {
@@ -281,15 +304,16 @@ async fn poll_keys(observations: &Observations, recorder: &Recorder, api: &mut R
             let location = NodeLocation { region, node };
             let input = json!({ "KeyId": key });
             let request = api.call_node(location, "DescribeKey", &input, ReadMode::Local);
-            let Ok(described) = timeout(REQUEST_TIMEOUT, request).await else {
-                continue;
-            };
+            let described = timeout(REQUEST_TIMEOUT, request).await;
 
             let at_us = recorder.now_us();
             let metadata = match described {
-                Outcome::Done(response) => Some(response["KeyMetadata"].clone()),
-                Outcome::Refused { .. } => None,
-                Outcome::NotDone(_) | Outcome::Unknown(_) => continue,
+                Ok(Outcome::Done(response)) => Some(response["KeyMetadata"].clone()),
+                Ok(Outcome::Refused { .. }) => None,
+                Ok(Outcome::NotDone(_) | Outcome::Unknown(_)) | Err(_) => {
+                    has_read_all = false;
+                    continue;
+                }
             };
             let member = metadata.as_ref();
             observations.record_key_observation(MemberObservation {
@@ -304,6 +328,7 @@ async fn poll_keys(observations: &Observations, recorder: &Recorder, api: &mut R
             });
         }
     }
+    has_read_all
 }
 
 /// The maximum number of multi-Region keys to poll. The first keys that were created are chosen.
@@ -313,4 +338,27 @@ const POLLED_KEYS_MAX: usize = 20;
 fn polled_key_ids(recorder: &Recorder) -> BTreeSet<String> {
     let created = recorder.created_key_ids("mrk-");
     created.into_iter().take(POLLED_KEYS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a verdict that rests on a poll from before the last call, or on one that could not read a key.
+    #[test]
+    fn the_final_state_takes_two_whole_polls_after_the_last_call() {
+        let observations = Observations::default();
+        let idle_since_us = 10;
+        for (started_us, has_read_all_keys, is_final) in [
+            (1, true, false),
+            (9, true, false),
+            (11, true, false),
+            (12, false, false),
+            (13, true, false),
+            (14, true, true),
+        ] {
+            observations.finish_poll(started_us, has_read_all_keys);
+            assert_eq!(observations.final_state_blocker(idle_since_us).is_none(), is_final, "{started_us}");
+        }
+    }
 }
