@@ -90,8 +90,9 @@ impl Swarm {
                 swarm.set(name, rng.pick(&values));
             }
         }
-        if focus == Focus::Upgrade {
+        if let Focus::Upgrade { restarts_before } = focus {
             swarm.set("feature_level", rng.pick(&[14, 15, 15]));
+            swarm.set("restarts_before_upgrade", restarts_before);
         }
 
         swarm.text += &clients.tables;

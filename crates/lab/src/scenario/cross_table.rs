@@ -117,6 +117,12 @@ impl Scenario {
         }
 
         if let Some(limits) = &self.limits
+            && limits.get_ref().restarts_before_upgrade > 0
+            && limits.get_ref().feature_level.is_none()
+        {
+            return Err((limits.span().start, "`restarts_before_upgrade` needs `feature_level`".to_owned()));
+        }
+        if let Some(limits) = &self.limits
             && limits.get_ref().feature_level.is_some_and(|level| level < FEATURE_LEVEL_SUPPORTED)
             && (deployment.identities.is_some() || !deployment.seed_files.is_empty())
         {

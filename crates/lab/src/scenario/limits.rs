@@ -31,10 +31,13 @@ pub struct NodeLimits {
     /// write. Use the fault `slow-disk` for a slower disk.
     #[serde(default, deserialize_with = "sync_ms")]
     pub sync_ms: u64,
-    /// The highest feature level that each initial node supports until its first restart, which upgrades it. The
-    /// minimum is 14. Default: the level of this release.
+    /// The highest feature level that each initial node supports until a restart upgrades it. The minimum is 14.
+    /// Default: the level of this release.
     #[serde(default, deserialize_with = "feature_level")]
     pub feature_level: Option<u32>,
+    /// How many times each node restarts with `feature_level`, before the restart that upgrades it.
+    #[serde(default)]
+    pub restarts_before_upgrade: u64,
 }
 
 /// Deserializes a feature level whose rules the checkers know. Below it, a deleted identity can act as the root user.

@@ -33,7 +33,7 @@ pub(super) fn draw_kinds(rng: &mut SeededRng, seed: u64, focus: Focus, cluster: 
     }
 
     // Identities are the only other data that moves between Regions, and their rules are those that upgrades change.
-    if focus == Focus::Upgrade || cluster.is_multi_region() && rng.percent(35) {
+    if matches!(focus, Focus::Upgrade { .. }) || cluster.is_multi_region() && rng.percent(35) {
         kinds.push(Identities);
     }
     let second = SECOND[(seed % SECOND.len() as u64) as usize];

@@ -17,8 +17,8 @@ pub(super) enum Focus {
     Outages,
     /// An operator's procedure, after a short time with faults.
     Procedure(Disaster),
-    /// A rolling upgrade, which raises the feature level.
-    Upgrade,
+    /// A rolling upgrade, which raises the feature level. A node may first restart with its old release.
+    Upgrade { restarts_before: u64 },
     /// A disk that forgets what it has synced. Raft tolerates that only without another fault.
     ForgetfulDisk,
     /// Certificates that expire. They need TLS, whose bytes no seed controls, so few other faults go with them.
@@ -78,7 +78,7 @@ impl Focus {
             8 | 17 | 26 => Self::Procedure(PROCEDURES[(seed / 9 % 6) as usize]),
             0 | 9 | 18 => Self::Situation(SITUATIONS[(seed / 9 % 11) as usize]),
             4 | 16 => Self::Outages,
-            5 => Self::Upgrade,
+            5 => Self::Upgrade { restarts_before: seed / PERIOD % 2 },
             12 => Self::Situation(Situation::MembersFromSnapshot),
             13 => Self::ForgetfulDisk,
             23 => Self::Certificates,
@@ -100,7 +100,7 @@ impl Focus {
             Self::Situation(Situation::HalfConnectedLeader) => (1, 5),
             Self::Situation(Situation::Detours) => (3, 1),
             Self::Contention | Self::ForgetfulDisk | Self::Certificates | Self::Situation(_) => (1, 3),
-            Self::Upgrade => rng.pick(&[(1, 3), (1, 3), (2, 1), (3, 1), (2, 3)]),
+            Self::Upgrade { .. } => rng.pick(&[(1, 3), (1, 3), (2, 1), (3, 1), (2, 3)]),
             // A log is lost only if a quorum can commit without the node that survives.
             Self::Procedure(Disaster::LogLoss) => rng.pick(&[(2, 3), (2, 3), (2, 3), (3, 3)]),
             Self::Procedure(Disaster::ClusterLoss) => rng.pick(&[(1, 3), (2, 1), (3, 1), (2, 2)]),

@@ -89,7 +89,7 @@ impl Schedule {
             Focus::Contention => schedule.add_lagging_nodes(),
             Focus::Procedure(_) | Focus::Conformance => schedule.add_prelude(),
             Focus::Outages => schedule.add_outages(),
-            Focus::Upgrade => schedule.add_rolling_upgrade(),
+            Focus::Upgrade { restarts_before } => schedule.add_rolling_upgrade(restarts_before + 1),
             Focus::ForgetfulDisk => schedule.add_forgetful_disk(),
             Focus::Certificates => schedule.add_expiry(),
             Focus::Situation(situation) => schedule.add_situation(situation),

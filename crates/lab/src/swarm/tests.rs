@@ -30,7 +30,8 @@ fn seeds_draw_valid_and_varied_scenarios() {
     for disaster in Disaster::ALL {
         assert!(scenarios.iter().any(|scenario| scenario.disaster() == Some(disaster)), "{disaster}");
     }
-    assert!(scenarios.iter().any(|scenario| scenario.limits().feature_level.is_some()));
+    let upgrades = scenarios.iter().map(Scenario::limits).filter(|limits| limits.feature_level.is_some());
+    assert_eq!(BTreeSet::from_iter(upgrades.map(|limits| limits.restarts_before_upgrade)), [0, 1].into());
 
     let largest = Scenario::parse("largest".as_ref(), "title = 't'\ntopology.nodes = 5", ExecutionMode::Simulation);
     let largest = largest.unwrap().topology;

@@ -151,9 +151,9 @@ impl Machine {
             time: self.cluster.time.clone(),
         };
 
-        // Each restart upgrades a node that stands in for an older release.
         let mut limits = self.cluster.tuning.limits;
-        limits.feature_level.take_if(|_| boot > 1 || !self.is_initial_member);
+        let is_upgraded = boot.saturating_sub(1) > limits.restarts_before_upgrade;
+        limits.feature_level.take_if(|_| is_upgraded || !self.is_initial_member);
 
         World::simulated(
             Arc::new(self.clock.clone()),

@@ -86,15 +86,18 @@ impl Schedule {
         self.add_stream(kind, 1_500);
     }
 
-    /// Restarts each node once, which upgrades it, among other faults. The last restart leaves time to raise the level.
-    pub(super) fn add_rolling_upgrade(&mut self) {
-        self.begin("rolling upgrade", 8_000);
+    /// Restarts each node, among other faults. Its last restart upgrades it, and leaves time to raise the level.
+    pub(super) fn add_rolling_upgrade(&mut self, restarts: u64) {
+        self.begin("rolling upgrade", 8_000 + 1_500 * (restarts - 1));
         for region in self.cluster.regions {
             for node in 1..=self.cluster.nodes {
-                let at_ms = FROM_MS + self.rng.below(5_000);
-                let restart = self.fault(Crash, region).on(NodeChoice::Number(node));
-                let for_ms = restart.for_ms.min(1_000);
-                self.add(at_ms, restart.lasting(for_ms));
+                let mut times_ms = Vec::from_iter((0..restarts).map(|_| FROM_MS + self.rng.below(5_000)));
+                times_ms.sort_unstable();
+                for (earlier_restarts, at_ms) in (0..).zip(times_ms) {
+                    let restart = self.fault(Crash, region).on(NodeChoice::Number(node));
+                    let for_ms = restart.for_ms.min(1_000);
+                    self.add(at_ms + 1_500 * earlier_restarts, restart.lasting(for_ms));
+                }
             }
         }
 
