@@ -475,6 +475,11 @@ impl Scenario {
         offset_if_true(self.conformance.as_ref()).is_some()
     }
 
+    /// Removes the comparisons with reference models.
+    pub fn skip_conformance(&mut self) {
+        self.conformance = None;
+    }
+
     /// Returns whether the simulator adds calls, reads and recoveries at risky moments.
     pub fn has_stress(&self) -> bool {
         offset_if_true(self.stress.as_ref()).is_some()

@@ -135,6 +135,12 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
 /// scenario overrides the numbers of Regions and nodes, and supplies the workloads. Without one, a deployment that
 /// names its Regions overrides their number.
 fn resolve_options(options: &mut SimOptions) {
+    // The reference models run without faults, so they cannot show what a mechanism is for.
+    let is_search_without_mechanism = options.swarm.is_some() && !options.without.is_empty();
+    if let Some((_, drawn)) = options.scenario.as_mut().filter(|_| is_search_without_mechanism) {
+        drawn.skip_conformance();
+    }
+
     let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
     let topology = scenario.map(|scenario| &scenario.topology);
     if !options.deployment.regions.is_empty() {
@@ -148,7 +154,7 @@ fn resolve_options(options: &mut SimOptions) {
     options.without.extend(scenario.into_iter().flat_map(Scenario::without));
     options.disaster = options.disaster.or(scenario.and_then(Scenario::disaster));
     // A disaster needs every mechanism. Unlike a file, a swarm seed cannot be asked to leave it out.
-    if let Some(choices) = options.swarm.as_mut().filter(|_| !options.without.is_empty()) {
+    if let Some(choices) = options.swarm.as_mut().filter(|_| is_search_without_mechanism) {
         options.disaster = None;
         choices.remove("disaster");
     }
