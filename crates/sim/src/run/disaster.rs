@@ -84,6 +84,12 @@ impl Run {
         let mut drill = Drill { disaster, victim, rng, load };
         self.strike(&mut drill)?;
 
+        let link_rng = &mut SeededRng::new(seed, "rebuilt links");
+        let is_rebuilt = matches!(disaster, Disaster::LogLoss | Disaster::ClusterLoss);
+        if is_rebuilt && self.stress.is_some() && link_rng.percent(50) {
+            self.cut_off_rebuilt_region(victim, link_rng);
+        }
+
         // Wait until the Regions that have nodes have leaders. Then tell the clients that what these Regions acknowledge
         // from now on will not be lost.
         self.wait_for(STAGE_LIMIT_MS, Self::leader_states)?;
@@ -95,6 +101,10 @@ impl Run {
         let states_before = self.wait_for(STAGE_LIMIT_MS, Self::leader_states)?;
         self.trace_keys("before the recovery", &states_before);
 
+        // Otherwise the links return only after the first attempt.
+        if link_rng.percent(50) {
+            self.reconnect_rebuilt_region();
+        }
         self.recover(&mut drill)?;
         self.trace_keys("after the recovery", &self.leader_states().unwrap_or_default());
 
@@ -133,6 +143,7 @@ impl Run {
         let has_finished = self.run_under_faults(&mut drill.rng, first_attempt)?;
         self.trace.line("operator", format_args!("the first attempt ended on its own: {has_finished}"));
 
+        self.reconnect_rebuilt_region();
         drill.load.stop();
         self.wait_for(STAGE_LIMIT_MS, |_| {
             if drill.load.has_stopped() { Ok(()) } else { Err(finding("a request did not complete")) }

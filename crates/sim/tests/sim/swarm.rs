@@ -5,7 +5,7 @@ use keyrum_lab::swarm::Swarm;
 use keyrum_types::Mechanism;
 use tempfile::NamedTempFile;
 
-use crate::child::{Run, WITHOUT_TRACE, all_pass};
+use crate::child::{Run, WITH_TRACE, WITHOUT_TRACE, all_pass};
 
 /// The most seeds that a search may need.
 const SEEDS_MAX: u64 = 500;
@@ -24,6 +24,26 @@ fn a_seed_and_its_printed_scenario_are_the_same_run() {
     assert_eq!(drawn.trace, saved.trace);
     assert_eq!(drawn.replay_command(), "keyrum lab sim --seed 1");
     assert!(drawn.to_string().contains("; snapshot_every: "), "{drawn}");
+}
+
+/// Catches a search without a mechanism that spends its time on the reference models, and a file that loses them.
+#[test]
+fn extended_only_a_drawn_scenario_skips_the_reference_models() {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, Swarm::draw(1).text).unwrap();
+    let comparisons = [Run::swarm(1), Run::from_scenario(1, file.path())].map(|run| {
+        let trace = Run { without: Some(Mechanism::LeaseMargin), ..run }.start(WITH_TRACE).wait().trace;
+        trace.find("the comparison with the reference model begins").len()
+    });
+    assert_eq!(comparisons, [0, 1]);
+}
+
+/// Catches a search in which a rebuilt Region always starts with healthy links.
+#[test]
+fn extended_a_rebuilt_region_may_start_cut_off() {
+    let loses_log = |seed: &u64| Swarm::draw(*seed).choices.get("disaster").is_some_and(|name| name == "log-loss");
+    let mut traces = (1..=SEEDS_MAX).filter(loses_log).map(|seed| Run::swarm(seed).pass().1);
+    assert!(traces.any(|trace| !trace.find("starts cut off from").is_empty()));
 }
 
 /// Catches bugs that most seeds find, and checks that fail on correct code.

@@ -6,12 +6,13 @@ use keyrum_lab::scenario::Direction;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_store::CrashMode;
 
-use crate::cluster::NodeLocation;
+use crate::cluster::{self, NodeLocation};
 use crate::network::link_faults::{FaultedLink, LinkFault};
 use crate::run::Run;
 
-/// The fault number of a partition. No fault of a plan has this number.
+/// The fault numbers of the partitions. No fault of a plan has them.
 const PARTITION: usize = usize::MAX - 1;
+const REBUILT_REGION_CUT: usize = usize::MAX - 2;
 
 impl Run {
     /// Lets up to two faults strike random nodes, one after the other, and returns once they have ended.
@@ -32,17 +33,36 @@ impl Run {
 
     fn isolate(&mut self, node: NodeLocation, for_ms: u64) {
         let others = self.inventory.all().into_iter().filter(|other| *other != node);
-        let links = others.map(|other| FaultedLink {
-            near: node.host(),
-            far: other.host(),
-            direction: Direction::Both,
-            fault: LinkFault::Drop,
-        });
+        let links = others.map(|other| cut_link(node, other, Direction::Both));
 
         self.trace.line(&node.host(), format_args!("is isolated for {for_ms} ms"));
         self.link_faults.inject(PARTITION, links.collect(), &self.network);
         self.advance_by(for_ms);
         self.link_faults.clear(PARTITION, &self.network);
+    }
+
+    /// Cuts a Region that has just restarted from one other Region or from all, so that it serves clients before it
+    /// learns what it has lost.
+    pub(super) fn cut_off_rebuilt_region(&mut self, region: usize, rng: &mut SeededRng) {
+        let mut others = self.inventory.regions_with_nodes();
+        others.retain(|other| *other != region);
+        if others.len() > 1 && rng.percent(50) {
+            others = vec![rng.pick(&others)];
+        }
+        let direction = rng.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);
+
+        let mut links = Vec::new();
+        for near in self.inventory.nodes_in(region) {
+            for &other in &others {
+                self.trace.line(&near.host(), format_args!("starts cut off from {}", cluster::region(other)));
+                links.extend(self.inventory.nodes_in(other).into_iter().map(|far| cut_link(near, far, direction)));
+            }
+        }
+        self.link_faults.inject(REBUILT_REGION_CUT, links, &self.network);
+    }
+
+    pub(super) fn reconnect_rebuilt_region(&mut self) {
+        self.link_faults.clear(REBUILT_REGION_CUT, &self.network);
     }
 
     /// Stops a node as a power loss would, so that its unsynced writes are lost.
@@ -67,4 +87,8 @@ impl Run {
             self.destroy(location);
         }
     }
+}
+
+fn cut_link(near: NodeLocation, far: NodeLocation, direction: Direction) -> FaultedLink {
+    FaultedLink { near: near.host(), far: far.host(), direction, fault: LinkFault::Drop }
 }
