@@ -131,7 +131,7 @@ fix: tools
 	$(CARGO) fmt --all
 
 # Runs the benchmarks, and regenerates benches/RESULTS.md and the figures in README.md. See benches/README.md.
-# keyrum-benches builds the measured binary with packages/binary.sh.
+# keyrum-benches builds the measured binary as `make run` does.
 bench: tools
 	$(CARGO) build --profile dist --package keyrum-benches
 	$(TARGET)/dist/keyrum-benches $(BENCH_ARGS)

@@ -13,7 +13,7 @@ Parts (all of them, unless some are named):
 
   create      CreateKey on three nodes, against puts to three etcd members
   encrypt     Encrypt on a leader, against a bare server
-  endpoint    Encrypt, CreateKey and failover through the endpoint, against a released binary and HAProxy
+  endpoint    Encrypt, CreateKey and failover through the endpoint, against spreading and HAProxy
   work        instructions, allocations and system calls per request
   failover    how long writes stall when a leader is killed
   handover    how long writes stall when a leader is stopped gracefully
@@ -25,7 +25,7 @@ Parts (all of them, unless some are named):
   backup      online backup and restore of many keys: time and peak memory
   history     queries of the event history, and the cost of its index
   changes     how fast a change of a multi-Region key reaches three Regions
-  rotations   rotation of 10,000 multi-Region keys, and its effect on Encrypt
+  rotations   `clock advance` over many multi-Region keys, and its effect on Encrypt
   check       `keyrum failover check` of 1,000 and 10,000 keys
   account     load and check of an export with 2,000 keys and 5,000 roles, and of a 200 MB state
   sim         CPU seconds until `lab sim` finds each failure, and its speed against a released binary
@@ -37,10 +37,10 @@ Options:
   --seconds S     length of a time slice [default: 1.5]
   --keys N        number of keys for `keys` and `backup` [default: 1000000]
   --data DIR      directory for the clusters' data [default: the temporary directory]
-  --keyrum FILE   the binary to measure [default: build it from the working tree]
+  --keyrum FILE   the binary to measure [default: build it as `make run` does]
   --commit REV    the commit that the binary in --keyrum was built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
-  --released FILE the released keyrum binary that `endpoint` and `sim` compare with
+  --released FILE the released keyrum binary for `endpoint`, `rotations`, `check` and `sim`
 
 Comparisons with a baseline that is not installed are skipped. See benches/README.md.
 ";

@@ -37,20 +37,15 @@ pub(crate) struct Binary {
 }
 
 impl Binary {
-    /// Builds `keyrum` in this program's target directory, for `dist` as the packages do. Returns its path and identity.
-    pub(crate) fn build(profile: &str) -> Result<(PathBuf, Self), Failure> {
+    /// Builds `keyrum` in this program's target directory, as `make run` does. Returns its path and identity.
+    pub(crate) fn build() -> Result<(PathBuf, Self), Failure> {
         let current_exe = std::env::current_exe()?;
         let (Some(_), Some(target_dir)) = (profile_of(&current_exe), current_exe.ancestors().nth(2)) else {
             return Err("this program is not in a cargo target directory; name a binary with --keyrum".into());
         };
-        let is_shipped = profile == "dist";
-        let mut cargo = if is_shipped {
-            Command::new(repository().join("packages/binary.sh"))
-        } else {
-            let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-            cargo.args(["build", "--package", "keyrum", "--profile", profile]);
-            cargo
-        };
+
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo.args(["build", "--release", "--package", "keyrum"]);
         cargo.env("CARGO_TARGET_DIR", target_dir).current_dir(repository()).stderr(Stdio::inherit());
         // `cargo run` sets these. Build scripts watch them, so cargo would rebuild most dependencies.
         for (name, _) in std::env::vars_os() {
@@ -68,12 +63,8 @@ impl Binary {
         if working_tree(repository()) != source {
             return Err("the working tree changed during the build, so the commit is unknown; run again".into());
         }
-        let directory = if profile == "dev" { "debug" } else { profile };
-        let path = if is_shipped {
-            String::from_utf8(built.stdout)?.trim_end().into()
-        } else {
-            target_dir.join(directory).join("keyrum")
-        };
+
+        let path = target_dir.join("release/keyrum");
         Ok((path.clone(), Self::identify(&path, source)?))
     }
 

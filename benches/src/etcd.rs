@@ -85,7 +85,11 @@ struct Member {
 
 impl EtcdCluster {
     /// Starts three members in `dir` with etcd's default settings, and waits until each has accepted a put.
-    pub(crate) async fn start(binary: &EtcdBinary, dir: &Path) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        binary: &EtcdBinary,
+        dir: &Path,
+        election_timeout_ms: Option<u64>,
+    ) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir)?;
         let mut addrs = Vec::new();
         // The listeners stay open until all ports are chosen, so that no port is chosen twice.
@@ -115,6 +119,10 @@ impl EtcdCluster {
                 .stdin(Stdio::null())
                 .stdout(log.try_clone()?)
                 .stderr(log);
+            if let Some(ms) = election_timeout_ms {
+                // etcd's defaults have the same proportion.
+                command.args([format!("--election-timeout={ms}"), format!("--heartbeat-interval={}", ms / 10)]);
+            }
             members.push(Member { process: ChildGuard::start(&mut command)?, client_addr: client.to_string() });
         }
         let mut etcd = Self { members, leader: 0 };

@@ -66,6 +66,11 @@ struct RunSettings {
 }
 
 impl RunSettings {
+    /// Returns the settings that measure the released binary instead, if there is one.
+    fn of_release(&self) -> Option<Self> {
+        self.released.clone().map(|keyrum| Self { keyrum, ..self.clone() })
+    }
+
     /// Returns a command that runs a server under the launcher, if there is one.
     fn server_command(&self, program: &Path) -> Command {
         let Some((launcher, arguments)) = self.launcher.split_first() else {
@@ -110,7 +115,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let etcds = etcd::EtcdBinary::find(&arguments.etcds)?;
     let (keyrum, binary) = match &arguments.keyrum {
         Some(path) => Binary::from_path(path, arguments.commit.as_deref())?,
-        None => Binary::build(&binary::own_profile()?)?,
+        None => Binary::build()?,
     };
     let settings = RunSettings {
         etcds,

@@ -100,7 +100,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let mut contestants =
         Contestants { keyrum: Cluster::up(settings, &dir.join("keyrum")).await?, etcds: Vec::new(), last_account: 0 };
     for (index, program) in settings.etcds.iter().enumerate() {
-        let etcd = EtcdCluster::start(program, &dir.join(format!("etcd{index}"))).await?;
+        let etcd = EtcdCluster::start(program, &dir.join(format!("etcd{index}")), None).await?;
         report.baseline(&program.name);
         contestants.etcds.push((&program.name, etcd));
     }

@@ -1,6 +1,6 @@
 //! Part `endpoint`: the endpoint of `keyrum cluster up`, compared with endpoints that spread requests and with HAProxy.
 //!
-//! **Question.** What does the endpoint gain by sending requests to the leader, where version 1.5.0 spreads them over
+//! **Question.** What does the endpoint gain by sending requests to the leader, where `keyrum endpoint` spreads them over
 //! the nodes? How does the proxy itself compare with HAProxy, if that sends every request to the leader too? Does a
 //! failover through the endpoint take longer than before?
 //!
@@ -8,12 +8,6 @@
 //! share each one. Without that, the same cores serve about 1.3 times as many. The endpoint is a second HTTP server and
 //! client on those cores, as HAProxy is, but it also records each call, so it is somewhat slower. Timers determine a
 //! failover, which therefore takes as long as before.
-//!
-//! The released endpoint runs in front of its own nodes. Each comparison has its own turns, and that with the release
-//! comes first, because CreateKey slows down as keys accumulate and both clusters should hold equally many.
-//!
-//! The release also differs in its other code, and perhaps in its build profile. The measured binary's own
-//! `keyrum endpoint` spreads requests over the same nodes, so that comparison shows the gain of the routing alone.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,8 +24,8 @@ use crate::report::{Report, Row};
 use crate::turns::{self, MeasuredPids, Rates, Series, format_list, median, turn_order};
 use crate::{Failure, RunSettings, versions};
 
-/// The target, as a multiple of the released endpoint's rate.
-const RELEASED_TARGET: f64 = 1.2;
+/// The target, as a multiple of the rate of an endpoint that spreads requests.
+const SPREADING_TARGET: f64 = 1.2;
 
 /// The target, as a share of HAProxy's rate.
 const HAPROXY_TARGET: f64 = 1.0;
@@ -60,16 +54,11 @@ impl Workload {
         }
     }
 
-    /// Returns the label of the comparison with another of Keyrum's endpoints.
-    fn label_against(self, other: &str) -> String {
+    fn spreading_label(self) -> String {
         match self {
-            Self::Encrypt(mode) => format!("Endpoint vs. {other}: Encrypt, {mode} reads"),
-            Self::CreateKey => format!("Endpoint vs. {other}: CreateKey"),
+            Self::Encrypt(mode) => format!("Endpoint vs. spreading: Encrypt, {mode} reads"),
+            Self::CreateKey => "Endpoint vs. spreading: CreateKey".to_owned(),
         }
-    }
-
-    fn released_label(self) -> String {
-        self.label_against("the release")
     }
 }
 
@@ -86,10 +75,6 @@ impl Contestant {
     async fn new(name: &'static str, addr: &str, pid: u32, cluster: &Cluster) -> Result<Self, Failure> {
         let pids = MeasuredPids { responding: vec![pid], all: [cluster.pids(), vec![pid]].concat() };
         Ok(Self { name, addr: addr.to_owned(), pids, key: client::create_key(addr).await? })
-    }
-
-    async fn endpoint_of(name: &'static str, cluster: &Cluster) -> Result<Self, Failure> {
-        Self::new(name, &cluster.ready().endpoint, cluster.pid(), cluster).await
     }
 
     /// Returns the row of a comparison in which this contestant is the baseline.
@@ -133,27 +118,6 @@ impl Throughput<'_> {
         turns::compare(&names, self.settings.slice_seconds, report, connect).await
     }
 
-    /// Compares each workload with the endpoint of a cluster that the released binary runs in `dir`.
-    async fn against_release(
-        &mut self,
-        released: &RunSettings,
-        dir: &Path,
-        report: &mut Report,
-    ) -> Result<(), Failure> {
-        let cluster = Cluster::up(released, dir).await?;
-        let baseline = Contestant::endpoint_of("released endpoint", &cluster).await?;
-        for workload in Workload::ALL {
-            let series = self.compare(workload, &baseline, report).await?;
-            let rates = series[0].rates_against(&series[1]);
-            report.headline(
-                &baseline.row(&workload.released_label(), rates),
-                format!(">= {RELEASED_TARGET}x the baseline"),
-                rates.ratio() / RELEASED_TARGET,
-            );
-        }
-        cluster.stop().await
-    }
-
     /// Compares each workload with `keyrum endpoint` in front of the endpoint's own cluster, which runs in `dir`.
     async fn against_spreading(&mut self, cluster: &Cluster, dir: &Path, report: &mut Report) -> Result<(), Failure> {
         let (process, addr) = start_standalone_endpoint(self.settings, dir).await?;
@@ -161,7 +125,11 @@ impl Throughput<'_> {
         for workload in Workload::ALL {
             let series = self.compare(workload, &baseline, report).await?;
             let rates = series[0].rates_against(&series[1]);
-            report.row(&baseline.row(&workload.label_against("spreading"), rates));
+            report.headline(
+                &baseline.row(&workload.spreading_label(), rates),
+                format!(">= {SPREADING_TARGET}x the baseline"),
+                rates.ratio() / SPREADING_TARGET,
+            );
         }
         process.stop().await
     }
@@ -192,23 +160,19 @@ impl Throughput<'_> {
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("endpoint");
-    let released = settings.released.clone().map(|keyrum| RunSettings { keyrum, ..settings.clone() });
     let cluster = Cluster::up(settings, &dir).await?;
-    let endpoint = Contestant::endpoint_of("endpoint", &cluster).await?;
+    let endpoint = Contestant::new("endpoint", &cluster.ready().endpoint, cluster.pid(), &cluster).await?;
     let mut throughput = Throughput { settings, endpoint, last_account: 0 };
 
-    match &released {
-        Some(released) => {
-            report.baseline(&released_name(released));
-            throughput.against_release(released, &dir.join("released"), report).await?;
-        }
-        None => Workload::ALL.iter().for_each(|workload| report.skipped(&workload.released_label(), NEEDS_RELEASED)),
-    }
     throughput.against_spreading(&cluster, &dir, report).await?;
     throughput.against_haproxy(&cluster, &dir, report).await?;
     cluster.stop().await?;
     remove_dir(&dir);
 
+    let released = settings.of_release();
+    if let Some(released) = &released {
+        report.baseline(&released_name(released));
+    }
     for (event, signal) in [("killed", Signal::KILL), ("paused", Signal::STOP)] {
         let label = format!("Leader {event}: time to the next write through the endpoint");
         match &released {
@@ -237,7 +201,7 @@ async fn compare_failovers(
     for round in 0..FAILOVER_ROUNDS {
         for index in turn_order(round, binaries.len()) {
             times[index]
-                .push(failover::keyrum_failover_ms(binaries[index], dir, signal, failover::Via::Endpoint).await?);
+                .push(failover::keyrum_failover_ms(binaries[index], dir, signal, failover::Via::Endpoint, None).await?);
             remove_dir(dir);
         }
     }

@@ -30,7 +30,10 @@ const ROUNDS: usize = 7;
 const ETCD_ROUNDS: usize = 5;
 
 /// The default vote lease. Source: `VOTE_HOLD_MAX` in `keyrum-consensus`.
-const VOTE_LEASE_MS: f64 = 700.0;
+const VOTE_LEASE_MS: u64 = 700;
+
+/// An election timeout for both Keyrum and etcd, whose defaults differ.
+const COMMON_ELECTION_TIMEOUT_MS: u64 = 250;
 
 /// The target: how much longer than the vote lease the median failover may take.
 const MARGIN_MS: f64 = 150.0;
@@ -49,36 +52,46 @@ pub(crate) enum Via {
 }
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
+    compare(settings, None, report).await?;
+    compare(settings, Some(COMMON_ELECTION_TIMEOUT_MS), report).await
+}
+
+/// Compares Keyrum with etcd. Without an election timeout, each has its default.
+async fn compare(settings: &RunSettings, election_timeout_ms: Option<u64>, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("failover");
     let mut ours = Vec::new();
     let mut theirs = vec![Vec::new(); settings.etcds.len()];
     for round in 0..ROUNDS {
-        ours.push(keyrum_failover_ms(settings, &dir, Signal::KILL, Via::Followers).await?);
+        ours.push(keyrum_failover_ms(settings, &dir, Signal::KILL, Via::Followers, election_timeout_ms).await?);
         remove_dir(&dir);
         if round >= ETCD_ROUNDS {
             continue;
         }
         for (program, times) in settings.etcds.iter().zip(&mut theirs) {
-            times.push(etcd_failover_ms(program, &dir).await?);
+            times.push(etcd_failover_ms(program, &dir, election_timeout_ms).await?);
             remove_dir(&dir);
         }
     }
-    report.detail(format!("Keyrum, each failover: {} ms", format_list(&ours)));
+
+    let variant = election_timeout_ms.map(|ms| format!(", election timeout {ms} ms")).unwrap_or_default();
+    report.detail(format!("Keyrum{variant}, each failover: {} ms", format_list(&ours)));
     let mut medians = Vec::new();
     for (program, times) in settings.etcds.iter().zip(theirs) {
-        report.detail(format!("{}, each failover: {} ms", program.name, format_list(&times)));
+        report.detail(format!("{}{variant}, each failover: {} ms", program.name, format_list(&times)));
         report.baseline(&program.name);
         medians.push((&program.name, median(times)));
     }
+
     let (longest, ms) = (maximum(&ours), median(ours));
     let mut result = format!("median {ms:.0} ms, max {longest:.0} ms");
-    let limit = VOTE_LEASE_MS + MARGIN_MS;
+    let limit = election_timeout_ms.unwrap_or(VOTE_LEASE_MS) as f64 + MARGIN_MS;
     let mut ratio = format!("{:.2} of the limit", ms / limit);
     if let Some((etcd, etcd_ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
         result.push_str(&format!("; {etcd}: median {etcd_ms:.0} ms"));
         ratio = format!("{:.2}x", ms / etcd_ms);
     }
-    let row = Row { label: "Leader killed: time to the next write", setup: THREE_NODES, result, ratio };
+    let label = &format!("Leader killed: time to the next write{variant}");
+    let row = Row { label, setup: THREE_NODES, result, ratio };
     let target = format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)");
     report.headline(&row, target, limit / ms);
     Ok(())
@@ -90,8 +103,10 @@ pub(crate) async fn keyrum_failover_ms(
     dir: &Path,
     fault: Signal,
     via: Via,
+    election_timeout_ms: Option<u64>,
 ) -> Result<f64, Failure> {
-    let cluster = Cluster::up(settings, dir).await?;
+    let config = election_timeout_ms.map(|ms| format!("election_timeout = \"{ms}ms\"\n")).unwrap_or_default();
+    let cluster = Cluster::up_with_config(settings, dir, &config).await?;
     let (leader, followers) = cluster.leader_and_followers().await?;
     let addrs: Vec<_> = match via {
         Via::Followers => followers.iter().map(|node| &node.api).collect(),
@@ -114,8 +129,8 @@ pub(crate) async fn keyrum_failover_ms(
 }
 
 /// Starts an etcd cluster and kills its leader. Returns the milliseconds until a put succeeds.
-async fn etcd_failover_ms(program: &EtcdBinary, dir: &Path) -> Result<f64, Failure> {
-    let etcd = EtcdCluster::start(program, dir).await?;
+async fn etcd_failover_ms(program: &EtcdBinary, dir: &Path, election_timeout_ms: Option<u64>) -> Result<f64, Failure> {
+    let etcd = EtcdCluster::start(program, dir, election_timeout_ms).await?;
     let killed = Instant::now();
     let followers = etcd.kill_leader();
     let write = |attempt: usize| {

@@ -18,18 +18,25 @@ use crate::{Failure, RunSettings};
 const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-south-1"];
 const ACCOUNT: &str = "000000000000";
 const ROLES: usize = 200;
+const SETUP: &str = "3 Regions of 1 node";
+const SPEEDUP_TARGET: f64 = 2.0;
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
-    let mut baseline = None;
-    for keys in [1_000, 10_000] {
-        let seconds = measure(settings, keys).await?;
-        report.row(&Row {
-            label: &format!("Failover check of {keys} keys and {ROLES} roles"),
-            setup: "3 Regions of 1 node",
-            result: format!("{seconds:.2} s"),
-            ratio: format!("{:.1}x", seconds / *baseline.get_or_insert(seconds)),
-        });
-    }
+    let label = |keys| format!("Failover check of {keys} keys and {ROLES} roles");
+    let seconds = measure(settings, 1_000).await?;
+    let released_seconds = match settings.of_release() {
+        Some(released) => Some(measure(&released, 1_000).await?),
+        None => None,
+    };
+    report.speedup(&label(1_000), SETUP, seconds, released_seconds, SPEEDUP_TARGET);
+
+    let large_seconds = measure(settings, 10_000).await?;
+    report.row(&Row {
+        label: &label(10_000),
+        setup: SETUP,
+        result: format!("{large_seconds:.2} s; 1000 keys: {seconds:.2} s"),
+        ratio: format!("{:.1}x", large_seconds / seconds),
+    });
     Ok(())
 }
 

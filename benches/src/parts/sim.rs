@@ -50,7 +50,7 @@ impl Total {
 }
 
 pub(crate) fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
-    super::sim_search::run(&settings.keyrum, report)?;
+    super::sim_search::run(&settings.keyrum, settings.released.as_deref(), report)?;
     let label = "`lab sim`, mixed run: calls per CPU second";
     let Some(released) = &settings.released else {
         report.skipped(label, "needs --released FILE");

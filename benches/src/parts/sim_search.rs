@@ -19,20 +19,36 @@ use crate::report::{Report, Row};
 /// The first seed of each search. The time to a find varies about as much as its mean, so one search says little.
 const FIRST_SEEDS: [u64; 3] = [1_000_000, 2_000_000, 3_000_000];
 
-pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
+const SPEEDUP_TARGET: f64 = 1.3;
+
+/// The first failure of a search.
+struct Find {
+    seed: u64,
+    check: String,
+    cpu_s: f64,
+}
+
+pub(super) fn run(keyrum: &Path, released: Option<&Path>, report: &mut Report) -> Result<(), Failure> {
     let mut totals = [0.0; FIRST_SEEDS.len()];
+    let mut released_total = 0.0;
     for mechanism in Mechanism::ALL {
+        // Most seeds draw the same scenario in both binaries, so one search is enough to compare them.
+        if let Some(released) = released {
+            released_total += search(released, mechanism, FIRST_SEEDS[0])?.cpu_s;
+        }
+
         let mut finds = Vec::new();
-        for (seed, total) in FIRST_SEEDS.into_iter().zip(&mut totals) {
-            let cpu_before = cpu_time_of_children()?;
-            let (failed_seed, check) = search(keyrum, mechanism, seed)?;
-            let cpu_s = cpu_time_of_children()?.saturating_sub(cpu_before).as_secs_f64();
+        for (first_seed, total) in FIRST_SEEDS.into_iter().zip(&mut totals) {
+            let Find { seed, check, cpu_s } = search(keyrum, mechanism, first_seed)?;
             *total += cpu_s;
-            check_control(keyrum, failed_seed)?;
-            finds.push(format!("{cpu_s:.1} s (seed {failed_seed}: {check})"));
+            check_control(keyrum, seed)?;
+            finds.push(format!("{cpu_s:.1} s (seed {seed}: {check})"));
         }
         report.detail(format!("without {mechanism}: {}", finds.join(", ")));
     }
+
+    let label = "`lab sim --without`: CPU time of one search for each mechanism";
+    report.speedup(label, "swarm runs", totals[0], released.map(|_| released_total), SPEEDUP_TARGET);
     report.row(&Row {
         label: "`lab sim --without`: CPU seconds to find the failures of all mechanisms",
         setup: "swarm runs, from three first seeds",
@@ -42,17 +58,19 @@ pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Searches until a seed fails, and returns that seed and its first failed check.
-fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<(u64, String), Failure> {
+fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<Find, Failure> {
+    let cpu_before = cpu_time_of_children()?;
     let output = Command::new(keyrum)
         .args(["lab", "sim", "--json", "--until-failure"])
         .args(["--without", mechanism.name(), "--seed", &first_seed.to_string()])
         .output()
         .map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
+    let cpu_s = cpu_time_of_children()?.saturating_sub(cpu_before).as_secs_f64();
+
     let verdicts = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
     let find = verdicts.map_while(Result::ok).filter(|verdict| verdict["status"] == "failed").find_map(|verdict| {
         let check = verdict["findings"][0]["check"].as_str()?;
-        Some((verdict["seed"].as_u64()?, check.to_owned()))
+        Some(Find { seed: verdict["seed"].as_u64()?, check: check.to_owned(), cpu_s })
     });
     find.ok_or_else(|| {
         let stderr = String::from_utf8_lossy(&output.stderr);

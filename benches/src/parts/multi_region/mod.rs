@@ -3,6 +3,7 @@
 //!
 //! These benchmarks observe each Region through its leader, because an entry that the leader has applied is committed.
 
+mod clock_advance;
 mod helpers;
 pub(crate) mod propagation;
 pub(crate) mod rotations;

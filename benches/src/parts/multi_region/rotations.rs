@@ -45,6 +45,7 @@ const BASELINE_DURATION: Duration = Duration::from_secs(5);
 const PERIOD_DAYS: u64 = 90;
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
+    super::clock_advance::run(settings, report).await?;
     rotate_all(settings, report, &REGIONS[..2]).await?;
     rotate_all(settings, report, &REGIONS).await
 }
@@ -81,19 +82,8 @@ async fn rotate_all(settings: &RunSettings, report: &mut Report, regions: &[&'st
     let took = start.elapsed();
     let during_rotation = encrypt_load.stop().await?;
 
-    // Check that all members of each family have the same new material.
-    let after = materials(&cluster, &families, regions).await?;
-    let rotated = before.iter().zip(&after).filter(|(old, new)| {
-        let [primary, others @ ..] = &new[..] else {
-            return false;
-        };
-        others.iter().all(|id| id == primary) && !old.contains(primary)
-    });
-    let rotated = rotated.count();
-    if rotated != FAMILIES {
-        return Err(format!("only {rotated} of {FAMILIES} families were rotated in every Region").into());
-    }
-    let rate = rotated as f64 / took.as_secs_f64();
+    check_all_rotated(&before, &materials(&cluster, &families, regions).await?)?;
+    let rate = FAMILIES as f64 / took.as_secs_f64();
     let (label, encrypt_label, setup) = match regions.len() {
         2 => (
             "Automatic rotation of 10,000 keys in 2 Regions",
@@ -142,7 +132,7 @@ async fn rotate_all(settings: &RunSettings, report: &mut Report, regions: &[&'st
 }
 
 /// Returns the current material IDs of each family, one for each Region.
-async fn materials(
+pub(super) async fn materials(
     cluster: &Cluster,
     families: &Families,
     regions: &[&'static str],
@@ -222,4 +212,16 @@ async fn send_on_schedule(
         next += REQUEST_INTERVAL;
     }
     Ok(latency)
+}
+
+/// Checks that all members of each family have the same new material.
+pub(super) fn check_all_rotated(before: &[Vec<String>], after: &[Vec<String>]) -> Result<(), Failure> {
+    let is_rotated = |old: &[String], new: &[String]| {
+        new.first().is_some_and(|primary| new.iter().all(|id| id == primary) && !old.contains(primary))
+    };
+    let rotated = before.iter().zip(after).filter(|(old, new)| is_rotated(old, new)).count();
+    if rotated < before.len() {
+        return Err(format!("only {rotated} of {} families were rotated in every Region", before.len()).into());
+    }
+    Ok(())
 }
