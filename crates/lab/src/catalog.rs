@@ -8,25 +8,32 @@ use std::path::Path;
 use std::{fs, io};
 
 use keyrum_types::{Mechanism, similar_names};
+use toml::de::DeTable;
 
 /// A built-in scenario.
 #[derive(Debug)]
 pub struct Entry {
     /// The name by which a lab command selects the scenario.
     pub name: &'static str,
-    /// The question that a run answers.
-    pub question: &'static str,
     /// The scenario, in TOML.
     pub text: &'static str,
     /// The values of `--vary` that a sweep uses unless it is given others. Empty for a single experiment.
     pub axes: &'static [&'static str],
 }
 
+impl Entry {
+    /// Returns the question that a run answers.
+    pub fn question(&self) -> String {
+        let table = DeTable::parse(self.text).expect("a built-in scenario is valid TOML");
+        let question = table.get_ref().get("question").and_then(|question| question.get_ref().get("text"));
+        question.and_then(|text| text.get_ref().as_str()).expect("a built-in scenario has a question").to_owned()
+    }
+}
+
 macro_rules! experiment {
-    ($name:literal, $question:literal) => {
+    ($name:literal) => {
         Entry {
             name: $name,
-            question: $question,
             text: include_str!(concat!("../../../cluster-config/experiments/", $name, ".toml")),
             axes: &[],
         }
@@ -34,10 +41,9 @@ macro_rules! experiment {
 }
 
 macro_rules! sweep {
-    ($name:literal, $question:literal, $axes:expr) => {
+    ($name:literal, $axes:expr) => {
         Entry {
             name: $name,
-            question: $question,
             text: include_str!(concat!("../../../cluster-config/sweeps/", $name, ".toml")),
             axes: &$axes,
         }
@@ -49,97 +55,59 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
     (
         "Raft",
         &[
-            experiment!("leader-crash", "How long do requests wait when the leader crashes?"),
-            experiment!("quorum-loss", "What still works with one node down, and with two of three?"),
-            experiment!("bridge", "Does the leader stay if only one node connects two halves?"),
-            experiment!("one-way", "What happens if the leader can send but not receive?"),
-            experiment!("event-faults", "Is a write lost if a fault hits an election or a snapshot?"),
-            experiment!("all-faults", "Does the cluster survive random faults of every kind?"),
+            experiment!("leader-crash"),
+            experiment!("quorum-loss"),
+            experiment!("bridge"),
+            experiment!("one-way"),
+            experiment!("event-faults"),
+            experiment!("all-faults"),
         ],
     ),
     (
         "Multi-Region keys",
-        &[
-            experiment!("primary-region-lost", "What can a replica do while its primary's Region is down?"),
-            experiment!("move-cut-off", "What if a partition interrupts UpdatePrimaryRegion?"),
-            experiment!("rotation-cut-off", "Can a cut-off replica decrypt after its primary is rotated?"),
-        ],
+        &[experiment!("primary-region-lost"), experiment!("move-cut-off"), experiment!("rotation-cut-off")],
     ),
     (
         "Read modes",
         &[
-            experiment!("stale-read-local", "Can a local read see a disabled key as enabled?"),
-            experiment!("fresh-read", "Can a partitioned leader serve a stale linearizable read?"),
-            experiment!("lease-and-clock", "Can a wrong clock make a lease read stale?"),
-            experiment!("lost-update", "Can a client lose its own update with local reads?"),
-            experiment!("no-lost-update", "Do linearizable reads prevent that lost update?"),
+            experiment!("stale-read-local"),
+            experiment!("fresh-read"),
+            experiment!("lease-and-clock"),
+            experiment!("lost-update"),
+            experiment!("no-lost-update"),
         ],
     ),
     (
         "Client behavior",
         &[
-            experiment!("naive-client", "Can a client use a new key at once under eventual consistency?"),
-            experiment!("patient-client", "Do retries make that key usable?"),
-            experiment!("lost-answers", "Is a request applied twice if its response is lost?"),
-            experiment!("lists", "Does a paginated list miss items while it changes?"),
-            experiment!("silent-region", "What happens to requests while a Region hangs?"),
+            experiment!("naive-client"),
+            experiment!("patient-client"),
+            experiment!("lost-answers"),
+            experiment!("lists"),
+            experiment!("silent-region"),
         ],
     ),
-    (
-        "Permissions",
-        &[
-            experiment!("revoked-grant", "Does a revoked grant still work on a partitioned node?"),
-            experiment!("policy-race", "Is a request ever authorized by an outdated key policy?"),
-        ],
-    ),
+    ("Permissions", &[experiment!("revoked-grant"), experiment!("policy-race")]),
     (
         "Storage",
         &[
-            experiment!("full-disk", "What happens when the leader's disk is full?"),
-            experiment!("bit-flip", "Is a flipped bit in a node's log detected?"),
-            experiment!("power-loss", "Do acknowledged writes survive a power loss on all nodes?"),
-            experiment!("broken-key-stores", "Can a failing custom key store cause an unusable ciphertext?"),
+            experiment!("full-disk"),
+            experiment!("bit-flip"),
+            experiment!("power-loss"),
+            experiment!("broken-key-stores"),
         ],
     ),
     (
         "Sweeps",
         &[
-            sweep!("cluster-size", "What do five nodes survive and cost, compared with three?", ["nodes=3,5"]),
-            sweep!(
-                "slow-disks",
-                "How slow are requests while one or two disks are slow?",
-                ["fault.1.latency=0ms,200ms", "fault.2.latency=0ms,200ms"]
-            ),
-            sweep!(
-                "slow-network",
-                "How slow are requests while a node's network is slow?",
-                ["fault.latency=50ms,200ms", "fault.node=leader,follower"]
-            ),
-            sweep!(
-                "region-outage",
-                "Which calls fail, and for how long, while one Region of two is down?",
-                ["values.down=1s,5s"]
-            ),
-            sweep!(
-                "replication-lag",
-                "How soon does a replica see a change to its primary?",
-                ["round_trip_ms=0,80,320"]
-            ),
-            sweep!(
-                "read-modes",
-                "How available and how stale is each read mode in a partition?",
-                ["fault.for=2s,5s,10s", "reads=linearizable,lease,local"]
-            ),
-            sweep!(
-                "election-timeout",
-                "How do the election timeout and latency affect a failover?",
-                ["election_timeout=300ms,700ms,1500ms", "node_round_trip_ms=0,100"]
-            ),
-            sweep!(
-                "primary-moves",
-                "How long does a move leave a key without a primary?",
-                ["round_trip_ms=0,80,320", "loss=0,0.2"]
-            ),
+            sweep!("cluster-size", ["nodes=3,5"]),
+            sweep!("slow-disks", ["fault.1.latency=0ms,200ms", "fault.2.latency=0ms,200ms"]),
+            sweep!("slow-network", ["fault.latency=50ms,200ms", "fault.node=leader,follower"]),
+            sweep!("region-outage", ["values.down=1s,5s"]),
+            sweep!("replication-lag", ["round_trip_ms=0,80,320"]),
+            sweep!("read-modes", ["fault.for=2s,5s,10s", "reads=linearizable,lease,local"]),
+            sweep!("election-timeout", ["election_timeout=300ms,700ms,1500ms", "node_round_trip_ms=0,100"]),
+            sweep!("primary-moves", ["round_trip_ms=0,80,320", "loss=0,0.2"]),
         ],
     ),
 ];

@@ -22,6 +22,7 @@ pub mod scenario;
 pub mod script;
 pub mod seeded_rng;
 pub mod state_checks;
+pub mod summary;
 pub mod swarm;
 pub mod sweep;
 pub mod workload;

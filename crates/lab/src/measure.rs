@@ -6,14 +6,16 @@
 //! The *members* of a multi-Region key are its primary key and its replicas. The key is *settled* while it has a
 //! primary and no member is `Creating` or `Updating`.
 
+mod cleanup;
 mod failover;
 mod impact;
 mod latency;
 mod metrics;
+mod spread;
 mod text;
 mod timeline;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_checkers::stale_read_ages;
 use keyrum_types::NodeId;
@@ -22,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome, is_write};
 use crate::scenario::{Component, FaultKind, StoreFault};
 
+use cleanup::Cleanup;
 use failover::failovers;
 pub use impact::{FaultImpact, impact_table, impacts};
 pub(crate) use impact::{IMPACTS_LEGEND, LATENCY_LEGEND, latency_rows};
@@ -30,9 +33,10 @@ pub use latency::Latency;
 use latency::{calls_in_faults, calm_calls};
 pub(crate) use metrics::TOPICS;
 pub use metrics::{METRICS, Metric};
+pub use spread::Spread;
 pub(crate) use text::{Caveat, METRICS_LEGEND, unobserved_note, wrap, wrap_list};
 pub use text::{SIMULATION_LEGEND, paragraph};
-use timeline::{State, Timeline, available_percent, misses_fault, timelines, unobserved_percent};
+use timeline::{RegionTimelines, State, Timeline, available_percent, misses_fault, timelines, unobserved_percent};
 
 /// The longest pause between two calls of a client that counts towards the time of the first call. It covers the pauses
 /// of the built-in clients.
@@ -45,28 +49,54 @@ const DEADLINE_US: u64 = 1_000_000;
 /// An election or a stall up to this long after the end of a fault is still attributed to the fault.
 const AFTERMATH_US: u64 = 2_000_000;
 
-/// The values of one run by metric name. A metric is absent if the run had nothing to measure for it.
+/// The measurements of one run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Measurements(pub BTreeMap<String, f64>);
+#[serde(transparent)]
+pub struct Measurements {
+    /// The values by metric name. A metric is absent if the run had nothing to measure for it.
+    pub values: BTreeMap<String, f64>,
+    /// The names of the durations that the lab's clean-up cut short.
+    #[serde(skip)]
+    pub lower_bounds: BTreeSet<String>,
+}
 
 impl Measurements {
-    /// Measures an experiment.
+    /// Measures an experiment, without the effects of the lab's clean-up.
     pub fn of(experiment: &Experiment) -> Self {
-        let calls = measured_calls(experiment);
+        let cleanup = Cleanup::of(experiment);
+        let mut measured = Self::excluding(&cleanup, experiment);
+        if cleanup.has_faults() {
+            for (name, whole) in Self::including_cleanup(experiment).values {
+                let is_wait = name.ends_with("_ms") && name != "measured_ms";
+                if is_wait && measured.values.get(&name).is_some_and(|value| *value < whole) {
+                    measured.lower_bounds.insert(name);
+                }
+            }
+        }
+        measured
+    }
+
+    /// Measures an experiment as if it had cleared its remaining faults itself.
+    pub(crate) fn including_cleanup(experiment: &Experiment) -> Self {
+        Self::excluding(&Cleanup::ignored(experiment), experiment)
+    }
+
+    fn excluding(cleanup: &Cleanup<'_>, experiment: &Experiment) -> Self {
+        let calls = cleanup.calls();
         let (writes, reads): (Vec<LogicalCall<'_>>, Vec<_>) = calls.iter().copied().partition(|call| call.is_write);
         let served_reads = latencies(&reads).len();
         let stale_ages = stale_read_ages(experiment).filter(|_| served_reads > 0);
 
-        let elections = elections(experiment);
+        let elections = cleanup.elections();
         let failovers: Vec<u64> = failovers(experiment, &calls, &elections).into_values().map(|(_, us)| us).collect();
         let lengths = |periods: Vec<Period>| Vec::from_iter(periods.iter().map(Period::length_us));
-        let convergences = lengths(periods_violating(experiment, is_settled));
-        let no_primary_durations = lengths(periods_violating(experiment, has_primary));
+        let convergences = lengths(cleanup.periods_violating(is_settled));
+        let no_primary_durations = lengths(cleanup.periods_violating(has_primary));
         let [creating, updating] = ["Creating", "Updating"]
-            .map(|state| lengths(periods_violating(experiment, |members| !has_state(members, state))));
+            .map(|state| lengths(cleanup.periods_violating(|members| !has_state(members, state))));
 
         let measured = measured_period(experiment, &calls);
-        let timelines = timelines(experiment, &calls, measured);
+        let timelines = timelines(experiment, &calls, &elections, measured);
         let read_timelines = Vec::from_iter(timelines.values().map(|region| &region.reads));
         let write_timelines = Vec::from_iter(timelines.values().map(|region| &region.writes));
         // For each election, whether it is unobserved in the timeline of reads, and in that of writes.
@@ -128,8 +158,26 @@ impl Measurements {
         assert_eq!(values.len(), METRICS.len(), "every metric needs a value");
 
         let metric_values = METRICS.iter().zip(values);
-        Self(metric_values.filter_map(|(metric, value)| Some((metric.name.to_owned(), value?))).collect())
+        Self {
+            values: metric_values.filter_map(|(metric, value)| Some((metric.name.to_owned(), value?))).collect(),
+            lower_bounds: unfinished_outages(&timelines, cleanup, experiment.load_until_us),
+        }
     }
+}
+
+/// Returns the names of the metrics whose outage was still going on at the clean-up.
+fn unfinished_outages(
+    timelines: &BTreeMap<&str, RegionTimelines>,
+    cleanup: &Cleanup<'_>,
+    at_us: u64,
+) -> BTreeSet<String> {
+    timelines
+        .iter()
+        .filter(|(region, _)| cleanup.interrupts(region))
+        .flat_map(|(_, region)| [("read_outage_max_ms", &region.reads), ("write_outage_max_ms", &region.writes)])
+        .filter(|(_, timeline)| timeline.is_down_at(at_us))
+        .flat_map(|(name, _)| [name, "longest_outage_ms"].map(str::to_owned))
+        .collect()
 }
 
 /// Returns the values of the last `METRICS`, from `measured_ms` on: the outcomes of calls, and their latency by period.
@@ -197,6 +245,8 @@ struct LogicalCall<'e> {
     is_cross_region: bool,
     start_us: u64,
     end_us: u64,
+    /// For how long the call went on after the clean-up, if `end_us` is the time of the clean-up.
+    excluded_us: u64,
     /// Whether KMS executed or rejected the last attempt.
     is_served: bool,
     /// Whether KMS rejected the last attempt.
@@ -221,7 +271,7 @@ impl LogicalCall<'_> {
 
     /// Returns whether the call was served within `DEADLINE_US`.
     fn is_in_time(&self) -> bool {
-        self.is_served && self.period().length_us() <= DEADLINE_US
+        self.is_served && self.period().length_us() + self.excluded_us <= DEADLINE_US
     }
 }
 
@@ -286,6 +336,7 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
             is_cross_region: matches!(attempt.operation.as_str(), "ReplicateKey" | "UpdatePrimaryRegion"),
             start_us,
             end_us,
+            excluded_us: 0,
             is_served: attempt.outcome.is_definite(),
             is_rejected: matches!(attempt.outcome, Outcome::Refused { .. }),
             is_retried: attempt.is_retry,
@@ -512,8 +563,10 @@ mod tests {
             "sub-second availability 20 %, read availability 10 %, p50 10 ms (omits failures), \
              p99 100 ms (omits failures), read p50 10 ms (none sent in a fault), \
              mean failover 500 ms, elections 2, stale reads 0 %, \
-             mean convergence 110 ms, mean no primary 40 ms, longest outage 900 ms, max 100 ms (omits failures), \
-             longest failover 500 ms, longest convergence 200 ms, longest no primary 40 ms, Creating p50 20 ms, \
+             mean Creating or Updating 110 ms, mean no primary 40 ms, longest outage 900 ms, \
+             max 100 ms (omits failures), \
+             longest failover 500 ms, longest Creating or Updating 200 ms, \
+             longest no primary 40 ms, Creating p50 20 ms, \
              Creating p99 20 ms, Updating p50 200 ms, Updating p99 200 ms, no primary p50 40 ms, no primary p99 40 ms, \
              write availability 0 % while observed, write p50 100 ms (omits failures), \
              write p99 100 ms (omits failures), read p99 10 ms (none sent in a fault), \
@@ -535,7 +588,7 @@ mod tests {
 
         // A failed attempt does not count as a failure if its retry succeeds.
         experiment.calls[3].is_retry = true;
-        let measured = Measurements::of(&experiment).0;
+        let measured = Measurements::of(&experiment).values;
         assert_eq!((measured["availability_percent"], measured["max_ms"]), (100.0, 900.0));
         assert_eq!((measured["failed_calls"], measured["retried_calls"]), (0.0, 1.0));
     }

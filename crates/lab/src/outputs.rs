@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use keyrum_control::Failure;
 use keyrum_node::files;
 
+use crate::measure::Metric;
+use crate::summary::Detail;
 pub use verdicts::{describe_expectations, print_and_write, write_files};
 
 /// The outputs that the user requested for an experiment.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Outputs {
     /// The path of the history file. Its extension selects the format.
     pub history: Option<PathBuf>,
@@ -21,6 +23,10 @@ pub struct Outputs {
     pub report: Option<PathBuf>,
     /// Whether to print the run's measurements.
     pub measure: bool,
+    /// The metrics to show instead of the scenario's.
+    pub metrics: Vec<&'static Metric>,
+    /// How much to print.
+    pub detail: Detail,
 }
 
 impl Outputs {
@@ -43,7 +49,7 @@ impl Outputs {
         Self {
             history: self.history.as_ref().map(numbered),
             report: self.report.as_ref().map(numbered),
-            measure: self.measure,
+            ..self.clone()
         }
     }
 }
@@ -101,7 +107,7 @@ mod tests {
     #[test]
     fn an_unwritable_path_is_rejected_before_the_run() {
         let dir = tempfile::tempdir().unwrap();
-        let outputs_at = |name: &str| Outputs { history: None, report: Some(dir.path().join(name)), measure: false };
+        let outputs_at = |name: &str| Outputs { report: Some(dir.path().join(name)), ..Outputs::default() };
         assert!(outputs_at("a.html").check().is_ok());
         let message = outputs_at("none/a.html").check().unwrap_err().to_string();
         assert!(message.starts_with("--output ") && message.ends_with("nothing was started"), "{message}");

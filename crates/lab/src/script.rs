@@ -41,7 +41,7 @@ pub(crate) use values::{expand_constants, uses_constant};
 pub const CHECK: &str = "script";
 
 /// The word that begins the result of the line at which a script stopped.
-const STOPPED: &str = "STOPPED";
+pub(crate) const STOPPED: &str = "STOPPED";
 
 /// The maximum number of clients that run at the same time, in addition to the main client.
 const CLIENTS_MAX: u64 = 1_000;

@@ -15,12 +15,13 @@ use crate::conclusion::SeedTally;
 use crate::experiment::Status;
 use crate::formatting::count;
 use crate::measure::{
-    Caveat, FAILED, METRICS, METRICS_LEGEND, Measurements, Metric, SIMULATION_LEGEND, TOPICS, format_rounded,
-    percentile, unobserved_note,
+    Caveat, FAILED, METRICS, METRICS_LEGEND, Measurements, Metric, SIMULATION_LEGEND, Spread, TOPICS, format_rounded,
+    unobserved_note,
 };
-use crate::scenario::Override;
+use crate::scenario::{Override, Question};
 use crate::script::answers::{Answer, AnswerTally};
 use crate::state_checks::Finding;
+use crate::summary::{Row, Summary};
 
 /// The maximum number of combinations in a sweep.
 const CELLS_MAX: usize = 1_000;
@@ -58,21 +59,6 @@ impl FromStr for Axis {
         }
         Ok(Self { name, values })
     }
-}
-
-/// The percentiles and the range of a metric over the seeds of a cell.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Spread {
-    /// The nearest-rank median.
-    pub median: f64,
-    /// The lowest value.
-    pub min: f64,
-    /// The highest value.
-    pub max: f64,
-    /// The nearest-rank 10th percentile.
-    pub p10: f64,
-    /// The nearest-rank 90th percentile.
-    pub p90: f64,
 }
 
 /// A statistic's name in JSON and CSV files, and its value.
@@ -117,6 +103,8 @@ pub struct Cell {
     pub worst_run: Option<(Status, Finding, String)>,
     /// What the lines of the script found in the cell's runs.
     pub answers: AnswerTally,
+    /// The answer of the cell's runs to the scenario's question.
+    pub summary: Summary,
     /// The checksum of each seed's trace. Two runs with the same checksum had the same events.
     pub traces: BTreeMap<u64, u64>,
     runs: Vec<Measurements>,
@@ -130,23 +118,14 @@ impl Cell {
 
     /// Returns the spread of a metric over the runs that measured it.
     pub fn spread(&self, metric: &Metric) -> Option<Spread> {
-        let values = self.runs.iter().filter_map(|run| run.0.get(metric.name));
-        let mut values: Vec<f64> = values.copied().collect();
-        values.sort_by(f64::total_cmp);
-        Some(Spread {
-            median: percentile(&values, 50)?,
-            min: *values.first()?,
-            max: *values.last()?,
-            p10: percentile(&values, 10)?,
-            p90: percentile(&values, 90)?,
-        })
+        Spread::of(self.runs.iter().filter_map(|run| run.values.get(metric.name)).copied())
     }
 
     /// Returns a metric's median as text. It has the mark of any run's caveat, and a `*` if only some of the runs
     /// measured it.
     pub(crate) fn median_text(&self, metric: &Metric) -> String {
         let failures = self.runs.iter().filter(|run| run.falls_on_failure(metric.name)).count();
-        let measured = self.runs.iter().filter(|run| run.0.contains_key(metric.name)).count();
+        let measured = self.runs.iter().filter(|run| run.values.contains_key(metric.name)).count();
         if failures > measured {
             return FAILED.to_owned();
         }
@@ -183,6 +162,8 @@ impl Cell {
 pub struct Sweep {
     /// The scenario's title.
     pub title: String,
+    /// The scenario's question.
+    pub question: Option<Question>,
     /// The scenario's description.
     pub about: String,
     /// The command that repeats the whole sweep.
@@ -231,6 +212,7 @@ impl Sweep {
 
         Ok(Self {
             title: String::new(),
+            question: None,
             about: String::new(),
             replay: String::new(),
             axes: axes.to_vec(),
@@ -299,10 +281,33 @@ impl Sweep {
         let place = if self.cells.len() > 1 { "In the least observed cell: " } else { "" };
         notes.extend(unobserved_note(highest_median).map(|note| format!("{place}{note}")));
 
-        notes.extend(self.axes_without_effect().map(|axis| {
-            format!("The setting {} has no effect in this scenario: all of its values gave the same runs.", axis.name)
-        }));
         notes
+    }
+
+    /// Returns a warning for each setting whose equal rows could be mistaken for a finding.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.axes_without_effect().map(|axis| {
+            format!("The setting {} has no effect in this scenario: all of its values gave the same runs.", axis.name)
+        })
+    }
+
+    /// Returns the scenario's question, or else its title.
+    pub(crate) fn heading(&self) -> &str {
+        self.question.as_ref().map_or(&self.title, |question| &question.text)
+    }
+
+    /// Returns one example of each row of the cells' answers. The default metrics stand in for a missing answer.
+    pub(crate) fn answer_rows(&self) -> Vec<&Row> {
+        let mut rows: Vec<&Row> = Vec::new();
+        for row in self.cells.iter().flat_map(|cell| cell.summary.rows()) {
+            if rows.iter().all(|known| known.source != row.source) {
+                rows.push(row);
+            }
+        }
+        if rows.iter().any(|row| !row.is_default) {
+            rows.retain(|row| !row.is_default);
+        }
+        rows
     }
 
     /// Returns one answer for each line of the script that has any. Only its line, text and role describe the whole
@@ -328,6 +333,9 @@ impl Sweep {
             }
         }
         let [passed, inconclusive, failed] = totals;
+        if inconclusive + failed == 0 && !self.interrupted {
+            return format!("{} passed", count(passed, "simulated run", "simulated runs"));
+        }
         format!(
             "{}{} in {}: {passed} passed, {inconclusive} inconclusive, {failed} failed",
             if self.interrupted { "Interrupted after " } else { "" },

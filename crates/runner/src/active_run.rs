@@ -56,7 +56,7 @@ pub(crate) struct ClusterAccess {
 /// The results of a run, apart from the clients' history.
 #[derive(Default)]
 pub(crate) struct RunOutcome {
-    /// When the clients were told to stop.
+    /// When the experiment ended, and the lab began to clear the remaining faults and to stop the clients.
     pub(crate) load_until_us: u64,
     /// When the cluster had recovered and all clients were idle. `None` if that never happened.
     pub(crate) quiesced_at_us: Option<u64>,
@@ -71,9 +71,16 @@ impl ActiveRun {
     pub(crate) async fn drive(&mut self, mut schedule: FaultSchedule) -> Result<RunOutcome, Failure> {
         let mut outcome = RunOutcome::default();
         self.run_faults(&mut schedule).await?;
+        let mut cleanup_us = self.injector.clear_all().await;
         let recorder = self.context.recorder.clone();
         if let Some(program) = &mut self.program {
             outcome.program = Some(program.wait_or_terminate(self.program_limit).await?);
+            // For a program that went on calling, the recovery is part of the experiment.
+            let last_call_us = recorder.with_calls(|calls| calls.last().map(|call| call.start_us)).flatten();
+            if cleanup_us.is_none() || last_call_us > cleanup_us {
+                cleanup_us = Some(recorder.now_us());
+            }
+
             // Clear any faults that the program injected and left active.
             if self.injector.clear_program_faults().await? {
                 self.observations.record_fault_cleared(recorder.now_us());
@@ -82,7 +89,7 @@ impl ActiveRun {
 
         // Stop the load, and wait until the clients are idle and the cluster has recovered.
         self.context.phase.set(Phase::Quiesce);
-        outcome.load_until_us = recorder.now_us();
+        outcome.load_until_us = cleanup_us.unwrap_or_else(|| recorder.now_us());
         let client_progress = &self.client_progress;
         // Builds a condition for `wait_until_ready` that holds once `is_done` is true for every client.
         let all_clients = |is_done: fn(&ClientProgress) -> bool| {
@@ -128,7 +135,7 @@ impl ActiveRun {
         Ok(outcome)
     }
 
-    /// Injects and clears the faults while the clients apply their load, and then clears those that remain.
+    /// Injects and clears the faults while the clients apply their load.
     async fn run_faults(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
         let started_at = self.started_at;
         if self.script.is_some() {
@@ -141,7 +148,6 @@ impl ActiveRun {
             }
             self.run_until(self.duration).await;
         }
-        self.injector.clear_all().await;
         Ok(())
     }
 

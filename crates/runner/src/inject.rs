@@ -274,10 +274,14 @@ impl ScenarioInjector {
     }
 
     /// Ends all active faults.
-    pub(crate) async fn clear_all(&mut self) {
+    ///
+    /// Returns the time before the first one was cleared, if any was active.
+    pub(crate) async fn clear_all(&mut self) -> Option<u64> {
+        let from_us = (!self.active.is_empty()).then(|| self.recorder.now_us());
         while let Some(plan_index) = self.active.keys().next().copied() {
             self.end_or_report(plan_index).await;
         }
+        from_us
     }
 
     /// Ends a fault, if it is active. A failure is reported and recorded instead of returned, so that the run's history

@@ -28,6 +28,7 @@
 //! is the log of all events. A *deployment* holds the cluster's Regions, settings, identities and *seed files*, which
 //! define keys and are unrelated to the seed.
 
+mod child_result;
 mod clock_and_entropy;
 mod cluster;
 mod fault_effects;
@@ -53,6 +54,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use keyrum_control::provision::Provision;
+use keyrum_lab::measure::Metric;
 use keyrum_lab::scenario::Scenario;
 use keyrum_lab::swarm::Swarm;
 use keyrum_lab::workload::Workload;
@@ -61,6 +63,7 @@ use keyrum_types::{Mechanism, NodeId, RpcTopic};
 
 use crate::plant::PlantedBug;
 
+pub use child_result::ChildResult;
 pub use harness::{Inspection, NodeView, Nodes};
 pub use never_reached::NeverReached;
 pub use run::{record, run};
@@ -132,6 +135,8 @@ pub struct SimOptions {
     pub workloads: Vec<Workload>,
     /// Whether the verdict includes the run's measurements. Such a run uses the settings of real nodes.
     pub measure: bool,
+    /// The metrics that the verdict's summary shows instead of the scenario's.
+    pub metrics: Vec<&'static Metric>,
     /// The disaster that ends the run, in place of the scenario's.
     pub disaster: Option<Disaster>,
     /// The functions that the script's `inspect` lines call, by name.
@@ -163,6 +168,7 @@ impl SimOptions {
             faults: None,
             workloads: Vec::new(),
             measure: false,
+            metrics: Vec::new(),
             disaster: None,
             inspections: BTreeMap::new(),
         }

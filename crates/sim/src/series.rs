@@ -15,7 +15,7 @@ use keyrum_lab::state_checks::exercised::RunMetrics;
 use serde_json::{Value, json};
 
 use crate::never_reached::{NeverReached, Possibilities};
-use crate::verdict::{Verdict, write_metrics, write_unchecked};
+use crate::verdict::{Verdict, write_fault_metrics, write_metrics, write_unchecked};
 
 /// The combined results of runs that differ only in their seeds. `Display` prints the summary.
 #[derive(Debug, Clone, Default)]
@@ -99,6 +99,11 @@ impl Series {
             "unchecked": self.unchecked,
             "never_reached": self.never_reached(),
         })
+    }
+
+    /// Returns the statuses of the runs.
+    pub fn tally(&self) -> &SeedTally {
+        &self.tally
     }
 
     /// Returns the number of runs that have been added.
@@ -222,7 +227,8 @@ impl fmt::Display for Series {
             self.longest_healing_ms,
         )?;
 
-        write_metrics(&self.metrics, self.regions_max, f)?;
+        write_fault_metrics(&self.metrics, f)?;
+        write_metrics(&self.metrics, self.regions_max, self.tally.passed > 0, f)?;
         write_unchecked(&self.unchecked, f)?;
 
         // `replicas` means Raft nodes here, as in the check `replicas-agree`. A digest is a hash of a node's state.
@@ -262,6 +268,7 @@ mod tests {
             impacts: Vec::new(),
             timeline: Vec::new(),
             answers: Vec::new(),
+            summary: Default::default(),
             expectations: Vec::new(),
             plan: vec!["a cut".to_owned()],
             faults: None,

@@ -126,6 +126,7 @@ mod tests {
             impacts: Vec::new(),
             timeline: Vec::new(),
             answers: Vec::new(),
+            summary: Default::default(),
             expectations: Vec::new(),
             plan: (0..40).map(|number| number.to_string()).collect(),
             faults,

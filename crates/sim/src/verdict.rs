@@ -17,12 +17,13 @@ use keyrum_lab::mechanisms::describe_skips;
 use keyrum_lab::script::answers::Answer;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::exercised::RunMetrics;
+use keyrum_lab::summary::{Detail, Summary};
 use keyrum_types::{Mechanism, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{DEFAULT_NODES, Disaster};
 
-/// The result of one run, with the options needed to replay it. `Display` prints the report.
+/// The result of one run, with the options needed to replay it. `Display` prints the full report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
     /// The run's seed.
@@ -89,6 +90,9 @@ pub struct Verdict {
     /// What the lines of the scenario's script found.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<Answer>,
+    /// The answer to the scenario's question, for people.
+    #[serde(skip)]
+    pub summary: Summary,
 }
 
 impl Verdict {
@@ -181,38 +185,80 @@ pub fn format_fault_numbers(faults: &BTreeSet<usize>) -> String {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The timeline, if there is one, and the result.
-        for row in &self.timeline {
-            writeln!(f, "{row}")?;
+        self.write_report(Detail::Full, f)
+    }
+}
+
+impl Verdict {
+    /// Returns the report. That of a run that did not pass is always complete.
+    pub fn report(&self, detail: Detail) -> String {
+        fmt::from_fn(|f| self.write_report(detail, f)).to_string()
+    }
+
+    fn write_report(&self, detail: Detail, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let detail = if self.passed() { detail } else { Detail::Full };
+        if !self.passed() {
+            self.write_failure(f)?;
         }
+
+        write!(f, "{}", self.summary)?;
+        if detail >= Detail::Evidence {
+            self.timeline.iter().try_for_each(|row| writeln!(f, "{row}"))?;
+        }
+        if self.passed() {
+            writeln!(f, "seed {}: {}", self.seed, self.status)?;
+        }
+
+        if detail >= Detail::Evidence {
+            self.expectations.iter().try_for_each(|expectation| writeln!(f, "  {expectation}"))?;
+            self.write_selected_faults(f)?;
+            if self.has_figures() {
+                write_fault_metrics(&self.figures, f)?;
+            }
+            write_unchecked(&self.unchecked, f)?;
+        }
+        for (mechanism, skips) in &self.without {
+            writeln!(f, "  without {mechanism}: {}", describe_skips(*skips))?;
+        }
+        if let Some(disaster) = self.disaster.filter(|_| self.passed()) {
+            writeln!(f, "  disaster: recovered from a {disaster}")?;
+        }
+
+        if detail == Detail::Full { self.write_details(f) } else { writeln!(f, "Show all details with --verbose.") }
+    }
+
+    /// Returns whether the run's figures were collected, which a panic prevents.
+    fn has_figures(&self) -> bool {
+        self.passed() || self.figures.segments > 0
+    }
+
+    /// Writes why the run did not pass, and how to repeat it.
+    fn write_failure(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}: {}", self.seed, self.status)?;
         f.write_str(&Conclusion { status: self.status, reasons: self.findings.clone() }.format_reasons())?;
+        writeln!(f, "  replay: {}", self.replay_command())?;
         if !self.settings.is_empty() && self.findings.iter().any(|finding| finding.check == "script") {
             writeln!(
                 f,
                 "  The script expects the results of its own settings. To ask instead, end a line with `=> any`."
             )?;
         }
-        for expectation in &self.expectations {
-            writeln!(f, "  {expectation}")?;
-        }
+        writeln!(f)
+    }
 
-        // The settings and faults that the run had. The seed always randomizes the timing, so that is listed first.
+    /// Writes the lines that `--verbose` adds.
+    fn write_details(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The seed always randomizes the timing, so that is listed first.
         let settings = self.randomized.iter().map(|(name, value)| format!("; {name}: {value}"));
         writeln!(f, "  randomized: timing{}", String::from_iter(settings))?;
-        self.write_selected_faults(f)?;
+        if !self.has_figures() {
+            return Ok(());
+        }
 
-        // What happened in the run. Only a run with a script has a timeline.
+        // A script's timeline already shows what happened.
         if self.timeline.is_empty() {
-            write_metrics(&self.figures, self.regions, f)?;
-        } else {
-            // The timeline already shows what the script did.
-            write_fault_metrics(&self.figures, f)?;
+            write_metrics(&self.figures, self.regions, self.passed(), f)?;
         }
-        for (mechanism, skips) in &self.without {
-            writeln!(f, "  without {mechanism}: {}", describe_skips(*skips))?;
-        }
-        write_unchecked(&self.unchecked, f)?;
 
         // How the run ended. Unlike in the glossary, `replicas` means Raft nodes. A *digest* is the hash of a node's
         // state.
@@ -234,26 +280,24 @@ impl fmt::Display for Verdict {
             self.simulated_ms % 1000,
         )?;
 
-        // The lines that only some runs have.
-        if let Some(disaster) = self.disaster
-            && self.passed()
-        {
-            writeln!(f, "  disaster: recovered from a {disaster}")?;
-        }
         if let Some(measurements) = &self.measurements {
             let seeds = format!("{SIMULATION_LEGEND} Other seeds give other figures; --seeds 10 shows their range.");
             write!(f, "{measurements}{}{}", paragraph(&seeds), impact_table(&self.impacts))?;
-        }
-        if !self.passed() {
-            writeln!(f, "  replay: {}", self.replay_command())?;
         }
         Ok(())
     }
 }
 
 /// Writes the metrics of one run, or the summed metrics of several.
-pub(crate) fn write_metrics(metrics: &RunMetrics, regions: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write_fault_metrics(metrics, f)?;
+///
+/// Only the final checks count messages, replicas and domain keys. Without a run that `has_passed`, they may never have
+/// run, so zeros are omitted.
+pub(crate) fn write_metrics(
+    metrics: &RunMetrics,
+    regions: usize,
+    has_passed: bool,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
     // What the faults did. A *segment* is a network packet, which is *held* if a link keeps it back for a while. A disk
     // write is *torn* if a power loss leaves it incomplete or corrupt.
     writeln!(
@@ -282,8 +326,11 @@ pub(crate) fn write_metrics(metrics: &RunMetrics, regions: usize, f: &mut fmt::F
         metrics.decrypted,
         metrics.forbidden,
     )?;
-    if regions > 1 {
+    if regions > 1 && (has_passed || metrics.messages > 0) {
         write_multi_region_metrics(metrics, f)?;
+    }
+    if !has_passed && metrics.domain_keys_rotated == 0 {
+        return Ok(());
     }
     // A *domain key* is the versioned root key that encrypts a Region's secrets.
     writeln!(
@@ -299,7 +346,7 @@ pub(crate) fn write_unchecked(unchecked: &BTreeMap<String, Unchecked>, f: &mut f
 }
 
 /// Writes how many faults of each kind began, and how many triggers fired.
-fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub(crate) fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     // Several kinds can have the same name, such as `cut`.
     let mut counts: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     for (kind, began) in &metrics.faults {

@@ -41,7 +41,7 @@ impl Medians {
                 problems.push(format!("{}: {}", run.replay, conclusion.format_reasons()));
             }
         });
-        let runs = Vec::from_iter(runs.map(|run| Measurements::of(&run).0));
+        let runs = Vec::from_iter(runs.map(|run| Measurements::of(&run).values));
         let median = |metric: &str| {
             let mut values = Vec::from_iter(runs.iter().filter_map(|run| run.get(metric).copied()));
             values.sort_by(f64::total_cmp);

@@ -206,7 +206,7 @@ fn an_outage_measures_as_long_as_it_lasted() {
     let fault = &experiment.faults[0];
     let down_ms = (fault.until_us.unwrap() - fault.from_us) as f64 / 1e3;
     let run_ms = (experiment.load_until_us - experiment.script[0].start_us) as f64 / 1e3;
-    let measured = Measurements::of(&experiment).0;
+    let measured = Measurements::of(&experiment).values;
     for calls in ["read", "write"] {
         let unavailable_ms = run_ms * (1.0 - measured[&format!("{calls}_availability_percent")] / 100.0);
         for ms in [unavailable_ms, measured[&format!("{calls}_outage_max_ms")]] {

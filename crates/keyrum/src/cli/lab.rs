@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::num::{NonZeroU32, NonZeroU64};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
 use keyrum_lab::catalog;
+use keyrum_lab::measure::Metric;
 use keyrum_lab::outputs::Outputs;
 use keyrum_lab::scenario::Override;
+use keyrum_lab::summary::Detail;
 use keyrum_lab::sweep::Axis;
 use keyrum_node::deployment::Deployment;
 use keyrum_runner::RunOptions;
@@ -153,9 +155,33 @@ pub(crate) struct LabOutputs {
     /// Write an HTML report of the experiment to this file
     #[arg(long = "output", short = 'o', alias = "report", value_name = "FILE.html", help_heading = OUTPUT)]
     pub(crate) report: Option<PathBuf>,
-    /// Also print each run's availability, latency, failover time, stale reads and multi-Region convergence time
+    /// Also print the main metrics, such as availability and latency. With --verbose or --json, print all of them
     #[arg(long, help_heading = OUTPUT)]
     pub(crate) measure: bool,
+    #[command(flatten)]
+    pub(crate) view: LabView,
+}
+
+/// The flags that choose which results are shown. They never change a run.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct LabView {
+    /// Show these metrics instead of the scenario's, such as p99_ms,failover_ms
+    #[arg(long = "metric", value_parser = Metric::parse, value_delimiter = ',', value_name = "NAME,...", help_heading = OUTPUT)]
+    pub(crate) metrics: Vec<&'static Metric>,
+    /// Print all details after the answer
+    #[arg(long, help_heading = OUTPUT)]
+    pub(crate) verbose: bool,
+}
+
+impl LabView {
+    /// Returns how much to print of a run of this scenario.
+    pub(crate) fn detail(&self, scenario: Option<&Path>) -> Detail {
+        match scenario.and_then(catalog::find) {
+            _ if self.verbose => Detail::Full,
+            Some(_) => Detail::Answer,
+            None => Detail::Evidence,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Args)]
@@ -190,6 +216,8 @@ pub(crate) struct LabSweep {
     /// Write the plots as one SVG image to this file
     #[arg(long, value_name = "FILE.svg", help_heading = OUTPUT)]
     pub(crate) plot: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) view: LabView,
 }
 
 #[derive(Debug, Args)]
@@ -308,6 +336,9 @@ pub(crate) struct LabSim {
     /// Add the details for this mechanism's space-time diagram to the history. `keyrum lab compare` passes it.
     #[arg(long, hide = true, requires = "history", value_name = "MECHANISM")]
     pub(crate) space_time: Option<Mechanism>,
+    /// Print the result in the form that the parent process of a series or a sweep reads.
+    #[arg(long, hide = true)]
+    pub(crate) for_parent: bool,
     /// Write the simulation's trace to this file, or to standard output with `-`
     #[arg(long, value_name = "FILE|-", help_heading = OUTPUT)]
     pub(crate) trace: Option<PathBuf>,
@@ -325,6 +356,11 @@ pub(crate) struct LabSim {
 }
 
 impl LabSim {
+    /// Returns how much to print.
+    pub(crate) fn detail(&self) -> Detail {
+        self.outputs.view.detail(self.scenario.as_deref())
+    }
+
     /// Returns whether the seed draws the scenario, which it does unless a flag describes the run.
     pub(crate) fn is_swarm(&self) -> bool {
         self.scenario.is_none()
@@ -398,14 +434,22 @@ fn parse_fault_numbers(text: &str) -> Result<BTreeSet<usize>, String> {
 
 impl From<&LabOutputs> for Outputs {
     fn from(args: &LabOutputs) -> Self {
-        Self { history: args.history.clone(), report: args.report.clone(), measure: args.measure }
+        Self {
+            history: args.history.clone(),
+            report: args.report.clone(),
+            measure: args.measure,
+            metrics: args.view.metrics.clone(),
+            detail: args.view.detail(None),
+        }
     }
 }
 
 impl From<LabRun> for RunOptions {
     fn from(args: LabRun) -> Self {
+        // With an application, even a built-in experiment is the user's own.
+        let detail = args.outputs.view.detail(args.command.is_empty().then_some(args.file.as_path()));
         Self {
-            outputs: Outputs::from(&args.outputs),
+            outputs: Outputs { detail, ..Outputs::from(&args.outputs) },
             file: args.file,
             overrides: Override::with_deployment(&args.deployment, &args.overrides),
             seed: args.seed,

@@ -15,7 +15,7 @@ const OBSERVATION_DELAY_US: u64 = 500_000;
 
 /// What a fault does to a Region's leader, from the least to the most likely cause of an election.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Threat {
+pub(super) enum Threat {
     /// Another node is slow, or has lost some of its messages or links.
     HindersFollower,
     /// Another node is stopped or cut off, which can cost the leader its majority.
@@ -46,7 +46,11 @@ pub(super) fn failovers<'e>(
 }
 
 /// Returns the index of the fault that most likely caused an election, or `None` if no fault can have.
-fn cause_of(election: &LeaderObservation, experiment: &Experiment, calls: &[LogicalCall<'_>]) -> Option<usize> {
+pub(super) fn cause_of(
+    election: &LeaderObservation,
+    experiment: &Experiment,
+    calls: &[LogicalCall<'_>],
+) -> Option<usize> {
     let leader = previous_leader(experiment, election);
     let served_writes = calls.iter().filter(|call| {
         let is_earlier = call.end_us + OBSERVATION_DELAY_US < election.at_us;
@@ -74,7 +78,7 @@ fn cause_of(election: &LeaderObservation, experiment: &Experiment, calls: &[Logi
 }
 
 /// Returns what a fault in the Region of `leader` does to it, or `None` if the fault cannot cause an election.
-fn threat(kind: FaultKind, fault: &FaultWindow, leader: Option<&LeaderObservation>) -> Option<Threat> {
+pub(super) fn threat(kind: FaultKind, fault: &FaultWindow, leader: Option<&LeaderObservation>) -> Option<Threat> {
     let is_mild = match kind.component() {
         Component::Api | Component::Courier | Component::DomainKey | Component::KeyStores | Component::Snapshots => {
             return None;
@@ -101,7 +105,10 @@ fn threat(kind: FaultKind, fault: &FaultWindow, leader: Option<&LeaderObservatio
 }
 
 /// Returns the first observation of itself by the leader whom the winner of `election` succeeds.
-fn previous_leader<'e>(experiment: &'e Experiment, election: &LeaderObservation) -> Option<&'e LeaderObservation> {
+pub(super) fn previous_leader<'e>(
+    experiment: &'e Experiment,
+    election: &LeaderObservation,
+) -> Option<&'e LeaderObservation> {
     let earlier_leaders = experiment.leaders.iter().filter(|seen| {
         seen.region == election.region
             && seen.leader == Some(seen.node)

@@ -10,10 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::latency::{BRIEF_FAULT_US, Latency, calm_calls, fault_period};
 use super::text::{indent, paragraph};
 use super::timeline::{State, Timeline, timelines};
-use super::{
-    Period, availability, elections, failovers, format_rounded, has_primary, is_in_region, measured_calls,
-    measured_period, periods_violating,
-};
+use super::{Cleanup, Period, availability, failovers, format_rounded, has_primary, is_in_region, measured_period};
 use crate::experiment::Experiment;
 use crate::formatting::{count, list};
 
@@ -150,16 +147,18 @@ impl FaultImpact {
 
 /// Returns the impact of each fault in its own Region, and in every other Region that clients called meanwhile.
 pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
-    let calls = measured_calls(experiment);
-    let no_primary_periods = periods_violating(experiment, has_primary);
-    let failovers = failovers(experiment, &calls, &elections(experiment));
+    let cleanup = Cleanup::of(experiment);
+    let calls = cleanup.calls();
+    let elections = cleanup.elections();
+    let no_primary_periods = cleanup.periods_violating(has_primary);
+    let failovers = failovers(experiment, &calls, &elections);
 
     let mut regions: Vec<&str> = calls.iter().map(|call| call.region).collect();
     regions.extend(experiment.faults.iter().filter_map(|fault| fault.region.as_deref()));
     regions.sort_unstable();
     regions.dedup();
     let measured = measured_period(experiment, &calls);
-    let timelines = timelines(experiment, &calls, measured);
+    let timelines = timelines(experiment, &calls, &elections, measured);
 
     let calm = calm_calls(experiment, &calls);
     let calm_by_region = BTreeMap::from_iter(regions.iter().map(|region| {
@@ -173,7 +172,6 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
         let during = fault_period(fault, measured);
         let Period { from_us, until_us } = during;
         let outlasts_clients = fault.until_us.is_none_or(|until_us| until_us >= experiment.load_until_us);
-        let is_unfinished = |timeline: &Timeline| outlasts_clients && timeline.is_down_at(experiment.load_until_us);
 
         for region in &regions {
             let overlapping_calls: Vec<_> = calls
@@ -185,6 +183,9 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
                 continue;
             }
 
+            let is_unfinished = |timeline: &Timeline| {
+                outlasts_clients && cleanup.interrupts(region) && timeline.is_down_at(experiment.load_until_us)
+            };
             let timelines = timelines.get(region);
             let [reads, writes] = Latency::of_reads_and_writes(&overlapping_calls);
             let [calm_reads, calm_writes] = calm_by_region[region];

@@ -1,5 +1,7 @@
 //! The names and definitions of the metrics.
 
+use keyrum_types::similar_names;
+
 /// The definition of one metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metric {
@@ -17,6 +19,21 @@ impl Metric {
     /// Returns the metric with this name.
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         METRICS.iter().find(|metric| metric.name == name)
+    }
+
+    /// Returns the metric that a user has named, or an error that suggests similar names.
+    pub fn parse(name: &str) -> Result<&'static Self, String> {
+        Self::named(name).ok_or_else(|| {
+            let names = METRICS.iter().map(|metric| metric.name);
+            let mut similar = Vec::from_iter(names.clone().filter(|known| known.contains(name)).take(4));
+            if similar.is_empty() {
+                similar = similar_names(name, names);
+            }
+            match similar[..] {
+                [] => format!("there is no metric {name:?}; docs/reference/lab.md lists them"),
+                _ => format!("there is no metric {name:?}; did you mean {}?", similar.join(" or ")),
+            }
+        })
     }
 }
 
@@ -67,7 +84,7 @@ pub const METRICS: [Metric; 50] = [
     ),
     metric(
         "convergence_ms",
-        "mean convergence",
+        "mean Creating or Updating",
         "ms",
         "The mean time for which a multi-Region key had a member in the state Creating or Updating, or no primary.",
     ),
@@ -86,7 +103,12 @@ pub const METRICS: [Metric; 50] = [
     metric("max_ms", "max", "ms", "The highest latency of a call that KMS executed or rejected."),
     metric("failover_max_ms", "longest failover", "ms", "The longest failover."),
     metric("stale_age_max_ms", "oldest stale read", "ms", "The highest stale age."),
-    metric("convergence_max_ms", "longest convergence", "ms", "The longest convergence."),
+    metric(
+        "convergence_max_ms",
+        "longest Creating or Updating",
+        "ms",
+        "The longest time for which a multi-Region key had a member in the state Creating or Updating, or no primary.",
+    ),
     metric(
         "no_primary_max_ms",
         "longest no primary",

@@ -1,9 +1,11 @@
 //! Words the measurements for people, so that a figure is still true when it is quoted alone.
 //!
 //! For example, a run whose writes nobody observed for half of the time has a write availability of "100 % while
-//! observed". Such a *caveat* follows from the run's other metrics, so JSON and CSV need no field for it.
+//! observed". Those last words are a *caveat*.
 
 use std::fmt;
+
+use serde::{Deserialize, Serialize};
 
 use super::latency::FAILED;
 use super::{Measurements, Metric, TOPICS, format_rounded};
@@ -24,11 +26,11 @@ pub const SIMULATION_LEGEND: &str = "A simulated round trip takes 2 to 20 ms. Co
     other, and measure absolute ones with `keyrum lab run`.";
 
 /// The reason why a metric's value is not the whole truth.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Caveat {
     /// An availability omits time that no call observed.
     PartlyObserved,
-    /// An outage may have continued in time that no call observed.
+    /// A duration may have continued in time that no call observed, or was cut short by the clean-up.
     LowerBound,
     /// A latency, or an availability of 100 %, omits calls that failed.
     OmitsFailures,
@@ -40,7 +42,7 @@ impl Caveat {
     pub(crate) const ALL: [Self; 4] = [Self::PartlyObserved, Self::LowerBound, Self::OmitsFailures, Self::NoneInFault];
 
     /// Returns the words that follow the value.
-    fn words(self) -> &'static str {
+    pub(crate) fn words(self) -> &'static str {
         match self {
             Self::PartlyObserved => " while observed",
             Self::LowerBound => " or more",
@@ -53,7 +55,7 @@ impl Caveat {
     pub(crate) fn mark(self) -> (char, &'static str) {
         match self {
             Self::PartlyObserved => ('?', "A ? marks an availability that omits unobserved time."),
-            Self::LowerBound => ('+', "A + marks an outage that may have continued in unobserved time."),
+            Self::LowerBound => ('+', "A + marks a duration whose end was not observed."),
             Self::OmitsFailures => ('!', "A ! marks a value that omits calls that failed."),
             Self::NoneInFault => ('~', "A ~ marks a kind of call that no client sent during a fault."),
         }
@@ -63,18 +65,22 @@ impl Caveat {
 impl Measurements {
     /// Returns the caveat of a metric's value in this run, if it has one.
     pub(crate) fn caveat(&self, metric: &Metric) -> Option<Caveat> {
-        let value = *self.0.get(metric.name)?;
+        let value = *self.values.get(metric.name)?;
+        if self.lower_bounds.contains(metric.name) {
+            return Some(Caveat::LowerBound);
+        }
+
         let is_unobserved = |calls: &str| {
-            let percent = self.0.get(&format!("{calls}_unobserved_percent"));
+            let percent = self.values.get(&format!("{calls}_unobserved_percent"));
             percent.is_some_and(|percent| *percent >= NOTABLE_UNOBSERVED_PERCENT)
         };
         let omits_failures = |calls: &str| {
-            let failed = self.0.get(&format!("failed_{calls}s"));
+            let failed = self.values.get(&format!("failed_{calls}s"));
             failed.is_some_and(|failed| *failed > 0.0).then_some(Caveat::OmitsFailures)
         };
         let none_in_fault = |calls: &str| {
-            let has_calls = self.0.contains_key(&format!("fault_{calls}_failed_percent"));
-            (self.0.contains_key("fault_wait_max_ms") && !has_calls).then_some(Caveat::NoneInFault)
+            let has_calls = self.values.contains_key(&format!("fault_{calls}_failed_percent"));
+            (self.values.contains_key("fault_wait_max_ms") && !has_calls).then_some(Caveat::NoneInFault)
         };
 
         match metric.name.split_once('_')? {
@@ -101,7 +107,8 @@ impl Measurements {
     /// Returns whether a percentile of the calls during faults has no value because it falls on a failed call.
     pub(crate) fn falls_on_failure(&self, name: &str) -> bool {
         let calls = name.strip_suffix("_p50_ms").or(name.strip_suffix("_p99_ms"));
-        !self.0.contains_key(name) && calls.is_some_and(|calls| self.0.contains_key(&format!("{calls}_failed_percent")))
+        !self.values.contains_key(name)
+            && calls.is_some_and(|calls| self.values.contains_key(&format!("{calls}_failed_percent")))
     }
 
     /// Returns a metric's value with its unit and its caveat, or `None` if the run had nothing to measure for it.
@@ -109,7 +116,7 @@ impl Measurements {
         if self.falls_on_failure(metric.name) {
             return Some(FAILED.to_owned());
         }
-        let value = format!("{} {}", format_rounded(*self.0.get(metric.name)?), metric.unit);
+        let value = format!("{} {}", format_rounded(*self.values.get(metric.name)?), metric.unit);
         Some(value.trim_end().to_owned() + self.caveat(metric).map_or("", Caveat::words))
     }
 
@@ -127,7 +134,7 @@ impl Measurements {
 impl fmt::Display for Measurements {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "  measured in this one run:\n{}{}", self.topics_text(), paragraph(METRICS_LEGEND))?;
-        unobserved_note(|name| self.0.get(name).copied()).map_or(Ok(()), |note| f.write_str(&paragraph(&note)))
+        unobserved_note(|name| self.values.get(name).copied()).map_or(Ok(()), |note| f.write_str(&paragraph(&note)))
     }
 }
 

@@ -23,10 +23,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    AFTERMATH_US, DEADLINE_US, LogicalCall, PAUSE_US_MAX, Period, elections, is_in_region, is_slowdown, percentile,
-};
-use crate::experiment::{Experiment, FaultWindow};
+use super::{AFTERMATH_US, DEADLINE_US, LogicalCall, PAUSE_US_MAX, Period, is_in_region, is_slowdown, percentile};
+use crate::experiment::{Experiment, FaultWindow, LeaderObservation};
 use crate::scenario::{Component, FaultKind};
 
 /// A wait of this length can be an outage, even if no call fails. A shorter pause can therefore hide none.
@@ -132,9 +130,9 @@ fn total_us(timelines: &[&Timeline], state: State) -> u64 {
 pub(super) fn timelines<'e>(
     experiment: &Experiment,
     calls: &[LogicalCall<'e>],
+    elections: &[&LeaderObservation],
     measured: Period,
 ) -> BTreeMap<&'e str, RegionTimelines> {
-    let elections = elections(experiment);
     let of_region = |region: &'e str| {
         let elections = elections.iter().filter(|election| election.region == region);
         let context = Context {

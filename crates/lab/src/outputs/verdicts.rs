@@ -12,25 +12,39 @@ use crate::experiment::{CheckResult, Experiment, Status, describe_unchecked};
 use crate::formatting::count;
 use crate::measure::{Measurements, impact_table, impacts};
 use crate::report;
+use crate::scenario::Question;
 use crate::script::timeline::timeline;
+use crate::summary::{Detail, Summary};
 
 /// The maximum number of violations printed for each checker.
 const VIOLATIONS_SHOWN_MAX: usize = 3;
 
 /// Prints the verdicts of a checked experiment, writes the requested files, and returns the run's status.
-pub fn print_and_write(experiment: &Experiment, seed: u64, outputs: &Outputs) -> Result<Status, Failure> {
+pub fn print_and_write(
+    experiment: &Experiment,
+    question: Option<&Question>,
+    seed: u64,
+    outputs: &Outputs,
+) -> Result<Status, Failure> {
     let conclusion = experiment.conclusion();
-    let mut text: String = timeline(experiment).into_iter().map(|row| row + "\n").collect();
-    text += &format_verdicts(experiment, &conclusion);
+    let summary = Summary::of(experiment, question, &outputs.metrics, outputs.measure);
+    let status = format_status(experiment, &conclusion);
+    let evidence =
+        String::from_iter(timeline(experiment).into_iter().map(|row| row + "\n")) + &format_verdicts(experiment);
+    let mut text = match (conclusion.status, outputs.detail) {
+        (Status::Passed, Detail::Answer) => format!("{summary}{status}Show all details with --verbose.\n"),
+        (Status::Passed, _) => format!("{summary}{evidence}{status}"),
+        _ => format!("{status}  replay: {}\n\n{summary}{evidence}", experiment.replay),
+    };
+
+    let is_full = outputs.detail == Detail::Full || conclusion.status != Status::Passed;
     let measurements = outputs.measure.then(|| Measurements::of(experiment));
     let impacts = outputs.measure.then(|| impacts(experiment));
-    if let Some((measurements, impacts)) = measurements.as_ref().zip(impacts.as_ref()) {
+    if let Some((measurements, impacts)) = measurements.as_ref().zip(impacts.as_ref()).filter(|_| is_full) {
         text += &measurements.to_string();
         text += &impact_table(impacts);
     }
-    if conclusion.status != Status::Passed {
-        text += &format!("  replay: {}\n", experiment.replay);
-    }
+
     let json = json!({
         "seed": seed, "status": conclusion.status, "findings": conclusion.reasons, "checks": experiment.check_results,
         "unchecked": experiment.unchecked, "measurements": measurements, "replay": experiment.replay,
@@ -38,19 +52,19 @@ pub fn print_and_write(experiment: &Experiment, seed: u64, outputs: &Outputs) ->
     });
     // Print before writing the files, so that a full disk cannot lose the verdicts.
     output::report_line(&text, &json.to_string())?;
-    write_files(experiment, outputs)?;
+    write_files(experiment, &summary, outputs)?;
     Ok(conclusion.status)
 }
 
 /// Writes the history file and the HTML report, if they were requested.
-pub fn write_files(experiment: &Experiment, outputs: &Outputs) -> Result<(), Failure> {
+pub fn write_files(experiment: &Experiment, summary: &Summary, outputs: &Outputs) -> Result<(), Failure> {
     if let Some(file) = &outputs.history {
         let mut bytes = Vec::new();
         export::write_by_extension(file, experiment, &mut bytes)?;
         write_output("--history", file, &bytes)?;
     }
     if let Some(file) = &outputs.report {
-        write_output("--output", file, report::html(experiment).as_bytes())?;
+        write_output("--output", file, report::html_with(experiment, summary).as_bytes())?;
     }
     Ok(())
 }
@@ -82,8 +96,8 @@ fn remark(experiment: &Experiment, result: &CheckResult) -> &'static str {
     }
 }
 
-/// Formats one line for each check with its first violations, followed by the run's status and the reasons for it.
-fn format_verdicts(experiment: &Experiment, conclusion: &Conclusion) -> String {
+/// Formats one line for each check with its first violations.
+fn format_verdicts(experiment: &Experiment) -> String {
     let mut text = String::new();
     for result in &experiment.check_results {
         let CheckResult { checker, verdict: holds, about, findings } = result;
@@ -99,11 +113,15 @@ fn format_verdicts(experiment: &Experiment, conclusion: &Conclusion) -> String {
     if let Some(unchecked) = describe_unchecked(&experiment.unchecked) {
         text += &format!("{:<29} {unchecked}\n", "not fully checked");
     }
+    text
+}
 
+/// Formats the run's status and the reasons for it.
+fn format_status(experiment: &Experiment, conclusion: &Conclusion) -> String {
     let Experiment { calls, faults, .. } = experiment;
     let seconds = experiment.ended_us / 1_000_000;
     let status = conclusion.status;
-    text += &format!(
+    let text = format!(
         "{status}: {}, {} in {seconds} s\n",
         count(calls.len(), "call", "calls"),
         count(faults.len(), "fault", "faults")

@@ -39,7 +39,8 @@ pub use self::space_time::diagram_topics;
 pub use self::text::Html;
 use self::text::escape_for_script;
 pub(crate) use self::text::truncate;
-use crate::experiment::Experiment;
+use crate::experiment::{Experiment, Status};
+use crate::summary::Summary;
 
 const PAGE: &str = include_str!("page.html");
 /// The style sheet of all reports. It uses the web console's colours.
@@ -48,8 +49,24 @@ static STYLE: LazyLock<String> = LazyLock::new(|| {
 });
 const SCRIPT: &str = concat!(include_str!("player.js"), include_str!("page.js"));
 
-/// Returns the report of an experiment as a complete HTML file.
+/// Returns the report of an experiment as a complete HTML file, which opens with the default metrics.
 pub fn html(experiment: &Experiment) -> String {
+    html_with(experiment, &Summary::default())
+}
+
+/// Like [`html`], but opens with this summary if it has any values.
+pub(crate) fn html_with(experiment: &Experiment, summary: &Summary) -> String {
+    let adds_defaults = true;
+    let answer = match summary.rows().next() {
+        Some(_) => sections::answer(summary),
+        None => sections::answer(&Summary::of(experiment, None, &[], adds_defaults)),
+    };
+    let result = sections::summary(experiment) + &sections::overview(experiment);
+    let has_passed = experiment.conclusion().status == Status::Passed;
+    let violations = sections::violations(experiment);
+    let (failures, expected_violations) =
+        if has_passed { (String::new(), violations) } else { (violations, String::new()) };
+
     let columns = timeline_data::timeline_data(experiment);
     let data = serde_json::to_string(&columns).expect("the timeline data always serializes to JSON");
     let title = match experiment.title.trim() {
@@ -64,24 +81,33 @@ pub fn html(experiment: &Experiment) -> String {
         ("title", Html(title).to_string()),
         ("kind", if experiment.simulated { "simulated run" } else { "run on real processes" }.to_owned()),
         ("about", user_text::paragraphs(&experiment.about)),
-        ("summary", sections::summary(experiment)),
-        ("facts", sections::overview(experiment)),
+        ("heading", Html(summary.question.as_deref().unwrap_or(title)).to_string()),
+        ("opening", if has_passed { answer + &result } else { result + &answer }),
         ("player", include_str!("player.html").to_owned()),
         ("verdicts", sections::verdicts(experiment)),
-        ("violations", sections::violations(experiment)),
+        ("failures", failures),
+        ("violations", folded("Expected violations", &expected_violations)),
         ("faults_panel", panel_class(experiment.faults.is_empty()).to_owned()),
         ("calls_panel", panel_class(experiment.calls.is_empty()).to_owned()),
         ("leaders_panel", panel_class(experiment.leaders.is_empty()).to_owned()),
         ("families_panel", panel_class(experiment.members.is_empty()).to_owned()),
         ("printed", user_text::application_output(experiment)),
         ("steps", user_text::script_timeline(experiment)),
-        ("diagram", space_time::section(experiment)),
+        ("diagram", folded("Space-time diagram", &space_time::section(experiment))),
         ("measurements", sections::measurements(experiment)),
         ("operations", sections::operations(experiment)),
         ("faults", sections::faults(experiment)),
         ("data", escape_for_script(&data)),
     ];
     fill_template(PAGE, &parts)
+}
+
+/// Folds a section under its heading. An empty section stays empty.
+fn folded(heading: &str, section: &str) -> String {
+    if section.is_empty() {
+        return String::new();
+    }
+    format!("<details class=\"fold\"><summary>{heading}</summary>\n{section}</details>\n")
 }
 
 /// Returns the Content-Security-Policy, which allows only the report's own style and script.

@@ -1020,6 +1020,7 @@
   for (const link of document.querySelectorAll('a[data-call]')) {
     link.addEventListener('click', (event) => {
       event.preventDefault();
+      byId('time').closest('details').open = true;
       go(Number(link.dataset.call), true);
       byId('panel-calls').scrollIntoView({ block: 'center' });
       callSheet.canvas.focus({ preventScroll: true });
@@ -1044,6 +1045,10 @@
   }
   new ResizeObserver(later).observe(document.querySelector('main'));
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', again);
+  window.addEventListener('beforeprint', () => {
+    for (const fold of document.querySelectorAll('.fold')) fold.open = true;
+    again();
+  });
   matchMedia('print').addEventListener('change', again);
   document.addEventListener('scroll', () => tell(null), { passive: true });
 

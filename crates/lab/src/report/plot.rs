@@ -10,8 +10,9 @@ use std::fmt::Write;
 
 use super::text::{Html, truncate};
 use crate::experiment::Status;
-use crate::measure::{Metric, format_rounded};
-use crate::sweep::{Cell, Sweep};
+use crate::measure::{Metric, Spread, format_rounded};
+use crate::summary::Row;
+use crate::sweep::Sweep;
 
 const WIDTH: f64 = 360.0;
 const HEIGHT: f64 = 250.0;
@@ -36,7 +37,57 @@ const DASHES: [&str; 5] = ["none", "7 4", "2 3", "9 3 2 3", "12 6"];
 const TEXT_ATTRIBUTES: &str = "font-family=\"system-ui, sans-serif\" font-size=\"12\" fill=\"#59626d\"";
 
 /// Explains the marks of a plot.
-pub(super) const EXPLANATION: &str = "Each point is the median over the seeds, and each bar spans the lowest and highest value. A cross marks a cell with runs that did not pass.";
+const EXPLANATION: &str = "Each point is the median over the seeds, and each bar spans the lowest and highest value. A cross marks a cell with runs that did not pass.";
+
+/// The values of one plot.
+pub(super) struct Plot<'s> {
+    label: &'s str,
+    unit: &'s str,
+    /// The spread in each cell of the sweep.
+    spreads: Vec<Option<Spread>>,
+}
+
+impl<'s> Plot<'s> {
+    pub(super) fn of_metric(sweep: &Sweep, metric: &Metric) -> Self {
+        let spreads = sweep.cells.iter().map(|cell| cell.spread(metric)).collect();
+        Self { label: metric.label, unit: metric.unit, spreads }
+    }
+
+    /// Returns the plot of a row of the answer, if any cell has a number above zero for it.
+    pub(super) fn of_row(sweep: &'s Sweep, row: &Row) -> Option<Self> {
+        let rows = Vec::from_iter(sweep.cells.iter().map(|cell| cell.summary.row(&row.source)));
+        let numeric = rows.iter().copied().flatten().find(|row| row.spread().is_some_and(|spread| spread.max > 0.0))?;
+        let spreads = rows.iter().map(|row| row.and_then(Row::spread)).collect();
+        Some(Self { label: &numeric.label, unit: &numeric.unit, spreads })
+    }
+}
+
+/// How the medians are drawn.
+#[derive(Clone, Copy, PartialEq)]
+enum Style {
+    Lines,
+    Bars,
+}
+
+impl Style {
+    /// Returns the style of a report. A line suggests values between its points, so categories and pairs get bars.
+    fn of(sweep: &Sweep) -> Self {
+        let values = &sweep.axes[0].values;
+        let is_scale = values.len() > 2 && values.iter().all(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+        if is_scale { Self::Lines } else { Self::Bars }
+    }
+}
+
+/// Explains the marks of a report's plots.
+pub(super) fn explanation(sweep: &Sweep) -> &'static str {
+    match Style::of(sweep) {
+        Style::Lines => EXPLANATION,
+        Style::Bars => {
+            "Each bar is the median over the seeds, and its line spans the lowest and highest value. A cross marks a \
+             cell with runs that did not pass."
+        }
+    }
+}
 
 /// Returns the metrics that are worth a plot: those that are not zero in every run.
 pub(super) fn plotted_metrics(sweep: &Sweep) -> impl Iterator<Item = &'static Metric> {
@@ -57,30 +108,37 @@ pub fn svg(sweep: &Sweep) -> String {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" {TEXT_ATTRIBUTES}><title>{title}</title>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
          <text x=\"{LEFT}\" y=\"22\" font-size=\"16\" font-weight=\"600\" fill=\"#1c2127\">{title}</text>\n\
          <text x=\"{LEFT}\" y=\"40\">{EXPLANATION}</text>\n<g transform=\"translate(0 48)\">{}</g>",
-        legend_shapes(sweep),
+        legend_shapes(sweep, Style::Lines),
         title = Html(&sweep.title),
     );
     for (nth, metric) in metrics.into_iter().enumerate() {
         let x = WIDTH * (nth % COLUMNS) as f64;
         let y = header_height + HEIGHT * (nth / COLUMNS) as f64;
-        let _ = writeln!(svg, "<g transform=\"translate({x} {y})\">{}</g>", plot_shapes(sweep, metric));
+        let _ = writeln!(
+            svg,
+            "<g transform=\"translate({x} {y})\">{}</g>",
+            plot_shapes(sweep, &Plot::of_metric(sweep, metric), Style::Lines)
+        );
     }
     svg + "</svg>\n"
 }
 
 /// Returns the plot of one metric as an element of a page.
-pub(super) fn inline(sweep: &Sweep, metric: &Metric) -> String {
+pub(super) fn inline(sweep: &Sweep, plot: &Plot<'_>) -> String {
     format!(
         "<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}. The table has the same values.\" {TEXT_ATTRIBUTES}>{}</svg>",
-        metric.label,
-        plot_shapes(sweep, metric)
+        Html(plot.label),
+        plot_shapes(sweep, plot, Style::of(sweep))
     )
 }
 
 /// Returns the legend as an element of a page.
 pub(super) fn legend(sweep: &Sweep) -> String {
     let height = LEGEND_ROW_HEIGHT * legend_row_count(sweep) as f64;
-    format!("<svg class=\"plot\" width=\"100%\" height=\"{height}\" {TEXT_ATTRIBUTES}>{}</svg>", legend_shapes(sweep))
+    format!(
+        "<svg class=\"plot\" width=\"100%\" height=\"{height}\" {TEXT_ATTRIBUTES}>{}</svg>",
+        legend_shapes(sweep, Style::of(sweep))
+    )
 }
 
 /// Returns the number of lines in each plot.
@@ -107,13 +165,20 @@ fn path(line: usize, points: &str) -> String {
     )
 }
 
+fn bar(x: f64, y: f64, width: f64, height: f64) -> String {
+    format!("<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" fill-opacity=\".55\"/>")
+}
+
 /// Returns the SVG elements of the legend: a sample of each line, and its settings.
-fn legend_shapes(sweep: &Sweep) -> String {
+fn legend_shapes(sweep: &Sweep, style: Style) -> String {
     let mut svg = String::new();
     for (line, cell) in sweep.cells.iter().take(legend_row_count(sweep)).enumerate() {
         let y = LEGEND_ROW_HEIGHT * (line as f64 + 0.6);
         let name = crate::formatting::list(&cell.settings[1..]);
-        let sample = path(line, &format!("M{LEFT} {y:.1}h36"));
+        let sample = match style {
+            Style::Lines => path(line, &format!("M{LEFT} {y:.1}h36")),
+            Style::Bars => bar(LEFT, y - 5.0, 36.0, 10.0),
+        };
         let _ = writeln!(
             svg,
             "<g {}>{sample}</g><text x=\"{}\" y=\"{:.1}\">{}</text>",
@@ -135,14 +200,13 @@ fn tick_step(max: f64) -> f64 {
 }
 
 /// Returns the SVG elements of one metric's plot: the title, grid, axis labels and lines.
-fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
+fn plot_shapes(sweep: &Sweep, plot: &Plot<'_>, style: Style) -> String {
     let axis = &sweep.axes[0];
     let lines = line_count(sweep);
 
     // Choose the scales. `x` maps the index of an axis value to a coordinate, and `y` maps a metric's value.
-    let spreads = sweep.cells.iter().filter_map(|cell| cell.spread(metric));
-    let max = spreads.map(|spread| spread.max).fold(1.0, f64::max);
-    let is_count = metric.unit.is_empty();
+    let max = plot.spreads.iter().flatten().map(|spread| spread.max).fold(1.0, f64::max);
+    let is_count = plot.unit.is_empty();
     let step = if is_count { tick_step(max).max(1.0) } else { tick_step(max) };
     let ticks = (max / step).ceil();
     let y = |value: f64| BOTTOM - (BOTTOM - TOP) * value / (ticks * step);
@@ -150,10 +214,10 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     let x = |nth: usize| LEFT + column_width * (nth as f64 + 0.5);
 
     // Draw the title, and the horizontal grid lines with their labels.
-    let unit = if is_count { String::new() } else { format!(" ({})", metric.unit) };
+    let unit = if is_count { String::new() } else { format!(" ({})", plot.unit) };
     let mut svg = format!(
         "<text class=\"name\" x=\"{LEFT}\" y=\"18\" font-size=\"14\" font-weight=\"600\" fill=\"#1c2127\">{}{unit}</text>",
-        metric.label
+        Html(&truncate(plot.label, 34))
     );
     for tick in 0..=ticks as u32 {
         let value = f64::from(tick) * step;
@@ -178,44 +242,50 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
     }
     caption(f64::midpoint(LEFT, RIGHT), BOTTOM + 36.0, &axis.name);
 
+    let bar_width = (style == Style::Bars).then_some(column_width * 0.6 / lines as f64);
+    let spacing = bar_width.unwrap_or((column_width / 2.0 / lines as f64).min(6.0));
     for line in 0..lines {
         // Lines are shifted a little, so that equal values do not hide each other.
-        let shift = (line as f64 - (lines - 1) as f64 / 2.0) * (column_width / 2.0 / lines as f64).min(6.0);
-        svg += &line_shapes(sweep, metric, line, |nth| x(nth) + shift, y);
+        let shift = (line as f64 - (lines - 1) as f64 / 2.0) * spacing;
+        svg += &line_shapes(sweep, plot, line, bar_width, |nth| x(nth) + shift, y);
     }
     svg
 }
 
 /// Returns the SVG elements of one line, which passes through the medians of its cells. `x` maps the index of an axis
-/// value to a coordinate, and `y` maps a metric's value.
+/// value to a coordinate, and `y` maps a metric's value. With a `bar_width`, bars replace the line.
 fn line_shapes(
     sweep: &Sweep,
-    metric: &Metric,
+    plot: &Plot<'_>,
     line: usize,
+    bar_width: Option<f64>,
     x: impl Fn(usize) -> f64,
     y: impl Fn(f64) -> f64,
 ) -> String {
     let lines = line_count(sweep);
     // The first axis changes slowest, so every `lines`-th cell belongs to the same line.
-    let cells: Vec<&Cell> = sweep.cells.iter().skip(line).step_by(lines).collect();
+    let cells = sweep.cells.iter().zip(&plot.spreads).skip(line).step_by(lines);
 
     let mut points = String::new();
     let mut marks = String::new();
     let mut is_joined = false;
-    for (nth, cell) in cells.into_iter().enumerate() {
+    for (nth, (cell, spread)) in cells.enumerate() {
         if cell.tally.runs() > 0 && cell.tally.status() != Status::Passed {
             // Draw a cross above the plot.
             let _ =
                 write!(marks, "<path d=\"M{:.1} {}l7 7m0 -7l-7 7\" stroke-width=\"1.8\"/>", x(nth) - 3.5, TOP - 11.0);
         }
-        let Some(spread) = cell.spread(metric) else {
+        let Some(spread) = spread else {
             // A cell without a value leaves a gap in the line.
             is_joined = false;
             continue;
         };
         let x = x(nth);
         let median = y(spread.median);
-        let _ = write!(points, "{}{x:.1} {median:.1}", if is_joined { 'L' } else { 'M' });
+        match bar_width {
+            Some(width) => marks += &bar(x - width / 2.0, median, width, BOTTOM - median),
+            None => points += &format!("{}{x:.1} {median:.1}", if is_joined { 'L' } else { 'M' }),
+        }
         is_joined = true;
 
         // Draw a bar from the lowest to the highest value, and a dot at the median.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::text::{Html, count, format_duration, format_number, format_time, outcome_style, truncate};
+use super::text::{Html, count, format_duration, format_number, format_time, outcome_style};
 use super::violation_diagram;
 use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
 use crate::experiment::{CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked};
@@ -12,9 +12,7 @@ use crate::measure::{
     FaultImpact, IMPACTS_LEGEND, LATENCY_LEGEND, METRICS_LEGEND, Measurements, TOPICS, impacts, latency_rows,
     percentile, unobserved_note,
 };
-
-/// The maximum number of characters of a reason in the summary.
-const REASON_CHARS_MAX: usize = 400;
+use crate::summary::Summary;
 
 /// The number of violations that get a diagram. Later ones get one line each, except each checker's first violation.
 const DIAGRAMS_MAX: usize = 12;
@@ -41,6 +39,21 @@ fn verdict_icon(holds: CheckVerdict, is_expected: bool) -> &'static str {
             "<svg class=\"sign unknown\" viewBox=\"0 0 20 20\" aria-hidden=\"true\"><path class=\"ground\" d=\"M10 .6L19.4 10 10 19.4.6 10z\"/><path d=\"M7.6 8a2.4 2.4 0 1 1 3.5 2.1c-.8.4-1.1.8-1.1 1.7M10 14v.4\"/></svg>"
         }
     }
+}
+
+/// Returns the values that answer the scenario's question.
+pub(super) fn answer(summary: &Summary) -> String {
+    let mut html = String::from("<table class=\"answers\">\n");
+    for (label, value, evidence) in summary.lines() {
+        let _ = writeln!(
+            html,
+            "<tr><th scope=\"row\">{}</th><td><b>{}</b>{}</td></tr>",
+            Html(label),
+            Html(&value),
+            Html(evidence)
+        );
+    }
+    format!("{html}</table>\n<p class=\"note\">{} {}</p>\n", Html(&summary.setup), Html(&summary.faults))
 }
 
 /// Returns the run's result in a sentence, followed by its reasons.
@@ -77,12 +90,7 @@ pub(super) fn summary(experiment: &Experiment) -> String {
     if !reasons.is_empty() {
         html += "<ul class=\"reasons\">";
         for reason in reasons.iter().take(REASONS_SHOWN_MAX) {
-            let _ = write!(
-                html,
-                "<li><b>{}</b> {}</li>",
-                Html(&reason.check),
-                Html(&truncate(&reason.message, REASON_CHARS_MAX))
-            );
+            let _ = write!(html, "<li><b>{}</b> {}</li>", Html(&reason.check), Html(&reason.message));
         }
         html += "</ul>";
     }
@@ -357,7 +365,7 @@ pub(super) fn measurements(experiment: &Experiment) -> String {
         }
     }
     let _ = write!(html, "<p class=\"note\">These figures are from one run. {METRICS_LEGEND}</p>");
-    if let Some(note) = unobserved_note(|name| measured.0.get(name).copied()) {
+    if let Some(note) = unobserved_note(|name| measured.values.get(name).copied()) {
         let _ = write!(html, "<p class=\"note\">{note}</p>");
     }
 

@@ -1,16 +1,22 @@
 //! Generates the HTML report of a sweep, which runs a scenario with every combination of the values of some settings.
-//! The report has the plots, a table with one row per combination (*cell*), and the replay commands. It needs no
-//! JavaScript.
+//! The report opens with the answer of each combination (*cell*) and its plots. All other metrics and the replay commands
+//! are folded. It needs no JavaScript.
 
 use std::fmt::Write;
 
+use super::plot::Plot;
 use super::sections::verdict_line;
 use super::text::Html;
 use super::{fill_template, plot, user_text};
 use crate::experiment::{CheckVerdict, Status, StepRole};
 use crate::formatting::list;
-use crate::measure::{FAILED, format_rounded};
-use crate::sweep::{Cell, Spread, Sweep};
+use crate::measure::{FAILED, Spread, format_rounded};
+use crate::script::answers::Answer;
+use crate::summary::Row;
+use crate::sweep::{Cell, Sweep};
+
+/// The maximum number of plots that are not folded.
+const OPENING_PLOTS_MAX: usize = 4;
 
 /// Returns the report of a sweep as a complete HTML file.
 pub fn html(sweep: &Sweep) -> String {
@@ -25,7 +31,7 @@ pub fn html(sweep: &Sweep) -> String {
         let _ = writeln!(
             plots,
             "<figure>{}<figcaption class=\"note\">{}</figcaption></figure>",
-            plot::inline(sweep, metric),
+            plot::inline(sweep, &Plot::of_metric(sweep, metric)),
             Html(metric.description)
         );
     }
@@ -51,15 +57,27 @@ pub fn html(sweep: &Sweep) -> String {
         }
     }
 
+    let opening_plots = sweep
+        .answer_rows()
+        .into_iter()
+        .filter_map(|row| Plot::of_row(sweep, row))
+        .take(OPENING_PLOTS_MAX)
+        .map(|opening| format!("<figure>{}</figure>\n", plot::inline(sweep, &opening)));
+    let setup = sweep.question.iter().map(|question| question.setup.clone()).chain(sweep.warnings());
+
     let parts = [
+        ("heading", Html(sweep.heading()).to_string()),
+        ("answer", answer_table(sweep)),
+        ("setup", Html(&Vec::from_iter(setup).join(" ")).to_string()),
         ("title", Html(&sweep.title).to_string()),
         ("about", user_text::paragraphs(&sweep.about)),
         ("summary", verdict_line(headline_verdict, &sweep.summary())),
         ("problems", problems),
         ("replay", Html(&sweep.replay).to_string()),
-        ("key", plot::EXPLANATION.to_owned()),
+        ("key", plot::explanation(sweep).to_owned()),
         ("legend", plot::legend(sweep)),
-        ("plots", plots),
+        ("plots", opening_plots.collect()),
+        ("all_plots", plots),
         ("table", table(sweep)),
         ("notes", Html(&sweep.metric_notes().join(" ")).to_string()),
         ("commands", commands),
@@ -67,15 +85,43 @@ pub fn html(sweep: &Sweep) -> String {
     fill_template(include_str!("sweep.html"), &parts)
 }
 
-/// Returns the header and the rows of the table. Each row has a cell's settings, the answers of the script, the
-/// spread of each metric, and its run counts.
-fn table(sweep: &Sweep) -> String {
+/// Returns the lines of the script that get a column.
+fn notable_lines(sweep: &Sweep) -> Vec<Answer> {
     // A line that states its result is worth a column only if the cells differ.
     let mut lines = sweep.script_lines();
     lines.retain(|answer| {
         let differ = |cells: &[Cell]| cells[0].answers.summary(answer.line) != cells[1].answers.summary(answer.line);
         answer.role != StepRole::Assertion || sweep.cells.windows(2).any(differ)
     });
+    lines
+}
+
+/// Returns the header and the rows of the answer. Without a question, it includes the results of the script.
+fn answer_table(sweep: &Sweep) -> String {
+    let lines = if sweep.question.is_some() { Vec::new() } else { notable_lines(sweep) };
+    let rows = sweep.answer_rows();
+
+    let axes = sweep.axes.iter().map(|axis| axis.name.clone());
+    let names = axes.chain(lines.iter().map(Answer::name)).chain(rows.iter().map(|row| row.label.clone()));
+    let mut html = String::from("<thead><tr>");
+    html.extend(names.map(|name| format!("<th scope=\"col\">{}</th>", Html(&name))));
+    html += "</tr></thead>\n";
+
+    for cell in &sweep.cells {
+        let results = lines.iter().map(|answer| cell.answers.summary_with_range(answer.line));
+        let values = rows.iter().map(|row| cell.summary.row(&row.source).map(Row::value).unwrap_or_default());
+        html += "<tr>";
+        html.extend(cell.settings.iter().map(|setting| format!("<th scope=\"row\">{}</th>", Html(&setting.value))));
+        html.extend(results.chain(values).map(|value| format!("<td><b>{}</b></td>", Html(&value))));
+        html += "</tr>\n";
+    }
+    html
+}
+
+/// Returns the header and the rows of the table. Each row has a cell's settings, the answers of the script, the
+/// spread of each metric, and its run counts.
+fn table(sweep: &Sweep) -> String {
+    let lines = notable_lines(sweep);
 
     let mut html = String::from("<thead><tr>");
     for axis in &sweep.axes {

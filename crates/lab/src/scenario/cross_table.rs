@@ -139,6 +139,10 @@ impl Scenario {
         link::check(&self.links, &regions.iter().collect())?;
 
         let known: Vec<&str> = checkers().iter().map(|checker| checker.name).chain(LIVE_CHECKS).collect();
+        for part in self.question.iter().flat_map(|question| &question.answer) {
+            part.get_ref().check(&known).map_err(|message| (part.span().start, message))?;
+        }
+
         let mut seen = BTreeSet::new();
         for expectation in &self.expectations {
             let name = &expectation.get_ref().checker;

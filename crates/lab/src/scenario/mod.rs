@@ -39,6 +39,7 @@ mod key_store_faults;
 mod limits;
 mod overrides;
 mod planner;
+mod question;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -77,6 +78,7 @@ pub use keyrum_peers::faults::{Direction, Rate};
 pub use limits::NodeLimits;
 pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
+pub use question::Question;
 pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
 use without::Without;
 pub use workloads::{ReadersTable, WorkloadTable};
@@ -146,6 +148,9 @@ pub struct Scenario {
     /// The expected verdicts of checkers, each in an `[[expect]]` table.
     #[serde(default, rename = "expect")]
     expectations: Vec<Spanned<Expectation>>,
+    /// The question that the experiment asks, and the results that answer it.
+    #[serde(default)]
+    pub question: Option<Question>,
     /// The requests, faults and waits of the experiment, in the language of the script reference. Write the script
     /// between lines of `'''`, above the first table.
     #[serde(default)]
@@ -366,6 +371,9 @@ impl Scenario {
             if message.starts_with("unknown field `script`") {
                 message = "`script` must come before the first [table] of the file".to_owned();
             }
+            if message.ends_with("expected struct Question") {
+                message = "write the question as a table: [question], and below it text = \"...\"".to_owned();
+            }
             invalid(offset, message)
         };
 
@@ -380,6 +388,9 @@ impl Scenario {
         overrides::remove_zero_faults(table.get_mut(), overrides);
         let mut scenario = Self::deserialize(toml::Deserializer::from(table)).map_err(malformed)?;
         scenario.overrides = overrides.to_vec();
+        if let Some(question) = &mut scenario.question {
+            question.read_labels(text);
+        }
 
         // Resolve node names and fault kinds.
         let mut faults = Vec::new();

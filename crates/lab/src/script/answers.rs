@@ -15,7 +15,7 @@ use crate::measure::format_rounded;
 use crate::report::truncate;
 
 /// The answer of a line in a run that ended before it.
-const NOT_REACHED: &str = "not reached";
+pub(crate) const NOT_REACHED: &str = "not reached";
 
 /// The maximum number of characters of a line's short name.
 const NAME_CHARS_MAX: usize = 20;
@@ -50,7 +50,7 @@ fn without_key_ids(text: &str) -> String {
 }
 
 impl Answer {
-    fn of(step: &ScriptStep) -> Self {
+    pub(crate) fn of(step: &ScriptStep) -> Self {
         let mut values = BTreeMap::new();
         for (result, times) in step.shown_results() {
             // Leave out the parts that differ between runs with the same outcome.

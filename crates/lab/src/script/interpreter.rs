@@ -234,22 +234,16 @@ impl ScriptRun {
             let Action::ExpectMetric(name, comparison, limit) = action else {
                 continue;
             };
-            let measured = measured.get_or_insert_with(|| Measurements::of(experiment));
-            let Some(value) = measured.0.get(*name) else {
-                let error = if measured.falls_on_failure(name) {
-                    LineError::Mismatch(format!("{name} is a call that failed"), Vec::new())
-                } else {
-                    LineError::Untested(format!("the run gave no occasion to measure {name}"))
-                };
-                self.failure.replace(Some((*line, error)));
-                return;
-            };
-            if let Some(step) = experiment.script.iter_mut().find(|step| step.line == *line) {
+            let (measured, whole) = measured
+                .get_or_insert_with(|| (Measurements::of(experiment), Measurements::including_cleanup(experiment)));
+            let step = experiment.script.iter_mut().find(|step| step.line == *line);
+            if let Some((step, value)) = step.zip(measured.values.get(*name)) {
                 step.results = [(format_rounded(*value), 1)].into();
             }
-            if !comparison.holds(&json!(value), &json!(limit)) {
-                let message = format!("{name} is {}", format_rounded(*value));
-                self.failure.replace(Some((*line, LineError::Mismatch(message, Vec::new()))));
+            if let Err(error) =
+                check_metric(name, |value| comparison.holds(&json!(value), &json!(limit)), measured, whole)
+            {
+                self.failure.replace(Some((*line, error)));
                 return;
             }
         }
@@ -351,5 +345,30 @@ impl ScriptRun {
         if let Some(message) = result.message.filter(|_| step.shown_results().contains_key(&result.text)) {
             step.messages.entry(result.text).or_insert(message);
         }
+    }
+}
+
+/// Checks one `expect metric` line. `whole` includes the lab's clean-up, which can only have shortened an outage, so a
+/// limit that it breaks is broken without the clean-up too.
+fn check_metric(
+    name: &str,
+    holds: impl Fn(f64) -> bool,
+    measured: &Measurements,
+    whole: &Measurements,
+) -> Result<(), LineError> {
+    let mismatch = |what: String| Err(LineError::Mismatch(format!("{name} is {what}"), Vec::new()));
+    let value = measured.values.get(name).copied();
+    let is_lower_bound = measured.lower_bounds.contains(name);
+    // The clean-up adds elections instead of shortening them.
+    let whole_value = whole.values.get(name).copied().filter(|_| name != "leader_changes");
+
+    match (value, whole_value) {
+        (Some(value), _) if !is_lower_bound && !holds(value) => mismatch(format_rounded(value)),
+        (_, Some(whole)) if !holds(whole) => {
+            mismatch(format!("{} even though the lab cleared the remaining faults", format_rounded(whole)))
+        }
+        (Some(_), _) => Ok(()),
+        (None, _) if measured.falls_on_failure(name) => mismatch("a call that failed".to_owned()),
+        (None, _) => Err(LineError::Untested(format!("the run gave no occasion to measure {name}"))),
     }
 }

@@ -1,24 +1,22 @@
 //! Formats the results of a sweep for a terminal.
 //!
-//! The first table has the verdicts and the script's answers, and one table follows for each topic of the metrics. A
-//! table has one row per cell, and only the columns whose values differ between cells. The other values follow it once.
+//! The answer to the scenario's question comes first. With `--verbose`, the script's results and one table for each topic
+//! of the metrics follow. A table has one row per cell. Outside the answer, values that all cells share follow it once.
 //! Columns that do not fit the terminal continue in a further table, which repeats the settings.
 
 use std::fmt::Write;
 
-use super::{Cell, Spread, Sweep};
-use crate::experiment::StepRole;
-use crate::measure::{FAILED, Metric, TOPICS, format_rounded, wrap, wrap_list};
+use super::{Cell, Sweep};
+use crate::experiment::{Status, StepRole};
+use crate::measure::{FAILED, Metric, Spread, TOPICS, format_rounded, wrap, wrap_list};
 use crate::report::truncate;
+use crate::summary::Row;
 
 /// The space between two columns.
 const GAP: &str = "  ";
 
 /// A column is never truncated to fewer characters than this, however narrow the terminal is.
 const COLUMN_CHARS_MIN: usize = 24;
-
-/// The metrics that stand beside the verdicts, because a run can pass although its calls fail, or succeed only late.
-const OUTCOME_METRICS: [&str; 2] = ["failed_calls", "retried_calls"];
 
 /// A column: its name, a second header such as its unit, and then one entry for each cell.
 struct Column {
@@ -41,13 +39,23 @@ impl Column {
     fn of_metric(sweep: &Sweep, metric: &Metric) -> Self {
         Self::new(sweep, [metric.label, metric.unit], true, |cell| {
             let median = cell.median_text(metric);
-            match cell.spread(metric).filter(|spread| is_wide(*spread, metric.unit)) {
+            match cell.spread(metric).filter(|spread| spread.is_wide(metric.unit)) {
                 Some(Spread { min, max, .. }) if median != FAILED => {
                     format!("{median} ({} to {})", format_rounded(min), format_rounded(max))
                 }
                 _ => median,
             }
         })
+    }
+
+    /// Moves the second half of a long name into the empty second header.
+    fn fold_name(&mut self) {
+        let name = self.entries[0].clone();
+        let spaces = name.match_indices(' ').map(|(at, _)| at);
+        if let Some(at) = spaces.min_by_key(|at| at.abs_diff(name.len() / 2)) {
+            name[..at].clone_into(&mut self.entries[0]);
+            name[at + 1..].clone_into(&mut self.entries[1]);
+        }
     }
 
     fn width(&self) -> usize {
@@ -57,14 +65,60 @@ impl Column {
 
 impl Sweep {
     /// Returns the results as text whose tables and notes fit into `width` characters. Replay commands stay whole.
-    pub fn table(&self, width: usize) -> String {
-        let settings = self.setting_columns();
-        let mut columns = vec![Column::new(self, ["verdicts", ""], false, Cell::verdicts)];
-        columns.extend(
-            OUTCOME_METRICS.into_iter().filter_map(Metric::named).map(|metric| Column::of_metric(self, metric)),
-        );
+    pub fn table(&self, width: usize, is_verbose: bool) -> String {
+        let mut text = String::new();
+        for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.worst_run.as_ref()) {
+            let _ = writeln!(text, "{status}: {reason}\n  replay: {replay}\n");
+        }
 
-        // The script's answers come first, because they are what its author asked.
+        text += &(wrap(self.heading().split(' '), width) + "\n");
+        // Without a question, the script's results are what its author asked.
+        if self.question.is_none() {
+            text += &self.script_table(width);
+        }
+        text += &self.answer_table(width);
+        if is_verbose {
+            text.extend(self.question.is_some().then(|| self.script_table(width)));
+            text += &self.metric_tables(width);
+        }
+
+        let setup = self.question.iter().map(|question| question.setup.clone()).filter(|setup| !setup.is_empty());
+        let has_seeds = self.cells.iter().any(|cell| cell.tally.runs() > 1);
+        let medians = if has_seeds { " Figures are medians over the seeds." } else { "" };
+        let hint = if is_verbose { String::new() } else { format!("{medians} Show all metrics with --verbose.") };
+        for note in setup.chain(self.warnings()).chain([format!("{}.{hint}", self.summary())]) {
+            text += &wrap(note.split(' '), width);
+        }
+        text
+    }
+
+    /// Returns the answer of each cell, with its verdicts if any run did not pass.
+    fn answer_table(&self, width: usize) -> String {
+        let settings = self.setting_columns();
+        let mut columns = Vec::new();
+        if self.status() != Status::Passed || self.interrupted {
+            columns.push(Column::new(self, ["verdicts", ""], false, Cell::verdicts));
+        }
+
+        let mut constants = Vec::new();
+        for row in self.answer_rows() {
+            let value = |cell: &Cell| cell.summary.row(&row.source).map_or("-".to_owned(), Row::value);
+            let column = Column::new(self, [&row.label, ""], true, value);
+            match column.common_value().filter(|_| row.is_default && self.cells.len() > 1) {
+                Some(value) => constants.push(format!("{} {value}", row.label)),
+                None => columns.push(column),
+            }
+        }
+
+        if settings.iter().chain(&columns).map(|column| column.width() + GAP.len()).sum::<usize>() > width {
+            columns.iter_mut().for_each(Column::fold_name);
+        }
+        tables(&settings, columns, width) + &wrap_list("In every cell", &constants, width) + "\n"
+    }
+
+    /// Returns what the lines of the script found, or an empty string if there is nothing to show.
+    fn script_table(&self, width: usize) -> String {
+        let mut columns = Vec::new();
         let mut notes = String::new();
         for answer in self.script_lines() {
             let line = format!("line {}", answer.line);
@@ -92,18 +146,8 @@ impl Sweep {
             }
         }
 
-        let mut text = wrap(self.title.split(' '), width) + "\n" + &tables(&settings, columns, width) + "\n";
-        if !notes.is_empty() {
-            text += &(notes + "\n");
-        }
-        text += &self.metric_tables(width);
-
-        let summary = format!("{}.", self.summary());
-        text += &wrap(summary.split(' '), width);
-        for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.worst_run.as_ref()) {
-            let _ = writeln!(text, "{status}: {reason}; replay: {replay}");
-        }
-        text
+        let parts = [tables(&self.setting_columns(), columns, width), notes];
+        parts.into_iter().filter(|part| !part.is_empty()).map(|part| part + "\n").collect()
     }
 
     /// Returns the metrics by topic, and the notes that explain them, as text that fits into `width` characters.
@@ -145,26 +189,6 @@ impl Sweep {
         axes.map(|(nth, axis)| Column::new(self, [&axis.name, ""], false, |cell| cell.settings[nth].value.clone()))
             .collect()
     }
-}
-
-/// Returns whether the seeds differ so much in a metric with this unit that its median alone would mislead.
-fn is_wide(spread: Spread, unit: &str) -> bool {
-    /// Shares differ much from this many percentage points on.
-    const POINTS: f64 = 5.0;
-    /// Other values differ much from this share of the highest on.
-    const SHARE: f64 = 0.25;
-    /// Durations that differ by less than this differ only by the simulated network's jitter.
-    const JITTER_MS: f64 = 20.0;
-
-    let Spread { median, min, max, .. } = spread;
-    let range = max - min;
-    let hides_exception = range > 0.0 && (median <= 0.0 || unit == "%" && median >= 100.0);
-    hides_exception
-        || match unit {
-            "%" => range >= POINTS,
-            "ms" => range > SHARE * max && range >= JITTER_MS,
-            _ => range > SHARE * max,
-        }
 }
 
 /// Distributes columns over as few tables as fit into `width`. Each begins with `settings`, and a blank line separates
@@ -217,12 +241,15 @@ mod tests {
     fn a_metric_that_some_seeds_lack_is_marked() {
         let axis = Axis { name: "nodes".to_owned(), values: vec!["3".to_owned(), "5".to_owned()] };
         let mut sweep = Sweep::new(&[axis], &[]).unwrap();
-        sweep.cells[0].add_measurements(Measurements([("failover_ms".to_owned(), 700.0)].into()));
+        sweep.cells[0].add_measurements(Measurements {
+            values: [("failover_ms".to_owned(), 700.0)].into(),
+            ..Measurements::default()
+        });
         for cell in &mut sweep.cells {
             cell.add_measurements(Measurements::default());
         }
 
-        for text in [sweep.table(100), crate::report::sweep::html(&sweep)] {
+        for text in [sweep.table(100, true), crate::report::sweep::html(&sweep)] {
             assert!(text.contains("700*") && text.contains("A * marks") && text.contains("is not zero"), "{text}");
         }
     }
@@ -234,11 +261,13 @@ mod tests {
         let mut sweep = Sweep::new(&[axis], &[]).unwrap();
         for (cell, failed) in [(0, 40.0), (1, 0.0), (1, 0.0), (1, 3.0)] {
             let values = [("failed_calls", failed), ("p50_ms", 14.0), ("fault_read_failed_percent", failed)];
-            sweep.cells[cell]
-                .add_measurements(Measurements(values.map(|(name, value)| (name.to_owned(), value)).into()));
+            sweep.cells[cell].add_measurements(Measurements {
+                values: values.map(|(name, value)| (name.to_owned(), value)).into(),
+                ..Measurements::default()
+            });
         }
 
-        let text = sweep.table(100);
+        let text = sweep.table(100, true);
         for part in ["failed calls", "0 (0 to 3)", "p50 14! ms", "A ! marks", "in-fault read p50 failed"] {
             assert!(text.contains(part), "{part:?} is not in: {text}");
         }
@@ -253,7 +282,7 @@ mod tests {
             cell.traces.insert(1, checksum);
         }
 
-        let text = sweep.table(100);
+        let text = sweep.table(100, false);
         assert!(text.contains("minutes has no effect") && !text.contains("nodes has no effect"), "{text}");
     }
 
@@ -275,7 +304,7 @@ mod tests {
             sweep.cells[cell].answers.add(&answers(&Experiment { script: vec![step], ..Experiment::default() }));
         }
 
-        for text in [sweep.table(100), crate::report::sweep::html(&sweep)] {
+        for text in [sweep.table(100, false), crate::report::sweep::html(&sweep)] {
             assert!(text.contains("before that") && text.contains("7 x ok"), "{text}");
         }
         assert_eq!(sweep.json()["cells"][1]["script"][0]["earlier_results"]["ok"], 7);

@@ -22,6 +22,7 @@ use keyrum_lab::script::answers::answers;
 use keyrum_lab::script::timeline::timeline;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::exercised::RunMetrics;
+use keyrum_lab::summary::Summary;
 use keyrum_lab::workload::Workload;
 use keyrum_types::{CodeProbe, planted};
 
@@ -117,6 +118,11 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         verdict.impacts = impacts(&experiment);
     }
 
+    // A scenario with neither a question nor a script has only the default metrics to show.
+    let question = scenario.and_then(|scenario| scenario.question.as_ref());
+    let asks_nothing = verdict.scenario.is_some() && question.is_none() && experiment.script.is_empty();
+    verdict.summary = Summary::of(&experiment, question, &options.metrics, options.measure || asks_nothing);
+
     experiment.title = match scenario {
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
         None => format!("Seed {seed}, simulated"),
@@ -200,6 +206,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         impacts: Vec::new(),
         timeline: Vec::new(),
         answers: Vec::new(),
+        summary: Summary::default(),
         expectations: Vec::new(),
         plan: Vec::new(),
         faults: options.faults.clone(),

@@ -45,7 +45,7 @@ fn measurements_exclude_the_audit() {
     let text = "minutes = 0.1\nfault = [{ kind = 'kill', at = '2s', for = '1s' }]\n\
                 [topology]\nregions = 1\n[[workload]]\nkind = 'counters'";
     let [with, without] = [true, false].map(|has_audit| scenario(has_audit, text).pass());
-    let figures = |experiment: &Experiment| (Measurements::of(experiment).0, experiment.faults.len());
+    let figures = |experiment: &Experiment| (Measurements::of(experiment).values, experiment.faults.len());
 
     assert!(with.calls.len() > without.calls.len());
     assert_eq!(figures(&with), figures(&without));

@@ -25,7 +25,7 @@ fn a_dead_follower_affects_only_its_own_clients() {
                 .pass();
         let mut measured = experiment.calls.iter().filter(|call| !experiment.unmeasured.contains(&call.client));
         assert!(measured.all(|call| call.node == (!node_setting.is_empty()).then_some(3)));
-        Measurements::of(&experiment).0["availability_percent"]
+        Measurements::of(&experiment).values["availability_percent"]
     };
     assert!(availability("") > 95.0);
     assert!(availability("node = 3") < 40.0);
@@ -63,7 +63,7 @@ fn the_longest_time_without_a_primary_is_reported() {
     let tables = "fault = [{ kind = 'cut', when = 'primary-stepped-down', at = '3s', for = '5s' }]\n\
                   [topology]\nregions = 2\nnodes = 1\n[[workload]]\nkind = 'primary-moves'\nobjects = 1";
     let experiment = scenario(tables).pass();
-    let measured = Measurements::of(&experiment).0;
+    let measured = Measurements::of(&experiment).values;
     assert!(measured["no_primary_max_ms"] >= 5_000.0 && measured["no_primary_ms"] < 2_500.0, "{measured:?}");
     assert_eq!(impacts(&experiment)[0].no_primary_ms, Some(measured["no_primary_max_ms"]));
 }
@@ -115,7 +115,7 @@ fn a_region_that_is_down_for_4_of_20_seconds_measures_that() {
              wait 50ms\nend\nend\nwait 8s\nfault outage us-east-1 --mode {mode} --for 4s\nwait 12s\n'''\n\
              [topology]\nregions = 1\nnodes = 1"
         );
-        let measured = Measurements::of(&SimOptions::scenario(SEED, &text).pass()).0;
+        let measured = Measurements::of(&SimOptions::scenario(SEED, &text).pass()).values;
         for calls in ["read", "write"] {
             let availability = measured[&format!("{calls}_availability_percent")];
             let outage_ms = measured[&format!("{calls}_outage_max_ms")];
@@ -136,4 +136,45 @@ fn writes_stop_for_as_long_as_the_failover_takes() {
     // Text names the fault as it was written, and the history keeps its kind.
     assert!(verdict.to_string().contains("faults: 1 kill"), "{verdict}");
     assert_eq!(experiment.faults[0].kind, "crash");
+}
+
+/// Returns the options for a script in which one client keeps writing, and that ends with these lines.
+fn ending_with(lines: &str) -> SimOptions {
+    let tables = "[topology]\nregions = 1\n[[workload]]\nkind = 'counters'\nclients = 1";
+    SimOptions::scenario(
+        SEED,
+        &format!("title = 't'\nscript = '''\nus-east-1 CreateKey\nwait 1s\n{lines}\n'''\n{tables}"),
+    )
+}
+
+const LOSE_QUORUM: &str = "fault kill us-east-1/follower\nfault kill us-east-1/leader\nwait 3s";
+
+/// Catches a failover that only the lab's clean-up made possible, and an outage that includes the clean-up or looks
+/// complete.
+#[test]
+fn the_cleanup_is_not_measured() {
+    let experiment = ending_with(LOSE_QUORUM).pass();
+    let Measurements { values, lower_bounds } = Measurements::of(&experiment);
+    assert!(!values.contains_key("failover_ms") && values["leader_changes"] == 0.0, "{values:?}");
+    assert!(impacts(&experiment).iter().all(|impact| impact.failover_ms.is_none()));
+    for name in ["write_outage_max_ms", "longest_outage_ms", "fault_wait_max_ms"] {
+        assert!((2_800.0..3_100.0).contains(&values[name]) && lower_bounds.contains(name), "{name}: {values:?}");
+    }
+}
+
+/// Catches a failover that is dropped because the script ended first, although a majority was running.
+#[test]
+fn a_failover_that_needs_no_cleanup_counts() {
+    let experiment = ending_with("fault kill us-east-1/leader\nwait 400ms").pass();
+    let Measurements { values, lower_bounds } = Measurements::of(&experiment);
+    assert!(values["failover_ms"] > 400.0 && lower_bounds.is_empty(), "{values:?} {lower_bounds:?}");
+}
+
+/// Catches a limit that an endless outage meets because its measurement stops at the clean-up.
+#[test]
+fn the_cleanup_does_not_satisfy_an_expectation() {
+    for limit in ["write_outage_max_ms < 3200", "failover_max_ms < 2000"] {
+        let verdict = record(ending_with(&format!("{LOSE_QUORUM}\nexpect metric {limit}"))).0;
+        assert_eq!(verdict.status, Status::Failed, "{verdict}");
+    }
 }

@@ -8,7 +8,7 @@ use futures_util::stream::{self, StreamExt};
 use keyrum_control::signals::Signals;
 use keyrum_lab::catalog;
 use keyrum_lab::formatting::shell_quote;
-use keyrum_sim::{Verdict, format_fault_numbers};
+use keyrum_sim::{ChildResult, Verdict, format_fault_numbers};
 use keyrum_terminal::progress::Progress;
 use tokio::process::Command;
 
@@ -71,7 +71,8 @@ pub(super) async fn run_one(args: &LabSim, scenario_copy: Option<&Path>) -> Resu
     let swarm = args.is_swarm();
     let run = async {
         Command::new(std::env::current_exe()?)
-            .args(["lab", "sim", "--json"])
+            .args(["lab", "sim", "--json", "--for-parent"])
+            .args(args.outputs.view.metrics.iter().flat_map(|metric| ["--metric", metric.name]))
             .args(sim_flags(&LabSim { scenario, swarm, ..args.clone() }))
             .stdin(Stdio::null())
             // Use a separate process group, so that Ctrl-C reaches only the parent.
@@ -82,7 +83,7 @@ pub(super) async fn run_one(args: &LabSim, scenario_copy: Option<&Path>) -> Resu
     };
 
     let (cause, stderr) = match run.await {
-        Ok(output) => match serde_json::from_slice(&output.stdout) {
+        Ok(output) => match serde_json::from_slice(&output.stdout).map(ChildResult::into_verdict) {
             Ok(verdict) => {
                 // The child may have read a temporary copy, so name the original scenario file in the verdict.
                 let scenario = args.scenario.as_ref().map(|file| file.display().to_string());

@@ -34,9 +34,10 @@ pub(crate) fn run(scenario: Option<&Path>) -> Result<ExitCode, Failure> {
 fn describe(argument: &Path) -> Result<ExitCode, Failure> {
     let source = Scenario::read_text(argument)?;
     let [simulated, real] = MODES.map(|(_, mode)| Scenario::parse(argument, &source, mode));
-    let Scenario { title, about, .. } = simulated.or_else(|error| real.map_err(|_| error))?;
+    let Scenario { title, about, question, .. } = simulated.or_else(|error| real.map_err(|_| error))?;
     let entry = catalog::find(argument);
-    let heading = entry.map_or(&*title, |entry| entry.question);
+    let question = question.map(|question| question.text);
+    let heading = question.as_ref().unwrap_or(&title);
     let commands = commands(&source, entry);
 
     let name = argument.to_string_lossy();
@@ -44,7 +45,6 @@ fn describe(argument: &Path) -> Result<ExitCode, Failure> {
     for command in &commands {
         text += &format!("  keyrum lab {command} {}\n", shell_quote(&name));
     }
-    let question = entry.map(|entry| entry.question);
     output::report(
         &text,
         &json!({ "name": name, "question": question, "title": title, "about": about, "commands": commands }),
@@ -59,7 +59,8 @@ fn list_catalog() -> Result<ExitCode, Failure> {
     for (topic, entries) in catalog::TOPICS {
         text += &format!("{topic}:\n");
         for entry in *entries {
-            let Entry { name, question, .. } = entry;
+            let name = entry.name;
+            let question = entry.question();
             let commands = commands(entry.text, Some(entry));
             let restriction = match commands[..] {
                 [only] => format!(" ({only} only)"),

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
 use keyrum_lab::experiment::Status;
+use keyrum_lab::summary::{Detail, Summary};
 use keyrum_lab::sweep::Sweep;
 use keyrum_sim::Series;
 use keyrum_terminal::output;
@@ -23,6 +24,8 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     let mut series = Series::default();
     // The measurements are summarized like those of a sweep that varies nothing.
     let mut measured = Sweep::new(&[], &[])?;
+    let mut summary = Summary::default();
+    let detail = args.detail();
     let is_found = Cell::new(false);
     let started = Instant::now();
 
@@ -50,7 +53,8 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
                 .filter(|_| has_failed || !args.is_search())
                 .map(|line| line + "\n")
                 .unwrap_or_default();
-            if let Some(measurements) = &verdict.measurements {
+            summary.merge(&verdict.summary);
+            if let Some(measurements) = verdict.measurements.as_ref().filter(|_| detail == Detail::Full) {
                 text += &format!("seed {seed} measured:\n{}", measurements.topics_text());
                 measured.cells[0].add_measurements(measurements.clone());
             }
@@ -65,15 +69,27 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     if !is_found.get() {
         text += &series.never_reached().to_string();
     }
-    if args.outputs.measure {
+    if args.outputs.measure && detail == Detail::Full {
         text = format!("\nMeasured over all seeds:\n{}\n{text}", measured.metric_tables(table_width()));
     }
+    let is_brief = detail == Detail::Answer && series.tally().status() == Status::Passed && !args.require_reached;
+    if is_brief {
+        text = format!("{}\nFigures are medians over the seeds. Show all details with --verbose.\n", series.tally());
+    }
+    text = format!("{summary}{text}");
     if interrupted {
         text = format!("interrupted after {} of {count} seeds\n{text}", series.runs());
     }
+
     let table = series.fault_table();
     // Beside JSON or Markdown, the summary for people goes to standard error.
-    let result = if args.markdown { table.markdown() } else { format!("{text}{table}") };
+    let result = if args.markdown {
+        table.markdown()
+    } else if is_brief {
+        text.clone()
+    } else {
+        format!("{text}{table}")
+    };
     output::report_line(&result, &series.json().to_string())?;
     if args.markdown || output::is_json() {
         output::print_stderr(text.trim_end());

@@ -46,6 +46,6 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
     };
 
     let smallest = smallest.into_inner();
-    output::report_line(&smallest.to_string(), &to_json(&smallest))?;
+    output::report_line(&smallest.report(args.detail()), &to_json(&smallest))?;
     Ok(ExitCode::from(if interrupted { INTERRUPTED } else { smallest.exit_code() }))
 }

@@ -10,7 +10,7 @@ use keyrum_lab::outputs::{self, Outputs};
 use keyrum_lab::report;
 use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
 use keyrum_lab::swarm::Swarm;
-use keyrum_sim::{DEFAULT_NODES, REGIONS_MAX, SimOptions, Verdict};
+use keyrum_sim::{ChildResult, DEFAULT_NODES, REGIONS_MAX, SimOptions, Verdict};
 use keyrum_terminal::output::{self, IgnoreBrokenPipe};
 use keyrum_types::RpcTopic;
 
@@ -56,6 +56,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     options.without = args.without.iter().copied().collect();
     options.space_time = diagram_topics(args, &options);
     options.measure = args.outputs.measure;
+    options.metrics.clone_from(&args.outputs.view.metrics);
     Ok(options)
 }
 
@@ -105,20 +106,22 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
 
         // The diagram's messages would multiply the size of a history, and only `keyrum lab compare` reads them there.
         let diagram = experiment.space_time.take_if(|_| args.space_time.is_none());
-        outputs::write_files(&experiment, &Outputs { report: None, ..files.clone() })?;
+        outputs::write_files(&experiment, &verdict.summary, &Outputs { report: None, ..files.clone() })?;
         experiment.space_time = experiment.space_time.take().or(diagram);
-        outputs::write_files(&experiment, &Outputs { history: None, ..files })?;
+        outputs::write_files(&experiment, &verdict.summary, &Outputs { history: None, ..files })?;
         verdict
     } else {
         keyrum_sim::run(options)
     };
 
-    if !is_trace_on_stdout(args) {
-        output::report_line(&verdict.to_string(), &to_json(&verdict))?;
+    if args.for_parent {
+        output::report_line("", &serde_json::to_string(&ChildResult::of(&verdict))?)?;
+    } else if !is_trace_on_stdout(args) {
+        output::report_line(&verdict.report(args.detail()), &to_json(&verdict))?;
     } else if output::is_json() {
         output::print_stderr(&to_json(&verdict));
     } else {
-        output::print_stderr(verdict.to_string().trim_end());
+        output::print_stderr(verdict.report(args.detail()).trim_end());
     }
     Ok(ExitCode::from(verdict.exit_code()))
 }

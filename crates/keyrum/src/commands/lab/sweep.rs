@@ -36,6 +36,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
         if let Some((_, scenario)) = sim::prepare(&runs)?.scenario {
             sweep.title = scenario.title;
             sweep.about = scenario.about;
+            sweep.question = scenario.question;
         }
         cell.replay = batch::replay_command(&runs);
         args_by_cell.push(runs);
@@ -61,7 +62,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
     })
     .await?;
 
-    output::report_line(&sweep.table(table_width()), &sweep.json().to_string())?;
+    output::report_line(&sweep.table(table_width(), args.view.verbose), &sweep.json().to_string())?;
     let formats: [fn(&Sweep) -> String; 3] = [report::sweep::html, Sweep::csv, report::plot::svg];
     for ((flag, file), format) in files.into_iter().zip(formats) {
         if let Some(file) = file {
@@ -98,7 +99,7 @@ fn cell_args(args: &LabSweep, cell: &Cell) -> LabSim {
         seeds: Some(args.seeds.into()),
         scenario: Some(args.file.clone()),
         overrides: [&args.overrides[..], &cell.settings].concat(),
-        outputs: LabOutputs { measure: true, ..LabOutputs::default() },
+        outputs: LabOutputs { measure: true, view: args.view.clone(), ..LabOutputs::default() },
         ..LabSim::default()
     }
 }
@@ -111,6 +112,7 @@ fn record(cell: &mut Cell, verdict: Verdict) {
         cell.worst_run = Some((verdict.status, reason.clone(), verdict.replay_command()));
     }
     cell.traces.insert(verdict.seed, verdict.trace.1);
+    cell.summary.merge(&verdict.summary);
     cell.answers.add(&verdict.answers);
     cell.add_measurements(verdict.measurements.unwrap_or_default());
 }

@@ -67,7 +67,7 @@ fn hang(is_affected: bool, at_ms: u64) -> (u64, bool) {
 /// Asserts that each metric has its value, to within one percent of the run.
 #[track_caller]
 fn assert_measures(experiment: &Experiment, expected: &[(&str, f64)]) {
-    let measured = Measurements::of(experiment).0;
+    let measured = Measurements::of(experiment).values;
     for (name, value) in expected {
         let tolerance = if name.ends_with("_ms") { RUN_MS as f64 / 100.0 } else { 1.0 };
         assert!((measured[*name] - value).abs() <= tolerance, "{name} is not {value}: {measured:?}");
@@ -100,7 +100,7 @@ fn a_call_that_nobody_sent_is_unobserved() {
     let reads_hang = run("answer", &clients, 20, |_, operation, at_ms| hang(operation == READ, at_ms));
     assert_measures(&reads_hang, &[("write_availability_percent", 100.0), ("write_unobserved_percent", 20.0)]);
     assert_eq!(impacts(&reads_hang)[0].write_outage_ms, None);
-    assert!(!Measurements::of(&reads_hang).0.contains_key("write_outage_max_ms"));
+    assert!(!Measurements::of(&reads_hang).values.contains_key("write_outage_max_ms"));
 
     let writes_hang = run("hung-disk", &clients, 20, |_, operation, at_ms| hang(operation == WRITE, at_ms));
     assert_measures(&writes_hang, &[("read_availability_percent", 100.0), ("read_unobserved_percent", 20.0)]);
@@ -112,7 +112,7 @@ fn a_call_that_nobody_sent_is_unobserved() {
 fn a_fault_that_nobody_observed_has_no_longest_outage() {
     let mut experiment = run("blackout", &[&[READ, WRITE]], 20, |_, _, at_ms| (at_ms + 10, true));
     experiment.calls.retain(|call| !FAULT_MS.contains(&(call.start_us / 1_000)));
-    assert_eq!(Measurements::of(&experiment).0.get("longest_outage_ms"), None);
+    assert_eq!(Measurements::of(&experiment).values.get("longest_outage_ms"), None);
 
     // A pause of the clients says nothing about a fault in another Region.
     experiment.faults[0].region = Some("eu-west-1".to_owned());
@@ -127,7 +127,7 @@ fn an_election_between_two_calls_is_unobserved() {
         |(at_us, node)| LeaderObservation { at_us, region: REGION.into(), node, term: node, leader: Some(node) };
     experiment.leaders = [(0, 1), (8_700_000, 2)].map(leader).into();
 
-    let measured = Measurements::of(&experiment).0;
+    let measured = Measurements::of(&experiment).values;
     assert!(!measured.contains_key("write_outage_max_ms") && !measured.contains_key("longest_outage_ms"));
     assert_eq!(impacts(&experiment)[0].cells()[6], "unobserved");
 }
@@ -149,7 +149,7 @@ fn slow_and_rare_calls_are_served() {
     );
 
     let rare = run("outage", &[&[READ]], 2_100, |_, _, at_ms| hang(true, at_ms));
-    assert!(Measurements::of(&rare).0["read_availability_percent"] > 70.0);
+    assert!(Measurements::of(&rare).values["read_availability_percent"] > 70.0);
 }
 
 /// Catches calls that succeed after more than a second, and count as outages although nothing stopped the Region.
@@ -171,7 +171,7 @@ fn a_fault_has_its_own_latency() {
     let slow = run("slow-disk", &[&[WRITE], &[READ]], 20, |_, operation, at_ms| {
         (at_ms + if operation == WRITE && FAULT_MS.contains(&at_ms) { 600 } else { 10 }, true)
     });
-    let measured = Measurements::of(&slow).0;
+    let measured = Measurements::of(&slow).values;
     let names = ["write_p50_ms", "calm_write_p99_ms", "fault_write_p50_ms", "fault_read_p99_ms"];
     assert_eq!(names.map(|name| measured[name]), [10.0, 10.0, 600.0, 10.0]);
     let impact = &impacts(&slow)[0];
@@ -204,7 +204,7 @@ fn a_wait_for_another_region_is_no_outage() {
             if waits { (at_ms + 4_500, succeeds) } else { (at_ms + 10, true) }
         });
         assert_measures(&experiment, &[("write_availability_percent", 100.0), ("write_unobserved_percent", 22.5)]);
-        assert_eq!(Measurements::of(&experiment).0.get("write_outage_max_ms"), None);
+        assert_eq!(Measurements::of(&experiment).values.get("write_outage_max_ms"), None);
         assert_eq!(impacts(&experiment)[0].cells()[6], "unobserved");
     }
 
@@ -257,6 +257,6 @@ fn a_failover_belongs_to_the_fault_that_deposed_the_leader() {
         assert_eq!(charged, cause, "{faults:?}");
 
         let expected_ms = cause.map(|index| (9_000 - faults[index].2) as f64);
-        assert_eq!(Measurements::of(&experiment).0.get("failover_ms").copied(), expected_ms, "{faults:?}");
+        assert_eq!(Measurements::of(&experiment).values.get("failover_ms").copied(), expected_ms, "{faults:?}");
     }
 }

@@ -1,0 +1,32 @@
+//! The result that a simulation's process passes to the series or the sweep that started it.
+
+use std::collections::BTreeSet;
+
+use keyrum_lab::summary::Summary;
+use serde::{Deserialize, Serialize};
+
+use crate::Verdict;
+
+/// A verdict, and those of its parts that the public JSON omits.
+#[derive(Serialize, Deserialize)]
+pub struct ChildResult {
+    verdict: Verdict,
+    summary: Summary,
+    lower_bounds: BTreeSet<String>,
+}
+
+impl ChildResult {
+    /// Wraps a verdict.
+    pub fn of(verdict: &Verdict) -> Self {
+        let lower_bounds = verdict.measurements.iter().flat_map(|measured| measured.lower_bounds.clone()).collect();
+        Self { verdict: verdict.clone(), summary: verdict.summary.clone(), lower_bounds }
+    }
+
+    /// Returns the complete verdict.
+    pub fn into_verdict(mut self) -> Verdict {
+        if let Some(measured) = &mut self.verdict.measurements {
+            measured.lower_bounds = self.lower_bounds;
+        }
+        Verdict { summary: self.summary, ..self.verdict }
+    }
+}
