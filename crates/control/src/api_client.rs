@@ -8,6 +8,7 @@ use hyper::body::Bytes;
 use hyper::{Method, Request, Response, Uri, header};
 use keyrum_runtime::World;
 use keyrum_server::http::client;
+use keyrum_server::role_url::route_path;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -35,6 +36,8 @@ pub(crate) fn no_response_error(cluster: &dyn fmt::Display) -> ControlError {
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The URL of an endpoint: `http://HOST:PORT`. The scheme may be omitted if the port is given.
+///
+/// A [role URL](keyrum_server::role_url) names the same endpoint. Its role applies only to AWS clients, and is dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointUrl {
     /// `HOST:PORT`.
@@ -47,7 +50,7 @@ impl FromStr for EndpointUrl {
     fn from_str(text: &str) -> Result<Self, String> {
         let url = if text.contains(':') && !text.contains("://") { format!("http://{text}") } else { text.to_owned() };
         let uri: Uri = url.parse().unwrap_or_default();
-        let is_plain = matches!(uri.path(), "" | "/") && !text.contains(['@', '?', '#']);
+        let is_plain = matches!(route_path(&uri), "" | "/") && !text.contains(['@', '?', '#']);
         let authority = uri.authority().filter(|_| is_plain);
         let address = authority.and_then(|authority| match authority.port() {
             Some(_) => Some(authority.to_string()),
@@ -166,6 +169,8 @@ mod tests {
             ("localhost:4599", "localhost:4599"),
             ("http://keyrum", "keyrum:80"),
             ("http://[::1]:1", "[::1]:1"),
+            ("http://a:1/_keyrum/role/000000000000.app.keyrum", "a:1"),
+            ("http://a:1/_keyrum/role/_3000000000000.app.keyrum/", "a:1"),
         ] {
             assert_eq!(text.parse::<EndpointUrl>().unwrap().address, address);
         }

@@ -281,7 +281,7 @@ fn listens_at(run: &RunFile, url: &str) -> bool {
 /// Returns the `HOST:PORT` of a URL, with one spelling for the IPv4 loopback address.
 fn normalized_address(url: &str) -> String {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let address = address.trim_end_matches('/');
+    let address = address.split_once('/').map_or(address, |(address, _path)| address);
     match address.split_once(':') {
         Some(("localhost" | "0.0.0.0", port)) => format!("127.0.0.1:{port}"),
         _ => address.to_owned(),
