@@ -42,7 +42,8 @@ impl Notice {
         match self {
             Self::NamesKey => {
                 "a forwarded request names a KMS key, but the upstream (--forward) does not use Keyrum's keys: the \
-                 key's state and policy have no effect there"
+                 key's state and policy have no effect there, and a service that looks the key up may reject it, as \
+                 moto's RDS does. Likewise, a key that the upstream's CloudFormation creates is unknown to Keyrum"
             }
             Self::DeclaresKey => {
                 "a forwarded CloudFormation template declares a KMS key or alias, which will exist only in the \
