@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import http.client
 import os
 import threading
-import time
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -47,14 +45,7 @@ def accept_failure(error: BaseException | None) -> None:
 
 def require_enforcement(control: ControlApi) -> None:
     """Fail if the explorer's cluster accepts an unknown access key, which shows that it does not enforce IAM."""
-    now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    credential = f"AKIAUNKNOWNTOKEYRUM2/{now[:8]}/us-east-1/sts/aws4_request"
-    headers = {
-        "Authorization": f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature={'0' * 64}",
-        "Content-Type": "application/x-www-form-urlencoded",
-        "X-Amz-Date": now,
-    }
-    if control.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", headers)[0] == http.client.OK:
+    if control.account_of("AKIAUNKNOWNTOKEYRUM2"):
         raise KeyrumError(
             "the test requires IAM enforcement, but the explorer's cluster has none: "
             "pass --enforce-iam to `keyrum lab explore`"

@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import re
 import ssl
+import time
 import urllib.parse
 from collections.abc import Mapping
 from pathlib import Path
@@ -55,6 +57,19 @@ class ControlApi:
         if status != http.client.OK:
             raise ControlError(_error_message(text) or f"HTTP status {status}", status)
         return json.loads(text)
+
+    def account_of(self, access_key: str) -> str | None:
+        """Return the account of a made-up access key, or None if the endpoint rejects that key."""
+        now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        credential = f"{access_key}/{now[:8]}/us-east-1/sts/aws4_request"
+        headers = {
+            "Authorization": f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature={'0' * 64}",
+            "Content-Type": "application/x-www-form-urlencoded",
+            "X-Amz-Date": now,
+        }
+        _, identity = self.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", headers)
+        account = re.search(r"<Account>(\d+)</Account>", identity)
+        return account[1] if account else None
 
     def _connect(self) -> http.client.HTTPConnection:
         # Avoid urllib's opener, which would use a proxy from the environment.

@@ -26,6 +26,7 @@ from ._environment import (
     isolated_default_session,
 )
 from ._flags import ENFORCE_IAM
+from ._moto import ServiceUse, is_moto_active
 from ._program import KeyrumError
 from ._pytest_settings import (
     USED,
@@ -37,7 +38,7 @@ from ._pytest_settings import (
     uses_cluster,
     xdist_worker,
 )
-from ._redirect import default_region, is_aws, is_moto_active, prefer_selected_identity, redirect_clients
+from ._redirect import default_region, is_aws, prefer_selected_identity, redirect_clients
 from ._roles import Selection
 from ._types import Snapshot
 from .cluster import Cluster
@@ -70,6 +71,7 @@ class ClusterPlugin:
         # The roles that last beyond a test, because a fixture with a wider scope has selected them.
         self._shared_roles: list[Selection] = []
         self._item: Any = None
+        self.services = ServiceUse()
         self._is_redirecting = False
         self._is_prepared = False
         self._has_environment = False
@@ -93,6 +95,7 @@ class ClusterPlugin:
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, object, None]:
         """Redirect clients before the first fixture of a test that uses the cluster."""
         self._item = item
+        self.services.has_test_called_sts = False
         self._is_redirecting = self._is_prepared = self._has_environment = False
         # The fixtures report an invalid marker.
         with contextlib.suppress(pytest.fail.Exception):
@@ -259,6 +262,7 @@ class ClusterPlugin:
             return self._endpoint()
 
         def is_replaced(service: str, url: str) -> bool:
+            self.services.record(service, is_aws=is_aws(url))
             if service == "iam":
                 return url in self._endpoints or (is_aws(url) and not keeps_iam and not is_moto_active())
             return url in self._endpoints or is_aws(url) or url in configured

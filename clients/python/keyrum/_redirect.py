@@ -46,12 +46,6 @@ def is_aws(url: str) -> bool:
     return bool(AWS_HOST.search(urllib.parse.urlsplit(url).hostname or ""))
 
 
-def is_moto_active() -> bool:
-    """Return whether moto is intercepting this process's requests to AWS."""
-    stubber = getattr(sys.modules.get("moto.core.models"), "botocore_stubber", None)
-    return bool(getattr(stubber, "enabled", False))
-
-
 @contextlib.contextmanager
 def _patched(owner: object, name: str, value: object) -> Iterator[None]:
     """Replace an attribute of a class or module for the duration of a `with` block."""

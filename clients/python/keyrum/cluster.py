@@ -19,6 +19,7 @@ from ._attach import accept_failure, explorer_facts, require_enforcement, requir
 from ._control import ControlApi, ControlError
 from ._environment import endpoint_variables, session_variables
 from ._faults import InjectedFaults
+from ._moto import explain_missing_role
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
 from ._roles import Roles, Selection
@@ -192,7 +193,8 @@ class Cluster:
 
     def _create_session(self, role: str, source_arn: str | None, *flags: str) -> dict[str, Any]:
         source = [] if source_arn is None else [f"--source-arn={source_arn}"]
-        printed = self.command("identity", "create-session", "--json", *source, *flags, "--", role)
+        with explain_missing_role():
+            printed = self.command("identity", "create-session", "--json", *source, *flags, "--", role)
         created: dict[str, Any] = json.loads(printed)
         self._issued[created["Credentials"]["AccessKeyId"]] = self._generation
         return created

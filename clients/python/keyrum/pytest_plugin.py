@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from . import _diagnostics
+from . import _diagnostics, _moto
 from ._attach import explorer_facts
-from ._fork_server import accept_offer
 from ._program import KeyrumError, warn
 from ._pytest_cluster import ClusterPlugin
 from ._pytest_failures import ReportFailures, invariant_decorator
@@ -35,8 +34,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(hookwrapper=True, trylast=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, object, None]:
-    """Let conftest.py and the test modules create KMS clients without a Region, and watch their imports."""
-    accept_offer(early_config)
+    """Let conftest.py and the test modules create KMS clients without a Region."""
     plugin = SupplyRegion(early_config)
     early_config.pluginmanager.register(plugin, "keyrum-region")
     plugin.repeat_initial_conftests((yield))
@@ -115,4 +113,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     report = outcome.get_result()
     cluster = vars(item).get(USED)
     if report.failed and cluster:
-        report.sections += _diagnostics.sections(cluster, call.excinfo.value if call.excinfo else None)
+        error = call.excinfo.value if call.excinfo else None
+        if hint := _moto.explain_failure(error, _plugin(item.config).services, cluster):
+            report.sections.append(("keyrum and moto", hint))
+        report.sections += _diagnostics.sections(cluster, error)
