@@ -8,8 +8,8 @@
 //! (0.5 ms), and writes its history and a snapshot without syncing (1 ms, plus 5 ms for 10,000 keys). The explorer adds
 //! one restore and two process starts. The command of the `--jobs` row mostly waits, and has 36 cases: 38 runs in
 //! sequence with one job, and 11 with four, which is 0.29. A pytest test with 15 cases starts Python 18 times without
-//! forking, and 3 times with it. If a start costs seven times as much as the test, that is (3 × 8 + 16) / (18 × 8), or
-//! 0.28.
+//! forking, and 4 times with it. If importing pytest and boto3 is two thirds of a run, that is (4 × 2 + 19) / (18 × 3),
+//! or 0.5.
 
 use std::fmt::Write as _;
 use std::path::Path;

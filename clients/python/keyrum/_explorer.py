@@ -43,11 +43,6 @@ SINGLE_FLAGS = (
 # The fixture applies these flags itself, also in a rerun.
 ROLE_FLAGS = ("--role", "--role-source-arn")
 
-UNCLEAR_REMEDY = (
-    "State each invariant before the test's first KMS call. Put an assertion that only expects success under "
-    "`with keyrum_cluster.may_fail():`, and move every other check into an invariant."
-)
-
 # How often to look for new lines of the explorer's progress, in seconds.
 PROGRESS_INTERVAL = 0.2
 
@@ -70,6 +65,11 @@ class Exploration:
     selectors: Mapping[str, bool] = field(default_factory=dict)
     required: Mapping[str, bool] = field(default_factory=dict)
     has_unclear: bool = False
+
+    @property
+    def unclear_details(self) -> list[str]:
+        """The paragraphs of the output that each show a failed assertion, its line and a replay command."""
+        return re.findall(r"^Unclear: .*(?:\n  .*)+", self.output, re.MULTILINE)
 
 
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
@@ -120,11 +120,11 @@ def explore(
     if status == "inconclusive" and result["calls"] and not reasons:
         status = "passed"
     summary = "; ".join([finding["title"] for finding in result["findings"]] or reasons)
-    if status == "inconclusive" and has_unclear:
-        summary += f" {UNCLEAR_REMEDY}"
     # A selector that matches a call, but none of the selected faults, is only a warning and has no reason.
     matched = selectors.keys() - {reason.partition(" ")[0] for reason in result["reasons"]}
     required = {selector: selector in matched for selector in required_selectors(arguments)}
+    # The session's summary explains this verdict once, in place of each test's legend.
+    output = re.sub(r"^  unclear: .*\n", "", output, flags=re.MULTILINE)
     return Exploration(status, summary, output, selectors, required, has_unclear)
 
 

@@ -73,7 +73,7 @@ class FailedCall:
             return code is test
         # If the application shares the test's file, only a function inside the test is known to be a helper.
         handler = (reached[0].f_code if reached else test).co_filename
-        return _contains(test, code) or (handler != test.co_filename and "site-packages" not in handler)
+        return contains(test, code) or (handler != test.co_filename and "site-packages" not in handler)
 
 
 @contextlib.contextmanager
@@ -162,8 +162,9 @@ def texts(value: object, depth: int = 3) -> list[bytes]:
     return []
 
 
-def _contains(outer: CodeType, code: CodeType) -> bool:
-    return any(inner is code or _contains(inner, code) for inner in outer.co_consts if isinstance(inner, CodeType))
+def contains(outer: CodeType, code: CodeType) -> bool:
+    """Return whether a function or comprehension is defined inside another function."""
+    return any(inner is code or contains(inner, code) for inner in outer.co_consts if isinstance(inner, CodeType))
 
 
 def _error_types() -> list[type[BaseException]]:

@@ -12,6 +12,7 @@ import pytest
 
 from ._attach import notify_explorer
 from ._failed_calls import record_child_starts, record_failed_calls
+from ._test_lines import failed_assertion, label_own_calls
 from ._verdict import Evidence
 
 F = TypeVar("F", bound=Callable[[], object])
@@ -91,6 +92,7 @@ class ReportFailures:
         evidence = self._evidence
         with contextlib.ExitStack() as recorders:
             recorders.enter_context(record_failed_calls(evidence.recorded, evidence.test))
+            recorders.enter_context(label_own_calls(evidence.test))
             recorders.enter_context(record_child_starts(evidence.child_starts_ms))
             recorders.enter_context(_record_expected_errors(evidence.expected))
             yield
@@ -123,4 +125,6 @@ class ReportFailures:
         }
         for kind in kinds:
             notify_explorer("failure", {"kind": kind, **details.get(kind, {})})
+        if call.excinfo and kinds - {"safe", "violation"}:
+            notify_explorer("assertion", failed_assertion(call.excinfo.value, self._evidence.test))
         self._evidence.comparisons = []

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
-from collections.abc import Generator
+from collections.abc import Callable, Generator
+from unittest import mock
 
 import pytest
 
@@ -30,6 +32,9 @@ RERUN_OPTIONS = {
 
 # The plugins that record results in pytest's cache. The `cache` fixture works without them.
 CACHE_PLUGINS = ("lfplugin", "nfplugin", "stepwiseplugin")
+
+# The methods through which unittest runs `setUp`, `tearDown`, the clean-ups and their asynchronous forms.
+UNITTEST_FIXTURES = ("_callSetUp", "_callTearDown", "_callCleanup")
 
 
 def rerun_command(item: pytest.Item) -> list[str]:
@@ -83,7 +88,25 @@ class ExcludeFixtureCalls:
             yield
 
     @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, object, None]:
+        """Mark unittest's fixtures, which pytest runs as part of the test. Those of a class are pytest fixtures."""
+        test_class = getattr(item, "cls", None)
+        with contextlib.ExitStack() as patches:
+            for name in UNITTEST_FIXTURES:
+                if method := getattr(test_class, name, None):
+                    patches.enter_context(mock.patch.object(test_class, name, self._as_setup(method)))
+            yield
+
+    @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_teardown(self) -> Generator[None, object, None]:
         """Mark the teardown phase."""
         with setup_calls(self._control):
             yield
+
+    def _as_setup(self, method: Callable[..., object]) -> Callable[..., object]:
+        def run(*arguments: object, **keywords: object) -> object:
+            __tracebackhide__ = True
+            with setup_calls(self._control):
+                return method(*arguments, **keywords)
+
+        return run

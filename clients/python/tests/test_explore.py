@@ -199,6 +199,63 @@ def test_a_whole_suite_runs_under_the_explorer(pytester: pytest.Pytester) -> Non
     assert "ListKeys" in finding["replay"]
 
 
+UNITTEST = """
+import unittest, boto3, pytest
+from conftest import call
+
+def fragile(*_): boto3.client("kms").list_aliases()
+async def async_fragile(*_): fragile()
+
+@pytest.mark.usefixtures("keyrum_cluster")
+class Plain(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls): cls.addClassCleanup(fragile); fragile()
+    def setUp(self): self.addCleanup(fragile); fragile()
+    tearDown, tearDownClass = fragile, classmethod(fragile)
+    def test_it(self): call("ListKeys")
+
+class Async(Plain, unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self): self.addAsyncCleanup(async_fragile); fragile()
+    asyncTearDown = async_fragile
+"""
+
+
+def test_the_fixtures_of_unittest_get_no_faults(pytester: pytest.Pytester) -> None:
+    """Catches a fault in any form of setUp, tearDown or clean-up, and a test method that gets none."""
+    pytester.makeconftest(CONFTEST)
+    pytester.makepyfile(UNITTEST)
+    result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=outage", "-rA")
+    result.assert_outcomes(passed=2)
+    assert [line.split("/")[1] for line in result.outlines if line.startswith("us-east-1/")] == ["ListKeys"] * 2
+
+
+OWN_SETUP = """
+import boto3
+def provision(kms): kms.create_key(Description="application")
+def test_it(keyrum_cluster):
+    kms = boto3.client("kms")
+    key = kms.create_key()["KeyMetadata"]["KeyId"]
+    kms.create_alias(AliasName="alias/app", TargetKeyId=key)
+    provision(kms)
+"""
+
+
+def test_the_writes_of_a_test_form_one_finding(pytester: pytest.Pytester) -> None:
+    """Catches a test's own set-up that is scattered over findings, or that absorbs a finding of the application."""
+    pytester.makepyfile(test_app=OWN_SETUP)
+    result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=reset,stale-read")
+    result.stdout.fnmatch_lines(
+        [
+            "Finding 1: the test's own calls *",
+            "  Code: * test_app.py:5: a retry of CreateKey leaves a duplicate key",
+            "* test_app.py:6: a retry of CreateAlias fails with AlreadyExistsException",
+            "  Fix: *`with keyrum_cluster.setup():`*",
+            "Finding 2: a retry of CreateKey leaves a duplicate key",
+            "FAILED: 2 findings; *",
+        ]
+    )
+
+
 def test_xdist_is_rejected_under_the_explorer(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("def test_it(keyrum_cluster): pass")
     explorer = [keyrum.find_program(), "lab", "explore"]

@@ -16,10 +16,8 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the explorer fo
 
 # A client without retries, and a log that says how each run has started.
 CONFTEST = """
-import json, os, urllib.request
+import json, os, pathlib, urllib.request
 import pytest
-
-IMPORTED_BY = os.getpid()
 
 def call(operation, **request):
     headers = {"X-Amz-Target": f"TrentService.{operation}", "Content-Type": "application/x-amz-json-1.1"}
@@ -33,7 +31,7 @@ def retry(operation, **request):
         return call(operation, **request)
 
 def is_forked():
-    return os.getpid() != IMPORTED_BY
+    return b"keyrum._launcher" in pathlib.Path("/proc/self/cmdline").read_bytes()
 
 @pytest.fixture(autouse=True)
 def log(keyrum_cluster):
@@ -76,9 +74,6 @@ def test_crash():
 @pytest.fixture(autouse=True)
 def _project(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(CONFTEST)
-    # Forking would end if a run had to create one of these logs.
-    for log in ("exits", "jobs", "pids"):
-        (pytester.path / log).touch()
 
 
 def explore(pytester: pytest.Pytester, *flags: str) -> pytest.RunResult:
@@ -127,50 +122,43 @@ def test_it():
     assert set((pytester.path / "jobs").read_text().split()) == {"1", "2"}
 
 
-@pytest.mark.parametrize(
-    ("statement", "reason"),
-    [
-        ("import threading; threading.Timer(0, int).start()", "starts a thread"),
-        ("import keyrum; 'KEYRUM_EXPLORE_JOB' in os.environ and keyrum.Cluster().start().reset()", "calls KMS"),
-        ("pathlib.Path('state').write_text('')", "creates or changes a file"),
-        ("import tempfile; directory = tempfile.TemporaryDirectory()", "creates or changes a file"),
-        ("os.system('true')", "starts a process"),
-        ("import uuid; TABLE = uuid.uuid4()", "draws a random value"),
-        ("import random; TABLE = random.random()", "draws a random value"),
-        ("source = open(__file__)", "leaves a file or a socket open"),
-    ],
-)
-def test_a_collection_with_effects_is_repeated(pytester: pytest.Pytester, statement: str, reason: str) -> None:
-    """Catches a forked run that lacks an effect of its imports."""
-    pytester.makepyfile(f"{PRELUDE}{statement}\ndef test_it(): retry('ListKeys')")
-    result = explore(pytester, "--fault=throttle,reset")
-    result.assert_outcomes(passed=1)
-    result.stdout.fnmatch_lines([f"Cases ran in new processes*because collecting the test {reason}*"])
+def test_each_forked_run_repeats_the_imports(pytester: pytest.Pytester) -> None:
+    """Catches runs that share a value which a plugin or a test module computes at import, and a warning in a fork."""
+    log = "import os, random, time\nwith open('imports', 'a') as f: print(time.time_ns(), random.random(), file=f)\n"
+    pytester.makeini("[pytest]\naddopts = -p plugin -W error::pytest.PytestWarning")
+    pytester.makepyfile(plugin=log, test_app=f"{PRELUDE}{log}def test_it(): retry('ListKeys')")
+    explore(pytester, "--fault=throttle,reset").assert_outcomes(passed=1)
+
+    assert runs(pytester) == ["new"] * 2 + ["forked"] * 3
+    # Two modules log two values each, in the normal run and in five reruns.
+    assert len(set((pytester.path / "imports").read_text().split())) == 2 * 2 * 6
+
+
+def test_a_sitecustomize_module_prevents_forking(pytester: pytest.Pytester) -> None:
+    """Catches code of the user's that Python runs before the fork."""
+    pytester.makepyfile(sitecustomize="", test_app=PRELUDE + "def test_it(): retry('ListKeys')")
+    explore(pytester, "--fault=throttle,reset").stdout.fnmatch_lines(["Cases ran in new processes*sitecustomize.py*"])
     assert runs(pytester) == ["new"] * 4
+
+
+def test_a_test_without_calls_is_rerun_once(pytester: pytest.Pytester) -> None:
+    """Catches further runs of a test that has nothing to explore."""
+    pytester.makepyfile("def test_it(): pass")
+    explore(pytester).assert_outcomes(skipped=1)
+    assert runs(pytester) == ["new"]
 
 
 # Correct tests, each of which would fail in some forked run.
 FORK_HAZARDS = {
     "the test fails or makes other calls": """
-NAME = str(time.time_ns())
 def test_it():
-    assert os.system(f"mkdir {NAME}") == 0
+    assert not is_forked()
     retry("ListKeys")
 """,
     "throttle failed only in a forked process": """
 def test_it(): (call if is_forked() else retry)("ListKeys")
 """,
-    "a file of the collection had changed, or an earlier run had left one behind": """
-if os.path.exists("retried"):
-    os.remove("retried")
-def test_it():
-    try:
-        call("ListKeys")
-    except OSError:
-        open("retried", "x").close()
-        call("ListKeys")
-""",
-    "the pytest process that forks them failed": """
+    "the process that forks them failed": """
 def test_it():
     try:
         call("ListKeys")
@@ -221,20 +209,6 @@ def test_the_file_of_an_earlier_run_hides_no_harm(pytester: pytest.Pytester, tes
     pytester.makeini(f"[pytest]\nkeyrum_seed_files = '{Path(__file__).parents[2] / 'app-stack.yaml'}'")
     pytester.makepyfile(PRELUDE + "NAME = pathlib.Path(f'export-{time.time_ns()}')" + test)
     explore(pytester, "--fault=throttle,key-disabled", "--strict").stdout.fnmatch_lines(["*: 1 ok, 1 HARM*"])
-
-
-def test_temporary_files_do_not_end_forking(pytester: pytest.Pytester) -> None:
-    """Catches a slow exploration of a test whose files no other run can find."""
-    test = """
-import tempfile
-def test_it(tmp_path):
-    for directory in (tmp_path, tempfile.mkdtemp(dir=".")):
-        pathlib.Path(directory, "export").touch()
-    retry("ListKeys")
-"""
-    pytester.makepyfile(PRELUDE + test)
-    explore(pytester, "--fault=throttle,reset").assert_outcomes(passed=1)
-    assert runs(pytester)[2:] == ["forked"] * 3
 
 
 EXITS = {
@@ -320,7 +294,7 @@ def test_an_interruption_leaves_no_process(pytester: pytest.Pytester, victim: st
     pids = pytester.path / "pids"
     with start_exploration(pytester.path) as parent:
         try:
-            wait_until(lambda: pids.read_text().endswith("\n"))
+            wait_until(lambda: pids.exists() and pids.read_text().endswith("\n"))
         finally:
             children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
             # The explorer is the second child, after the cluster of the normal run.
@@ -333,7 +307,7 @@ ENVIRONMENT = """
 import json
 
 def variables():
-    names = [name for name in os.environ if name.startswith("AWS_") or name == "KEYRUM_EXPLORE_FORK"]
+    names = [name for name in os.environ if name.startswith("AWS_")]
     return {name: "a URL" if os.environ[name].startswith("http://127.") else os.environ[name] for name in names}
 
 AT_IMPORT = variables()

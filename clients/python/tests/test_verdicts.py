@@ -481,7 +481,8 @@ def test_each_kind_of_failure_is_reported(pytester: pytest.Pytester) -> None:
     ]:
         test = f"test_failures.py::{name}"
         end = {"route": "test", "event": "end", "name": test, "invariants": invariants}
-        assert reports[test] == [{"route": "test", "event": "start"}, end, {"route": "traceback"}, *failures]
+        events = [report for report in reports[test] if report["route"] != "assertion"]
+        assert events == [{"route": "test", "event": "start"}, end, {"route": "traceback"}, *failures]
 
 
 def test_the_report_does_not_depend_on_the_spelling(pytester: pytest.Pytester) -> None:
@@ -518,7 +519,7 @@ def test_the_explorer_receives_the_reports(pytester: pytest.Pytester) -> None:
     junit = (pytester.path / "junit.xml").read_text()
     outcomes = dict(re.findall(r' name="test_([a-z]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit))
     assert outcomes == {name: name for name in ("failed", "passed", "inconclusive")}
-    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: *keyrum_invariant*move every other check*"])
+    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: 1 case is unclear.", "*keyrum_invariant*first KMS*"])
 
 
 UNCLEAR = """
@@ -535,6 +536,12 @@ def test_an_unclear_test_with_an_invariant_passes_with_a_warning(pytester: pytes
     result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=key-disabled")
     result.assert_outcomes(passed=1, failed=2)
     result.stdout.fnmatch_lines(["*: 1 passed, 2 inconclusive", "*warning: *::test_checked has unclear cases*--strict"])
+
+    # Each test shows its assertion, and the session explains the term once.
+    for name in ("test_checked", "test_unchecked", "test_strict"):
+        shown = [f"  | def {name}(*", "  | AssertionError: *", "  Code: *test_app.py:*", f"  Replay: *::{name}"]
+        result.stdout.fnmatch_lines(shown)
+    assert str(result.stdout).count("expects success") == 1
 
 
 @pytest.mark.gate

@@ -31,7 +31,7 @@ use keyrum_terminal::progress::Progress;
 
 use crate::ExploreOptions;
 use crate::cause::Cause;
-use crate::evidence::{calls_around_fault, last_lines, own_line};
+use crate::evidence::{calls_around_fault, failed_assertion, last_lines, own_line};
 use crate::exploration::{Baseline, Case, Exploration, ExploredCall, Finding, Verdict};
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
@@ -57,7 +57,8 @@ struct Parent {
 
 /// The cause for which a finding was created, and the fault of the case that now describes it.
 struct FindingOrigin {
-    cause: Cause,
+    /// `None` for the finding that collects the cases of the test's own set-up, whatever their causes.
+    cause: Option<Cause>,
     fault: Fault,
 }
 
@@ -118,8 +119,7 @@ impl<'o> Explorer<'o> {
             count(cases, "fault", "faults"),
             count(calls.len(), "distinct call", "distinct calls"),
         ));
-        // If the second run of the baseline has started a fork server, check that a forked run without faults succeeds
-        // and makes the same calls. Only then are cases forked. A single case, as in a replay, would gain nothing.
+        // A single case, as in a replay, would gain nothing from forking.
         if cases > 1 {
             try_join_all(sessions.iter_mut().map(|session| runner.try_forking(session, [&first, &second]))).await?;
         }
@@ -255,10 +255,7 @@ impl<'o> Explorer<'o> {
             return Ok(None);
         }
 
-        // All jobs make the second run at once, which shows whether the command can run in parallel. If the
-        // command is a pytest test, this run also starts each job's *fork server*: a copy of the Python process, from
-        // which later runs can be forked to save Python's start-up time.
-        let settings = RunSettings { offers_forking: options.may_fork(), ..settings };
+        // All jobs make the second run at once, which shows whether the command can run in parallel.
         let runs = sessions.iter_mut().map(|session| session.run(&options.command, settings));
         let mut runs = try_join_all(runs).await?;
         if let Some(failed) = runs.iter().find(|run| has_failed(run)) {
@@ -312,6 +309,7 @@ impl<'o> Explorer<'o> {
                 finding: None,
                 findings: Vec::new(),
                 replay: replay_command(self.options, call, *fault),
+                assertion: None,
                 took_ms: 0,
             };
             ExploredCall {
@@ -367,6 +365,7 @@ impl<'o> Explorer<'o> {
             cell.tolerated = outcome.tolerated;
             cell.finding = findings.first().copied();
             cell.findings = findings;
+            cell.assertion = (outcome.verdict == Verdict::Unclear).then(|| failed_assertion(run, LINES_SHOWN));
             cell.took_ms = millis(run.duration);
         }
 
@@ -379,9 +378,14 @@ impl<'o> Explorer<'o> {
 
     /// Adds a case to the finding with the same cause, or to a new finding. Returns the finding's number.
     fn add_to_finding(&mut self, cause: Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> usize {
-        let candidate = self.candidate_finding(&cause, run, call, fault);
-        let origin = FindingOrigin { cause, fault };
-        if let Some(index) = self.matching_finding(&origin.cause, &candidate.check_output) {
+        let mut candidate = self.candidate_finding(&cause, run, call, fault);
+        let test_line = cause.test_line(run);
+        if let Some(line) = test_line {
+            candidate = candidate.into_test_setup(line);
+        }
+
+        let origin = FindingOrigin { cause: test_line.is_none().then_some(cause), fault };
+        if let Some(index) = self.matching_finding(origin.cause.as_ref(), &candidate.check_output) {
             self.merge_into_finding(index, candidate, &origin);
             return self.result.findings[index].number;
         }
@@ -404,6 +408,7 @@ impl<'o> Explorer<'o> {
             explanation: cause.explanation(run, call, fault),
             replay: replay_command(self.options, call, fault),
             check_output,
+            test_setup: BTreeSet::new(),
             cases: vec![format!("{} {fault}", call.id)],
             location: own_line(&run.output).filter(|_| !run.succeeded()),
             calls: calls_around_fault(&run.observations),
@@ -414,9 +419,9 @@ impl<'o> Explorer<'o> {
 
     /// Returns the index of the finding with the same cause, or with the same output of `--check`. A check that prints
     /// the same lines has found the same harm, whichever call failed.
-    fn matching_finding(&self, cause: &Cause, check_output: &[String]) -> Option<usize> {
+    fn matching_finding(&self, cause: Option<&Cause>, check_output: &[String]) -> Option<usize> {
         self.origins.iter().zip(&self.result.findings).position(|(origin, finding)| {
-            origin.cause == *cause || (!check_output.is_empty() && finding.check_output == check_output)
+            origin.cause.as_ref() == cause || (!check_output.is_empty() && finding.check_output == check_output)
         })
     }
 
@@ -430,7 +435,9 @@ impl<'o> Explorer<'o> {
         // The causes differ if only the output of `--check` has matched. The finding then keeps its description.
         let replaces_description = candidate_origin.cause == origin.cause && candidate_origin.fault < origin.fault;
 
+        finding.test_setup.append(&mut candidate.test_setup);
         if replaces_description {
+            candidate.test_setup.append(&mut finding.test_setup);
             candidate.number = finding.number;
             candidate.cases.append(&mut finding.cases);
             origin.fault = candidate_origin.fault;
@@ -459,7 +466,11 @@ impl<'o> Explorer<'o> {
             let is_open = |case: &Case| case.verdict == verdict && case.status() == Status::Inconclusive;
             let cases = result.cases().filter(|(_, _, case)| is_open(case)).count();
             if cases > 0 {
-                result.reasons.push(format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()));
+                result.reasons.push(match verdict {
+                    // The legend has the long explanation.
+                    Verdict::Unclear => format!("{} unclear.", count(cases, "case is", "cases are")),
+                    _ => format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()),
+                });
             }
         }
         // `--strict` would make no difference to a tolerated case that is also accepted.

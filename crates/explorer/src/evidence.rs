@@ -11,6 +11,8 @@ use keyrum_lab::experiment::OutputLine;
 
 use crate::identity::ObservedCall;
 use crate::observations::RunObservations;
+use crate::session::CommandRun;
+use crate::test_reports::FailedAssertion;
 
 /// The maximum number of characters shown of each output line.
 const LINE_CHARACTERS_MAX: usize = 300;
@@ -38,6 +40,18 @@ const LIBRARY_PATHS: [&str; 10] = [
 
 /// The extensions of source files in stack traces.
 const EXTENSIONS: [&str; 9] = ["py", "js", "mjs", "cjs", "ts", "rs", "go", "rb", "sh"];
+
+/// Returns where a run's test has failed, in up to `lines_max` lines: as the pytest plugin has reported it, or else as
+/// the output suggests.
+pub(crate) fn failed_assertion(run: &CommandRun, lines_max: usize) -> FailedAssertion {
+    match run.observations.tests.assertions.first() {
+        Some(reported) => FailedAssertion {
+            location: reported.location.clone(),
+            output: reported.output.iter().take(lines_max).map(|line| shorten(line)).collect(),
+        },
+        None => FailedAssertion { location: own_line(&run.output), output: last_lines(&run.output, lines_max) },
+    }
+}
 
 /// Returns the innermost `FILE:LINE` of the user's own code in a stack trace.
 pub(crate) fn own_line(output: &[OutputLine]) -> Option<String> {

@@ -12,13 +12,14 @@ pub(crate) mod html;
 mod junit;
 mod text;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_lab::experiment::Status;
 use keyrum_lab::formatting::{count, list};
 use serde::Serialize;
 
 use crate::fault::Fault;
+use crate::test_reports::FailedAssertion;
 
 /// The result of one case, which is one fault injected at one call. A case that fails is repeated in a *confirming
 /// run*, to tell a real failure from a flaky one. The `runner` omits that run if the case is accepted, or if the
@@ -131,6 +132,9 @@ pub(crate) struct Case {
     pub(crate) findings: Vec<usize>,
     /// The `keyrum` command line that runs only this case.
     pub(crate) replay: String,
+    /// Where the test failed, if the case is `Unclear`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) assertion: Option<FailedAssertion>,
     /// How long the case's first run took, in milliseconds.
     pub(crate) took_ms: u64,
 }
@@ -189,19 +193,69 @@ pub(crate) struct Finding {
     pub(crate) output: Vec<String>,
     /// The last lines that the `--check` command printed in the first case, if it failed.
     pub(crate) check_output: Vec<String>,
+    /// If the finding collects the cases of the test's own set-up, each of their causes as `FILE:LINE: TITLE`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) test_setup: BTreeSet<String>,
 }
 
 impl Finding {
-    /// Returns the lines that show what happened in the first case: the output, the failed line and the calls.
-    pub(crate) fn evidence(&self) -> Vec<String> {
-        let output = self.output.iter().map(|line| format!("| {line}"));
-        let check = self.check_output.iter().map(|line| format!("Check:  {line}"));
-        let location = self.location.iter().map(|place| format!("Code:   {place}"));
-        // Only the first call gets the heading. The others are indented to match.
-        let headings = ["Calls:"].into_iter().chain(std::iter::repeat(""));
-        let calls = headings.zip(&self.calls).map(|(heading, call)| format!("{heading:7} {call}"));
-        output.chain(check).chain(location).chain(calls).collect()
+    /// Restates the finding as one about a write that the test's own body makes at `line`.
+    pub(crate) fn into_test_setup(self, line: &str) -> Self {
+        Self {
+            test_setup: BTreeSet::from([format!("{line}: {}", self.title)]),
+            title: "the test's own calls that create or configure a key do not survive faults".to_owned(),
+            explanation: "The test's body makes these calls itself. If they only prepare the test, they say nothing \
+                          about your application."
+                .to_owned(),
+            location: Some(line.to_owned()),
+            output: Vec::new(),
+            check_output: Vec::new(),
+            ..self
+        }
     }
+
+    /// Returns the lines that show what happened in the first case: the output, the failed line and the calls. For the
+    /// test's own set-up, returns the lines to exclude instead.
+    pub(crate) fn evidence(&self) -> Vec<String> {
+        if !self.test_setup.is_empty() {
+            let fix = "Put these lines under `with keyrum_cluster.setup():`, or into a fixture or setUp.";
+            return [headed("Code:", &self.test_setup), headed("Fix:", [fix])].concat();
+        }
+
+        let check = self.check_output.iter().map(|line| format!("Check:  {line}")).collect();
+        [quoted(&self.output), check, headed("Code:", &self.location), headed("Calls:", &self.calls)].concat()
+    }
+}
+
+/// The unclear cases in which a test failed at the same place. `assertion` and `replay` are those of the first.
+struct UnclearCases<'e> {
+    assertion: &'e FailedAssertion,
+    replay: &'e str,
+    /// Each case as `CALL FAULT`.
+    cases: Vec<String>,
+}
+
+impl FailedAssertion {
+    /// Returns the lines that show the assertion and its place.
+    fn evidence(&self) -> Vec<String> {
+        [quoted(&self.output), headed("Code:", &self.location)].concat()
+    }
+
+    /// Returns whether two failures are at the same line, or have the same output if the line is unknown.
+    fn has_place_of(&self, other: &Self) -> bool {
+        self.location == other.location && (self.location.is_some() || self.output == other.output)
+    }
+}
+
+/// Marks lines as the command's output.
+fn quoted(output: &[String]) -> Vec<String> {
+    output.iter().map(|line| format!("| {line}")).collect()
+}
+
+/// Puts a heading before the first line, and indents the others to match.
+fn headed(heading: &str, lines: impl IntoIterator<Item = impl std::fmt::Display>) -> Vec<String> {
+    let headings = [heading].into_iter().chain(std::iter::repeat(""));
+    headings.zip(lines).map(|(heading, line)| format!("{heading:7} {line}")).collect()
 }
 
 /// The outcome of the baseline, which consists of two runs of the command without faults.
@@ -239,7 +293,7 @@ pub(crate) struct Exploration {
     pub(crate) selectors: BTreeMap<String, bool>,
     /// The number of runs of the command.
     pub(crate) runs: usize,
-    /// How many of these runs were forked from a pytest process that had already collected the test.
+    /// How many of these runs were forked from a process that had already imported pytest.
     pub(crate) forked_runs: usize,
     /// The total duration, in milliseconds.
     pub(crate) took_ms: u64,
@@ -263,6 +317,20 @@ impl Exploration {
     /// Returns every case with its call and fault.
     pub(crate) fn cases(&self) -> impl Iterator<Item = (&ExploredCall, Fault, &Case)> {
         self.calls.iter().flat_map(|call| call.cases.iter().map(move |(fault, case)| (call, *fault, case)))
+    }
+
+    /// Returns the unclear cases that are not accepted, grouped by the place of their failure.
+    fn unclear_cases(&self) -> Vec<UnclearCases<'_>> {
+        let mut groups: Vec<UnclearCases<'_>> = Vec::new();
+        for (call, fault, case) in self.cases().filter(|(_, _, case)| !case.accepted) {
+            let Some(assertion) = &case.assertion else { continue };
+            let name = format!("{} {fault}", call.id);
+            match groups.iter_mut().find(|group| group.assertion.has_place_of(assertion)) {
+                Some(group) => group.cases.push(name),
+                None => groups.push(UnclearCases { assertion, replay: &case.replay, cases: vec![name] }),
+            }
+        }
+        groups
     }
 
     /// Returns the faults that have a case, which are the columns of the matrix.

@@ -1,16 +1,16 @@
 //! Runs a pytest test again without starting Python, which usually takes much longer than the test itself.
 //!
-//! The explorer runs the test twice without faults, each time in a new process. In the second run, Keyrum's pytest
-//! plugin leaves a copy of its process behind, just after it has collected the test. That copy is the *fork server*. It
-//! never runs the test itself, and forks one child for each later run. `_fork_server.py` in the Python package
-//! implements it.
+//! The *fork server* is `_launcher.py` in Keyrum's Python package. It imports only pytest and the AWS SDK, and forks one
+//! child for each run. The child then loads the user's plugins and modules, as a new process would. Trade-off: forking
+//! after those imports would be faster, but the runs would share their results, such as a table's name, and one run's
+//! data could hide another's harm.
 //!
-//! The two sides exchange lines of JSON over an inherited socket:
+//! The two sides exchange lines of JSON over a socket, which is the server's standard input:
 //!
 //! ```text
-//! plugin:   "ready"                                  or {"declined": REASON}, or nothing from an older plugin
+//! server:   "ready"                                  or {"declined": REASON}
 //! explorer: {"fork": {"group": 71, "output": PATH}}
-//! child:    {"started": 72}                          or "stale" from the server
+//! child:    {"started": 72}
 //! explorer: "go"
 //! server:   {"exited": 0}
 //! ```
@@ -19,28 +19,23 @@
 //! command. A child waits for `go`, because it could otherwise join a group that its guard has just killed.
 
 use std::io::{self, Cursor};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use keyrum_lab::experiment::OutputLine;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runner::program_output::OutputCapture;
-use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::UnixStream;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::command::Guard;
-
-/// The variable that offers a command to leave a fork server. It holds the socket's file descriptor, a comma, and the
-/// process group that the server must join.
-const OFFER_VARIABLE: &str = "KEYRUM_EXPLORE_FORK";
 
 /// How long to wait for a message that is due at once.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,17 +50,14 @@ enum Request<'a> {
     Go,
 }
 
-/// A message from the pytest plugin.
+/// A message from the server or its child.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Response {
     /// The server is running.
     Ready,
-    /// There is no server, for this reason. For example, an imported module has started a thread, which a fork loses.
+    /// There is no server, for this reason.
     Declined(String),
-    /// The server has not forked, because a new process might collect the test differently: a file that the collection
-    /// read has changed, or an earlier run has left a new file behind.
-    Stale,
     /// The child with this process ID has joined its process group.
     Started(i32),
     /// The child has ended, with this status from `waitpid`.
@@ -74,10 +66,10 @@ enum Response {
 
 /// The explorer's connection to a fork server. Dropping it kills the server.
 ///
-/// Call [`Self::offer`] before the command starts, [`Self::ready`] after it has ended, and then [`Self::fork`] for each
-/// run. In the errors' messages, "it" is the server, which the caller names.
+/// In the errors' messages, "it" is the server, which the caller names.
 pub(crate) struct ForkServer {
     socket: Lines<BufReader<UnixStream>>,
+    _process: Child,
     _guard: Guard,
     /// The time that a forked run saves. It is taken off the run's timeout, so that the test has no more time than in a
     /// new process. It is zero until the `runner` has measured a forked run.
@@ -85,33 +77,28 @@ pub(crate) struct ForkServer {
 }
 
 impl ForkServer {
-    /// Offers a command, which is about to start, to leave a fork server. Also returns the command's end of the socket.
-    /// Drop that as soon as the command has started, or other commands inherit it.
-    pub(crate) fn offer(command: &mut Command) -> io::Result<(Self, std::os::unix::net::UnixStream)> {
-        let guard = Guard::start()?;
-        let (own_end, command_end) = std::os::unix::net::UnixStream::pair()?;
+    /// Starts the prepared `launcher`, and waits at most `limit` for its imports.
+    pub(crate) async fn start(mut launcher: Command, limit: Duration) -> io::Result<Self> {
+        let (own_end, server_end) = std::os::unix::net::UnixStream::pair()?;
         own_end.set_nonblocking(true)?;
         let socket = BufReader::new(UnixStream::from_std(own_end)?).lines();
 
-        // Clear the close-on-exec flag, so that the command inherits its end.
-        fcntl_setfd(&command_end, FdFlags::empty())?;
-        command.env(OFFER_VARIABLE, format!("{},{}", command_end.as_raw_fd(), guard.group));
-        Ok((Self { socket, _guard: guard, saved_time: Duration::ZERO }, command_end))
-    }
+        let guard = Guard::start()?;
+        launcher.stdin(OwnedFd::from(server_end)).stdout(Stdio::null()).stderr(Stdio::null());
+        let process = launcher.process_group(guard.group).spawn()?;
+        // Close this copy of the server's end, so that the socket closes if the server exits.
+        drop(launcher);
 
-    /// Returns the server if the command, which has ended, took up the offer. Otherwise, returns why it did not.
-    pub(crate) async fn ready(mut self) -> Result<Self, String> {
-        match self.receive_promptly().await {
-            Ok(Response::Ready) => Ok(self),
-            Ok(Response::Declined(reason)) => Err(reason),
-            // Such a plugin sends nothing, so the socket has closed or the wait has timed out.
-            _ => Err("Keyrum's pytest plugin is too old to fork, or was loaded by a conftest.py".to_owned()),
+        let mut server = Self { socket, _process: process, _guard: guard, saved_time: Duration::ZERO };
+        match timeout(limit, server.receive()).await? {
+            Ok(Response::Ready) => Ok(server),
+            Ok(Response::Declined(reason)) => Err(io::Error::other(reason)),
+            _ => Err(io::Error::other("it needs a `keyrum` Python package that is as new as this binary")),
         }
     }
 
-    /// Starts a run, whose output goes to a new file at `output`. Returns `None` if the server is
-    /// [stale](Response::Stale), so that this run needs a new process.
-    pub(crate) async fn fork(&mut self, output: PathBuf) -> io::Result<Option<ForkedRun<'_>>> {
+    /// Starts a run, whose output goes to a new file at `output`.
+    pub(crate) async fn fork(&mut self, output: PathBuf) -> io::Result<ForkedRun<'_>> {
         let guard = Guard::start()?;
         std::fs::write(&output, "")?;
         self.send(&Request::Fork { group: guard.group, output: &output }).await?;
@@ -119,12 +106,11 @@ impl ForkServer {
             // Neither 0 nor 1 (init) can be a child. `from_raw` would turn 0 into `None`, as if the child had ended.
             // For 1, `kill_child` would call `kill(-1)`, which kills every process that the user may signal.
             Response::Started(pid @ 2..) => Pid::from_raw(pid),
-            Response::Stale => return Ok(None),
             _ => return Err(unexpected_response()),
         };
 
         self.send(&Request::Go).await?;
-        Ok(Some(ForkedRun { server: self, guard, running_child: pid, output }))
+        Ok(ForkedRun { server: self, guard, running_child: pid, output })
     }
 
     async fn send(&mut self, request: &Request<'_>) -> io::Result<()> {

@@ -74,6 +74,8 @@ pub(crate) struct Exchange {
     pub(crate) connection: Option<u64>,
     /// The position of the first call since the command last reset the cluster. The calls of one test share it.
     pub(crate) test_start: usize,
+    /// The `FILE:LINE` of the call, if a test's own body made it, as opposed to the application.
+    pub(crate) test_line: Option<String>,
     /// Whether the previous call was still in progress when this one arrived.
     pub(crate) overlaps: bool,
     /// Whether the explorer must not inject a fault here. Either the command may have injected its own fault, or it has

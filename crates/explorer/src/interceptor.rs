@@ -235,6 +235,10 @@ impl Interceptor {
         observed.exchange.invocation = invocation.map(str::to_owned);
         observed.exchange.body_hash = digest(&SHA256, &request.body).as_ref().to_vec();
         observed.exchange.at = self.started_at.elapsed();
+
+        // The pytest plugin sends a JSON string, because a file's name can have any character.
+        let test_line = request.parts.headers.get("x-keyrum-test-line");
+        observed.exchange.test_line = test_line.and_then(|line| serde_json::from_slice(line.as_bytes()).ok());
         observed
     }
 
@@ -521,6 +525,9 @@ impl Interceptor {
             }
             ("POST", "/_keyrum/explore/failure") => {
                 return self.handle_report(&request, |run, failure| run.tests.record_failure(failure));
+            }
+            ("POST", "/_keyrum/explore/assertion") => {
+                return self.handle_report(&request, |run, assertion| run.tests.assertions.push(assertion));
             }
             // A test is about to check its invariants.
             ("POST", "/_keyrum/explore/heal") => {

@@ -15,7 +15,7 @@ use keyrum_lab::formatting::shell_quote;
 
 use crate::fault::Fault;
 use crate::pattern::CallPattern;
-use crate::rerun::is_rerun;
+use crate::rerun;
 
 /// The options of `keyrum lab explore`. Most fields hold the flag with the same name.
 #[derive(Debug, Clone, Default)]
@@ -78,10 +78,11 @@ impl ExploreOptions {
         self.port.is_some_and(|port| port != 0)
     }
 
-    /// Returns whether runs may be forked from one pytest process, instead of each starting a new one. The recovery of
+    /// Returns the command line of the fork server, if runs may be forked. That is safe only on Linux. The recovery of
     /// a service is timed with new processes, so its client is never forked.
-    pub(crate) fn may_fork(&self) -> bool {
-        is_rerun(&self.command) && !self.no_fork && !self.has_service()
+    pub(crate) fn fork_launcher(&self) -> Option<Vec<OsString>> {
+        let may_fork = cfg!(target_os = "linux") && !self.no_fork && !self.has_service();
+        rerun::launcher(&self.command).filter(|_| may_fork)
     }
 
     /// Returns whether the flags select a fault. An explicit `--fault` list overrides every reason to leave one out.

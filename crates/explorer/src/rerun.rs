@@ -18,6 +18,16 @@ pub(crate) fn is_rerun(command: &[OsString]) -> bool {
     command.iter().any(|word| word == RERUN_OPTION)
 }
 
+/// Returns the command line of the fork server for a rerun that starts with `PYTHON -m pytest`.
+pub(crate) fn launcher(command: &[OsString]) -> Option<Vec<OsString>> {
+    match command {
+        [python, flag, module, arguments @ ..] if flag == "-m" && module == "pytest" && is_rerun(arguments) => {
+            Some([&[python.clone(), flag.clone(), "keyrum._launcher".into()][..], arguments].concat())
+        }
+        _ => None,
+    }
+}
+
 /// Undoes the changes that `environment` has made to a rerun's variables, apart from those that the rerun needs.
 pub(crate) fn restore_variables(command: &mut Command, environment: &ClientEnvironment) {
     for (name, _) in environment.variables() {

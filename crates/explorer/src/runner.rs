@@ -84,19 +84,21 @@ enum Process {
 }
 
 impl CaseRunner<'_> {
-    /// Makes one forked run without faults, if the session has a fork server. Later runs are forked only if this one
-    /// succeeds and makes the same calls as the second of the `baselines`.
+    /// Starts a fork server if the options allow it, and makes one run without faults. Later runs are forked only
+    /// if this one succeeds and makes the same calls as the second of the `baselines`.
     pub(crate) async fn try_forking(
         &self,
         session: &mut ExploreSession,
         baselines: [&CommandRun; 2],
     ) -> Result<(), Failure> {
+        let Some(launcher) = self.rules.options.fork_launcher() else {
+            return Ok(());
+        };
+        session.start_forking(&launcher, self.ordinary_timeout()).await?;
+
         let check = self.rules.options.check.as_deref();
         let settings = RunSettings { timeout: Some(self.ordinary_timeout()), check, ..RunSettings::default() };
-        session.use_fork_server();
         let Some(forked) = session.run_forked(settings).await? else {
-            // Do not keep a server that could not be tried.
-            session.drop_fork_server();
             return Ok(());
         };
 
@@ -167,7 +169,6 @@ impl CaseRunner<'_> {
             timeout: Some(self.timeout(case.fault)),
             check: options.check.as_deref(),
             echo_output,
-            ..RunSettings::default()
         };
         // Error handling depends on timing, so a call that appears only under a fault need not appear again.
         let is_optional = case.call.parent.is_some();
@@ -175,7 +176,7 @@ impl CaseRunner<'_> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            // All forked runs share the choices that were made at import time, so only the first attempt is one.
+            // Forks share Python's hash seed, and so the order of a set of Regions. Only the first attempt is one.
             let may_fork = process == Process::PreferForked && attempts == 1;
             let forked = if may_fork { session.run_forked(settings).await? } else { None };
             let run = match forked {

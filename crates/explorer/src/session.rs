@@ -81,8 +81,6 @@ pub(crate) struct RunSettings<'a> {
     pub(crate) check: Option<&'a str>,
     /// Whether the output is also printed.
     pub(crate) echo_output: bool,
-    /// Whether the command may leave a fork server behind, for later runs.
-    pub(crate) offers_forking: bool,
 }
 
 /// Returns the command line that runs a shell command.
@@ -258,9 +256,6 @@ pub(crate) struct ExploreSession {
     initial_state: InitialState,
     /// The time that the explorer added to each run, by restoring the snapshot and looking for orphans.
     pub(crate) overheads: Vec<Duration>,
-    /// The fork server that a run has left behind, or why it left none, until `use_fork_server` puts it to use.
-    fork_offer: Option<Result<ForkServer, String>>,
-    /// The fork server that is in use.
     fork_server: Option<ForkServer>,
     /// Why runs were not forked although the options allow it, as a clause for the report.
     pub(crate) fork_obstacle: Option<String>,
@@ -324,7 +319,6 @@ impl ExploreSession {
             default_account: options.account,
             initial_state: InitialState::default(),
             overheads: Vec::new(),
-            fork_offer: None,
             fork_server: None,
             fork_obstacle: None,
             forked_runs: 0,
@@ -367,20 +361,12 @@ impl ExploreSession {
     pub(crate) async fn run(&mut self, command: &[OsString], settings: RunSettings<'_>) -> Result<CommandRun, Failure> {
         let mut active = self.begin_run(settings.case).await?;
 
-        let mut prepared = self.prepare(command, &self.environment)?;
-        // A command that takes up the offer leaves a fork server, which `ready` awaits after the command has ended.
-        let offer = settings.offers_forking.then(|| ForkServer::offer(&mut prepared)).transpose()?;
-        let (fork_server, inherited_socket) = offer.unzip();
+        let prepared = self.prepare(command, &self.environment)?;
         let mut running = GuardedCommand::start(prepared, &active.interceptor.recorder, settings.echo_output)?;
-        // Close the command's end of the server's socket now, or other commands would inherit it too.
-        drop(inherited_socket);
 
         let status = self.wait(running.wait(), &mut active, settings.timeout, NO_SAVED_TIME).await?.transpose()?;
         let mut run = active.result(status);
         run.output = running.finish().await?;
-        if let Some(fork_server) = fork_server {
-            self.fork_offer = Some(fork_server.ready().await);
-        }
         self.end_run(active, run, settings).await
     }
 

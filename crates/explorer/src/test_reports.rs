@@ -12,7 +12,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The body of `POST /_keyrum/explore/test`.
 #[derive(Deserialize)]
@@ -42,6 +42,15 @@ pub(crate) enum TestFailure {
     ErrorStatus,
     /// The test has either detected harm, or merely expects success.
     Unclear,
+}
+
+/// The assertion or other statement at which a test has failed. It is the body of `POST /_keyrum/explore/assertion`.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct FailedAssertion {
+    /// The statement's `FILE:LINE`.
+    pub(crate) location: Option<String>,
+    /// The statement and its error message.
+    pub(crate) output: Vec<String>,
 }
 
 /// A test that has ended.
@@ -81,6 +90,8 @@ pub(crate) struct TestReports {
     invariants: usize,
     /// The failures of running tests, and all those of a package that does not report when its tests start and end.
     failures: Vec<TestFailure>,
+    /// Where the tests have failed, for the failures that can make a case unclear.
+    pub(crate) assertions: Vec<FailedAssertion>,
 }
 
 impl TestReports {

@@ -215,7 +215,7 @@ fn only_the_command_runs_as_the_role() {
 }
 
 /// Catches a failed assertion that a check turns into a safe case, an unclear case that fails an exploration with a
-/// check, and a `--strict` that has no effect.
+/// check, a `--strict` that has no effect, and a report without the assertion.
 #[test]
 fn an_unclear_case_with_a_check_is_inconclusive_only_if_strict() {
     let directory = tempfile::tempdir().unwrap();
@@ -227,6 +227,10 @@ fn an_unclear_case_with_a_check_is_inconclusive_only_if_strict() {
         assert_eq!(exploration.verdict(0, "outage"), "unclear", "{flags:?}");
         let replay = exploration.json["calls"][0]["cases"]["outage"]["replay"].as_str().unwrap();
         assert_eq!(replay.contains("--strict"), flags.contains(&"--strict"), "{replay}");
+
+        let text = &exploration.text;
+        assert!(text.contains("  | AssertionError: no key") && text.contains(&format!("Replay: {replay}")), "{text}");
+        assert_eq!(text.matches("merely expects").count(), 1, "{text}");
     }
 }
 

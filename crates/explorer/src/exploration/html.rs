@@ -10,7 +10,7 @@ use std::fmt::Write;
 use keyrum_lab::experiment::{CheckVerdict, Status};
 use keyrum_lab::report::{Html, fill_template, verdict_line};
 
-use super::{Case, Exploration, Fault, Finding, Verdict};
+use super::{Case, Exploration, Fault, Finding, UnclearCases, Verdict};
 
 /// Returns the report of an exploration as a complete HTML file.
 pub(crate) fn report(exploration: &Exploration) -> String {
@@ -37,6 +37,7 @@ pub(crate) fn report(exploration: &Exploration) -> String {
         ("matrix", matrix(exploration)),
         ("legend", legend.chain([not_applicable]).collect()),
         ("findings", exploration.findings.iter().map(finding_section).collect()),
+        ("unclear", exploration.unclear_cases().iter().map(unclear_section).collect()),
         ("faults", Fault::ALL.map(fault_row).concat()),
     ];
     fill_template(include_str!("page.html"), &template_values)
@@ -84,15 +85,29 @@ fn cell(case: &Case) -> String {
 /// Returns the section that describes a finding.
 fn finding_section(finding: &Finding) -> String {
     format!(
-        "<section class=\"violation\" id=\"finding-{0}\"><h3>Finding {0}: {1}</h3>\n<p class=\"finding\">{2}</p>\n{3}\
-         <p class=\"replay\"><span>Command that replays it</span><code>{4}</code></p>\n\
-         <p class=\"note\">Lines for an <code>--accept</code> file:</p>{5}</section>\n",
+        "<section class=\"violation\" id=\"finding-{0}\"><h3>Finding {0}: {1}</h3>\n<p class=\"finding\">{2}</p>\n\
+         {3}</section>\n",
         finding.number,
         Html(&finding.title),
         Html(&finding.explanation),
-        preformatted(&finding.evidence()),
-        Html(&finding.replay),
-        preformatted(&finding.cases),
+        details(&finding.evidence(), &finding.cases, &finding.replay),
+    )
+}
+
+/// Returns the section that shows where a test failed in unclear cases.
+fn unclear_section(group: &UnclearCases<'_>) -> String {
+    let details = details(&group.assertion.evidence(), &group.cases, group.replay);
+    format!("<section><h3>Unclear: a test failed here</h3>\n{details}</section>\n")
+}
+
+/// Returns the part that ends both kinds of section.
+fn details(evidence: &[String], cases: &[String], replay: &str) -> String {
+    format!(
+        "{}<p class=\"replay\"><span>Command that replays it</span><code>{}</code></p>\n\
+         <p class=\"note\">Lines for an <code>--accept</code> file:</p>{}",
+        preformatted(evidence),
+        Html(replay),
+        preformatted(cases),
     )
 }
 

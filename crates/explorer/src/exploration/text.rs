@@ -6,7 +6,7 @@ use std::fmt::{self, Write as _};
 use keyrum_lab::formatting::count;
 use keyrum_terminal::output::columns;
 
-use super::{Case, Exploration, Fault, Finding};
+use super::{Case, Exploration, Fault, Finding, UnclearCases, headed};
 
 /// The maximum number of cases listed under a finding.
 const CASES_SHOWN_MAX: usize = 6;
@@ -25,6 +25,11 @@ impl fmt::Display for Exploration {
         }
         for finding in &self.findings {
             writeln!(f, "{finding}")?;
+        }
+        for UnclearCases { assertion, replay, cases } in self.unclear_cases() {
+            writeln!(f, "Unclear: a test failed here")?;
+            write_details(f, &assertion.evidence(), &cases, replay)?;
+            writeln!(f)?;
         }
         if !self.findings.is_empty() {
             writeln!(f, "To accept a finding, copy its cases into a file and pass that file to --accept.")?;
@@ -89,19 +94,17 @@ impl fmt::Display for Finding {
         }
         writeln!(f, "{line}")?;
 
-        for line in self.evidence() {
-            writeln!(f, "  {line}")?;
-        }
-
-        let mut heading = "Cases:";
-        for case in self.cases.iter().take(CASES_SHOWN_MAX) {
-            writeln!(f, "  {heading:7} {case}")?;
-            heading = "";
-        }
-        if self.cases.len() > CASES_SHOWN_MAX {
-            let more = self.cases.len() - CASES_SHOWN_MAX;
-            writeln!(f, "          and {more} more, marked {} in the matrix", self.number)?;
-        }
-        writeln!(f, "  Replay: {}", self.replay)
+        write_details(f, &self.evidence(), &self.cases, &self.replay)
     }
+}
+
+/// Writes the indented lines that end a finding or a group of unclear cases.
+fn write_details(f: &mut fmt::Formatter<'_>, evidence: &[String], cases: &[String], replay: &str) -> fmt::Result {
+    for line in evidence.iter().chain(&headed("Cases:", cases.iter().take(CASES_SHOWN_MAX))) {
+        writeln!(f, "  {line}")?;
+    }
+    if cases.len() > CASES_SHOWN_MAX {
+        writeln!(f, "          and {} more in the matrix", cases.len() - CASES_SHOWN_MAX)?;
+    }
+    writeln!(f, "  Replay: {replay}")
 }

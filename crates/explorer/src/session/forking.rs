@@ -1,13 +1,13 @@
 //! Makes the *forked* runs of an [`ExploreSession`]. Such a run of a pytest test is a child of the *fork server*, a
-//! process that has already imported everything, and that the `fork_server` module talks to.
+//! process that has already imported pytest, and that the `fork_server` module talks to.
 //!
 //! A session's fork server goes through these steps:
 //!
-//! 1. The second run without faults leaves it behind.
-//! 2. The `runner` module puts it to use, and tries one forked run without a fault.
-//! 3. Each case then asks for a forked run, and starts a new process if it gets none.
-//! 4. The server is killed when the session ends, or as soon as it fails or changes a result.
+//! 1. The `runner` module starts it, and tries one forked run without a fault.
+//! 2. Each case then asks for a forked run, and starts a new process if it gets none.
+//! 3. The server is killed when the session ends, or as soon as it fails or changes a result.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use keyrum_control::Failure;
@@ -16,6 +16,15 @@ use super::{ActiveRun, CommandRun, ExploreSession, RunSettings};
 use crate::fork_server::ForkServer;
 
 impl ExploreSession {
+    /// Starts the fork server with the command line `launcher`, or records why that failed.
+    pub(crate) async fn start_forking(&mut self, launcher: &[OsString], limit: Duration) -> Result<(), Failure> {
+        match ForkServer::start(self.prepare(launcher, &self.environment)?, limit).await {
+            Ok(server) => self.fork_server = Some(server),
+            Err(error) => self.stop_forking(format!("the process that forks them did not start: {error}")),
+        }
+        Ok(())
+    }
+
     /// Does the same as [`Self::run`] in a child of the fork server. Returns `None` if there is no such run, so that
     /// the caller must start a new process.
     pub(crate) async fn run_forked(&mut self, settings: RunSettings<'_>) -> Result<Option<CommandRun>, Failure> {
@@ -25,18 +34,12 @@ impl ExploreSession {
         let mut active = self.begin_run(settings.case).await?;
 
         match self.fork_and_wait(&mut server, &mut active, settings.timeout).await {
-            Ok(Some(run)) => {
+            Ok(run) => {
                 self.fork_server = Some(server);
                 self.forked_runs += 1;
                 return Ok(Some(self.end_run(active, run, settings).await?));
             }
-            // A file that pytest read during collection has changed. Keep the server, as a later run may restore it.
-            Ok(None) => {
-                self.fork_server = Some(server);
-                self.fork_obstacle =
-                    Some("a file of the collection had changed, or an earlier run had left one behind".to_owned());
-            }
-            Err(error) => self.stop_forking(format!("the pytest process that forks them failed: {error}")),
+            Err(error) => self.stop_forking(format!("the process that forks them failed: {error}")),
         }
 
         // Abandon this run, and release any call that its fault still holds.
@@ -44,31 +47,20 @@ impl ExploreSession {
         Ok(None)
     }
 
-    /// Has the fork server run the test, and returns the result. Returns `None` if the server declines to fork.
+    /// Has the fork server run the test, and returns the result.
     async fn fork_and_wait(
         &self,
         server: &mut ForkServer,
         active: &mut ActiveRun,
         timeout: Option<Duration>,
-    ) -> Result<Option<CommandRun>, Failure> {
+    ) -> Result<CommandRun, Failure> {
         let saved_time = server.saved_time;
-        let Some(mut running) = server.fork(self.cluster.data_dir.join("explore-output")).await? else {
-            return Ok(None);
-        };
+        let mut running = server.fork(self.cluster.data_dir.join("explore-output")).await?;
 
         let status = self.wait(running.wait(), active, timeout, saved_time).await?.transpose()?;
         let mut run = CommandRun { is_forked: true, ..active.result(status) };
         run.output = running.finish(&active.interceptor.recorder).await?;
-        Ok(Some(run))
-    }
-
-    /// Lets [`Self::run_forked`] use the fork server that an earlier run has left behind, if there is one.
-    pub(crate) fn use_fork_server(&mut self) {
-        match self.fork_offer.take() {
-            Some(Ok(server)) => self.fork_server = Some(server),
-            Some(Err(obstacle)) => self.stop_forking(obstacle),
-            None => {}
-        }
+        Ok(run)
     }
 
     /// Sets how much shorter the timeout of a forked run is.
@@ -78,14 +70,9 @@ impl ExploreSession {
         }
     }
 
-    /// Kills the fork server, so that all later runs use new processes.
-    pub(crate) fn drop_fork_server(&mut self) {
-        self.fork_server = None;
-    }
-
     /// Kills the fork server, and records the `obstacle` for the report.
     pub(crate) fn stop_forking(&mut self, obstacle: String) {
-        self.drop_fork_server();
+        self.fork_server = None;
         self.fork_obstacle = Some(obstacle);
     }
 }

@@ -39,6 +39,8 @@ struct Judgment {
     verdict: Verdict,
     causes: Vec<Cause>,
     is_tolerated: bool,
+    /// Whether the first cause is attributed to the test's own body.
+    is_test_setup: bool,
 }
 
 /// Returns the table with its continuation lines joined. It is read at run time, so that a new row needs no build.
@@ -80,7 +82,8 @@ impl Row<'_> {
             case = find_case(second.case, planner.calls_after(&case, &parent_run.observations.calls));
         }
         if self.runs == "no run" {
-            return Judgment { verdict: verdict_before_run(&case.call), causes: Vec::new(), is_tolerated: false };
+            let verdict = verdict_before_run(&case.call);
+            return Judgment { verdict, causes: Vec::new(), is_tolerated: false, is_test_setup: false };
         }
 
         let mut runs = self.runs.split("; ").map(|script| ScriptedRun::play(script, Some(&case)));
@@ -90,7 +93,8 @@ impl Row<'_> {
             verdict = rules.confirm(verdict, rules.verdict(&second, &case).0, &second);
         }
         let is_tolerated = verdict == Verdict::Unclear && rules.tolerates_unclear(&first, &case);
-        Judgment { verdict, causes, is_tolerated }
+        let is_test_setup = causes.first().is_some_and(|cause| cause.test_line(&first).is_some());
+        Judgment { verdict, causes, is_tolerated, is_test_setup }
     }
 }
 
@@ -155,6 +159,10 @@ impl<'t> ScriptedRun<'t> {
                 run.output.push(OutputLine { at_us: 0, error: false, line });
             }
 
+            ["own", ref call @ ..] => {
+                self.step(call);
+                self.run.observations.calls.last_mut().unwrap().exchange.test_line = Some("test.py:1".to_owned());
+            }
             ["start", "test"] => self.test_event(TestEvent::Start),
             ["end", "test"] => self.step(&["end", "test", "with", "0", "invariants"]),
             ["end", "test", "with", count, "invariant" | "invariants"] => {
@@ -274,9 +282,10 @@ fn injected_error(action: Action) -> Option<&'static str> {
 fn each_run_gets_its_verdict() {
     let mut mismatches = Vec::new();
     for row in rows(&read_table()) {
-        let Judgment { verdict, causes, is_tolerated } = row.judge();
+        let Judgment { verdict, causes, is_tolerated, is_test_setup } = row.judge();
         let mut details: Vec<String> = causes.iter().map(Cause::title).collect();
         details.extend(is_tolerated.then(|| "tolerated".to_owned()));
+        details.extend(is_test_setup.then(|| "test set-up".to_owned()));
         let separator = if details.is_empty() { "" } else { ": " };
         let actual = format!("{verdict:?}{separator}{}", details.join("; "));
 
