@@ -1,4 +1,4 @@
-"""The tests in the guide to consistency failures, extracted from the page."""
+"""The tests in the guides, extracted from their pages."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import re
 from pathlib import Path
 
 import pytest
-
-GUIDE = "docs/guides/consistency-failures.md"
 
 NO_SLEEP = """
 import time
@@ -22,12 +20,16 @@ time.sleep = sleep
 """
 
 
-def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester) -> None:
+@pytest.mark.parametrize(("name", "tests"), [("consistency-failures", 6), ("migrate-moto", 3)])
+def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester, name: str, tests: int) -> None:
+    """Catches an example that fails with the configuration that its page shows."""
+    page = f"docs/guides/{name}.md"
     # clients/test.sh runs a copy of this package, at another depth below the repository.
-    guide = next((parent / GUIDE for parent in Path(__file__).parents if (parent / GUIDE).exists()), None)
+    guide = next((parent / page for parent in Path(__file__).parents if (parent / page).exists()), None)
     if guide is None:
-        pytest.skip(f"no parent directory contains {GUIDE}")
+        pytest.skip(f"no parent directory contains {page}")
     blocks = re.findall(r"^```python pytest\n(.*?)^```$", guide.read_text(), re.DOTALL | re.MULTILINE)
+    pytester.makeini("".join(re.findall(r"^```ini\n(.*?)^```$", guide.read_text(), re.DOTALL | re.MULTILINE)))
     pytester.makeconftest(NO_SLEEP)
-    pytester.makepyfile(test_consistency="\n\n".join(blocks))
-    pytester.runpytest_subprocess().assert_outcomes(passed=6)
+    pytester.makepyfile(test_page="\n\n".join(blocks))
+    pytester.runpytest_subprocess().assert_outcomes(passed=tests)
