@@ -12,7 +12,7 @@ use crate::experiment::{Experiment, Status, Violation};
 use crate::formatting::{count, list};
 use crate::measure::{Measurements, Metric};
 use crate::mechanisms::{Profile, describe_skips, profile};
-use crate::report::truncate;
+use crate::report::text::truncate;
 use crate::space_time::{Change, NodeEvent};
 use crate::state_checks::Finding;
 

@@ -10,7 +10,7 @@ mod cleanup;
 mod failover;
 mod impact;
 mod latency;
-mod metrics;
+pub(crate) mod metrics;
 mod spread;
 mod text;
 mod timeline;

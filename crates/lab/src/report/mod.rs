@@ -22,7 +22,7 @@ mod space_time;
 pub mod sweep;
 #[cfg(test)]
 mod tests;
-mod text;
+pub(crate) mod text;
 mod timeline_data;
 mod user_text;
 mod violation_diagram;
@@ -38,7 +38,6 @@ pub use self::sections::verdict_line;
 pub use self::space_time::diagram_topics;
 pub use self::text::Html;
 use self::text::escape_for_script;
-pub(crate) use self::text::truncate;
 use crate::experiment::{Experiment, Status};
 use crate::summary::Summary;
 
@@ -80,7 +79,7 @@ pub(crate) fn html_with(experiment: &Experiment, summary: &Summary) -> String {
         ("script", SCRIPT.to_owned()),
         ("title", Html(title).to_string()),
         ("kind", if experiment.simulated { "simulated run" } else { "run on real processes" }.to_owned()),
-        ("about", user_text::paragraphs(&experiment.about)),
+        ("about", folded("About the scenario", &user_text::paragraphs(&experiment.about))),
         ("heading", Html(summary.question.as_deref().unwrap_or(title)).to_string()),
         ("opening", if has_passed { answer + &result } else { result + &answer }),
         ("player", include_str!("player.html").to_owned()),

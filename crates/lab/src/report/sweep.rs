@@ -7,7 +7,7 @@ use std::fmt::Write;
 use super::plot::Plot;
 use super::sections::verdict_line;
 use super::text::Html;
-use super::{fill_template, plot, user_text};
+use super::{fill_template, folded, plot, user_text};
 use crate::experiment::{CheckVerdict, Status, StepRole};
 use crate::formatting::list;
 use crate::measure::{FAILED, Spread, format_rounded};
@@ -70,7 +70,7 @@ pub fn html(sweep: &Sweep) -> String {
         ("answer", answer_table(sweep)),
         ("setup", Html(&Vec::from_iter(setup).join(" ")).to_string()),
         ("title", Html(&sweep.title).to_string()),
-        ("about", user_text::paragraphs(&sweep.about)),
+        ("about", folded("About the scenario", &user_text::paragraphs(&sweep.about))),
         ("summary", verdict_line(headline_verdict, &sweep.summary())),
         ("problems", problems),
         ("replay", Html(&sweep.replay).to_string()),

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use crate::formatting::list;
-use crate::measure::Metric;
+use crate::measure::metrics::Metric;
 
 /// The start of the comment that labels a script's line.
 const LABEL_MARK: &str = "# answer:";

@@ -12,7 +12,7 @@ use super::STOPPED;
 use crate::experiment::{Experiment, ScriptStep, StepRole};
 use crate::formatting::list;
 use crate::measure::format_rounded;
-use crate::report::truncate;
+use crate::report::text::truncate;
 
 /// The answer of a line in a run that ended before it.
 pub(crate) const NOT_REACHED: &str = "not reached";

@@ -90,7 +90,8 @@ impl Row {
             return row.with_result(NOT_REACHED);
         };
         if let Some(reason) = step.results.keys().find_map(|result| result.strip_prefix(STOPPED)) {
-            row.evidence = reason.to_owned();
+            // The finding above the answer already quotes the whole response.
+            row.evidence.extend(reason.split(": {").next());
             return row.with_result("unexpected result");
         }
         if step.role == StepRole::Wait {

@@ -9,7 +9,7 @@ use std::fmt::Write;
 use super::{Cell, Sweep};
 use crate::experiment::{Status, StepRole};
 use crate::measure::{FAILED, Metric, Spread, TOPICS, format_rounded, wrap, wrap_list};
-use crate::report::truncate;
+use crate::report::text::truncate;
 use crate::summary::Row;
 
 /// The space between two columns.
