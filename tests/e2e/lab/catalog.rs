@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use keyrum_lab::catalog;
 use keyrum_tests::keyrum;
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ fn lab(directory: &Path, arguments: &str) -> (i32, String) {
 fn every_command_takes_a_name() {
     let directory = tempfile::tempdir().unwrap();
     for (arguments, exit_code, expected) in [
-        ("sim stale-read-local", 0, "linearizable-all: false, as expected"),
+        ("sim stale-read-local --verbose", 0, "linearizable-all: false, as expected"),
         ("sim fresh-read --seeds 1", 0, "1 passed"),
         ("sweep fresh-read --vary nodes=3 --seeds 1", 0, "nodes"),
         ("compare fresh-read --without read-index", 0, "fails without it"),
@@ -42,12 +43,12 @@ fn every_command_takes_a_name() {
 fn an_answer_states_its_limits() {
     let directory = tempfile::tempdir().unwrap();
     for (arguments, expected) in [
-        ("sim quorum-loss", "Description=two-down  => DependencyTimeoutException (not executed)"),
-        ("sim quorum-loss", "Decrypt CiphertextBlob=$blob  => DependencyTimeoutException (not executed)"),
-        ("sim quorum-loss --set nodes=5", "Description=two-down  => ok"),
+        ("sim quorum-loss --verbose", "Description=two-down  => DependencyTimeoutException (not executed)"),
+        ("sim quorum-loss --verbose", "Decrypt CiphertextBlob=$blob  => DependencyTimeoutException (not executed)"),
+        ("sim quorum-loss --set nodes=5 --verbose", "Description=two-down  => ok"),
         ("sim quorum-loss --minutes 5", "lasts as long as its script"),
         ("sweep quorum-loss --vary minutes=1,2 --seeds 1", "minutes has no effect"),
-        ("sim quorum-loss --measure --seeds 2", "Measured over all seeds"),
+        ("sim quorum-loss --measure --seeds 2 --verbose", "Measured over all seeds"),
     ] {
         let (code, text) = lab(directory.path(), arguments);
         assert!(code == 0 && text.contains(expected), "{arguments}: {code}: {text}");
@@ -65,5 +66,59 @@ fn a_file_takes_precedence_over_a_name() {
 
     let own = lab(directory, "sim bridge");
     assert!(own.1.contains("Description=two-down"), "{own:?}");
-    assert_eq!(own, lab(directory, "sim quorum-loss --seed 1"));
+    assert_eq!(lab(directory, "sim bridge --verbose"), lab(directory, "sim quorum-loss --seed 1 --verbose"));
+}
+
+/// Catches a built-in experiment whose output does not open with its question, lacks a part of its answer, or does not
+/// fit a screen.
+#[test]
+fn extended_every_answer_fits_a_screen() {
+    let directory = tempfile::tempdir().unwrap();
+    for entry in catalog::entries() {
+        let command = match entry.name {
+            "silent-region" => "run",
+            _ if entry.axes.is_empty() => "sim",
+            _ => "sweep",
+        };
+        let output =
+            Command::new(keyrum()).args(["lab", command, entry.name]).current_dir(&directory).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+
+        assert!(output.status.success() && text.starts_with(&entry.question()), "{}: {text}", entry.name);
+        assert!(text.lines().count() <= 25 && text.lines().all(|line| line.chars().count() <= 100), "{text}");
+        assert!(!text.contains("not reached") && !text.contains("not checked"), "{text}");
+    }
+}
+
+/// Catches an answer that ignores the run's settings, a label that loses its line in an edited copy, a caveat that a
+/// sweep drops, and a misspelled metric that is accepted.
+#[test]
+fn the_answer_comes_from_the_run() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let (_, copy) = lab(directory, "sim quorum-loss --print-scenario");
+    let (before_healing, _) = copy.split_once("fault heal").unwrap();
+    for (name, text) in [
+        ("moved.toml", copy.replace("settle\n", "settle\nprint $key.KeySpec\n")),
+        ("endless.toml", format!("{before_healing}'''\n[topology]\nregions = 1")),
+        ("wrong.toml", copy.replace("{ checker = \"durable\"", "{ metric = \"failover\"")),
+    ] {
+        std::fs::write(directory.join(name), text).unwrap();
+    }
+
+    for (arguments, exit_code, expected) in [
+        ("sim quorum-loss", 0, "two down: write DependencyTimeoutException"),
+        ("sim quorum-loss --set nodes=5", 0, "two down: write ok"),
+        ("sim quorum-loss --metric failed_writes --seeds 2", 0, "failed writes 1"),
+        ("sim moved.toml", 0, "$key.KeySpec SYMMETRIC_DEFAULT one down: write ok"),
+        ("sweep endless.toml --vary nodes=3 --seeds 1 --metric write_outage_max_ms", 0, " s or more"),
+        ("sim fresh-read --without read-index --seed 1", 1, "--without read-index Can a partitioned leader"),
+        ("sim bit-flip", 0, "the node detected it"),
+        ("sim wrong.toml", 1, "did you mean failover_ms"),
+        ("sim quorum-loss --metric failover", 2, "did you mean failover_ms"),
+    ] {
+        let (code, text) = lab(directory, arguments);
+        let words = Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(code == exit_code && words.contains(expected), "{arguments}: {code}: {text}");
+    }
 }

@@ -144,6 +144,7 @@ fn a_simulation_outlives_the_reader_of_its_trace() {
 }
 
 /// Catches a search that needs a seed, continues after its find, or prints a command that does not reproduce the find.
+/// Also catches a failure that does not come first, or that reports zeros for what it never counted.
 #[test]
 fn a_search_stops_at_a_failure_that_replays() {
     let search = sim("--without step-down-first").output().unwrap();
@@ -153,7 +154,10 @@ fn a_search_stops_at_a_failure_that_replays() {
     let (_, replay) = text.split_once("replay: keyrum lab sim ").unwrap();
     let replayed = sim(replay.lines().next().unwrap()).output().unwrap();
     assert_eq!(replayed.status.code(), Some(1), "{replayed:?}");
-    assert!(lossy_text(&replayed.stdout).contains("  randomized: "), "{replayed:?}");
+
+    let report = lossy_text(&replayed.stdout);
+    assert!(report.lines().next().unwrap().ends_with(": FAILED"), "{report}");
+    assert!(report.contains("  randomized: ") && !report.contains(" 0 replicas created"), "{report}");
 }
 
 /// Catches a single seed that is inconclusive because its drawn scenario never exercises the mechanism, a series that

@@ -69,6 +69,12 @@ fn a_sweep_shows_the_trade_off_of_read_modes() {
     assert_eq!(rows[0].last(), Some(&"fault_wait_max_ms_p90"));
     assert!(read("r.html").contains(replay) && read("r.html").contains(">stale reads (%)<"));
     assert!(read("r.svg").contains(">stale reads (%)<"));
+
+    // The report opens with the question and a few plots, in which read modes are bars.
+    let report = read("r.html");
+    let (opening, _) = report.split_once("<details").unwrap();
+    assert!(opening.contains("<h1>How available") && opening.contains("<rect"), "{opening}");
+    assert_eq!(opening.matches("<figure>").count(), 3);
 }
 
 /// Catches links, held transient states, node latency or election timeouts that a simulation accepts and ignores.

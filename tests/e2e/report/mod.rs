@@ -1,6 +1,6 @@
 //! Tests the HTML report of an experiment: how `keyrum lab report` writes it, and how a browser shows it.
 //!
-//! `KEYRUM_SCREENSHOTS=DIRECTORY` saves screenshots of the report. `docs/images/lab-report.png` is one of them.
+//! `KEYRUM_SCREENSHOTS=DIRECTORY` saves screenshots of the report.
 
 mod comparison;
 mod player;
@@ -53,6 +53,12 @@ fn painted_pixels(browser: &mut Browser, canvas: &str) -> u64 {
     browser.evaluate(&expression).as_u64().unwrap()
 }
 
+/// Opens every folded section, as a reader would.
+fn unfold(browser: &mut Browser) {
+    browser.evaluate("document.querySelectorAll('.fold > summary').forEach(heading => heading.click())");
+    browser.wait_for_paint();
+}
+
 fn assert_no_overflow(browser: &mut Browser, width: u32) {
     let page_width = browser.evaluate("document.documentElement.scrollWidth");
     assert_eq!(page_width, width, "the page is wider than its window");
@@ -83,6 +89,7 @@ fn a_browser_shows_ten_thousand_calls() {
     ] {
         browser.set_viewport(width, height, dark);
         browser.open(&file);
+        unfold(&mut browser);
         browser.wait_for_paint();
         let drawn = browser.evaluate("document.documentElement.dataset.drawnMs");
         println!("{name}: drawn {} ms after it began to load", drawn.as_str().unwrap());
@@ -220,6 +227,7 @@ fn hostile_text_stays_text() {
     };
     browser.set_viewport(PHONE_WIDTH, PHONE_HEIGHT, LIGHT);
     browser.open(&file);
+    unfold(&mut browser);
     browser.evaluate("document.getElementById('calls').focus()");
     browser.press("v");
     assert!(text_of(&mut browser, "#call").contains(HOSTILE));
@@ -249,6 +257,7 @@ fn empty_runs_render_and_verdicts_need_no_script() {
     assert!(shown.contains("false") && shown.contains("linearizable"), "{shown}");
     let lanes = browser.evaluate("document.querySelectorAll('.drawing .bar').length");
     assert!(lanes.as_u64() > Some(5), "{lanes}");
+    unfold(&mut browser);
     assert_eq!(browser.evaluate("document.getElementById('bar').offsetHeight"), 0);
     // An experiment with one node, in which nothing happened.
     experiment = Experiment {
@@ -259,6 +268,7 @@ fn empty_runs_render_and_verdicts_need_no_script() {
     browser.set_viewport(DESKTOP_WIDTH, DESKTOP_HEIGHT, LIGHT);
     browser.open(&file);
     assert!(!browser.evaluate("document.documentElement.dataset.drawnMs").is_null());
+    unfold(&mut browser);
     save_screenshot("desk-nothing", &browser.screenshot(FULL_PAGE));
     for (selector, expected) in [
         (".summary", "No checks were run."),
