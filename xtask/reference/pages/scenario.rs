@@ -1,4 +1,4 @@
-//! Generates `scenario.md`: the fields of a scenario file, and its fault kinds, events and workloads.
+//! Generates the fields, events and workloads in `scenario.md`, and the table of faults in `faults.md`.
 //!
 //! The fault kinds and the events are parsed from constant tables in the lab's source. A row starts with an enum
 //! variant and its name in a scenario file. A fault kind's row also lists its settings.
@@ -47,30 +47,19 @@ fn name_as_code(cell: &Expr) -> String {
     code(source::string_literal(cell).expect("the second cell is the name"))
 }
 
-fn fault_kinds(source: &SourceTree) -> String {
+/// Returns the effect of a kind of fault, followed by its settings.
+fn describe_kind(source: &SourceTree, kind: FaultKind) -> String {
     // Several crates have types of the same name, so each lookup also names one member of the type.
     let kinds = source.type_having("FaultKind", "Blackout");
-    let row = |kind: FaultKind| {
-        let settings = Vec::from_iter(kind.settings().iter().map(|setting| code(setting.to_string())));
-        let settings = if settings.is_empty() { "none".to_owned() } else { settings.join(", ") };
-        let variant = format!("{kind:?}");
-        let doc = variant_doc(kinds, variant.split('(').next().unwrap());
-        vec![code(kind.name()), settings, doc]
-    };
-    let mut rows = Vec::from_iter(FaultKind::ALL.map(row));
-    // Consecutive kinds with the same settings and effect share a row.
-    rows.dedup_by(|next, row| {
-        let same = next[1..] == row[1..];
-        if same {
-            row[0] = format!("{}, {}", row[0], next[0]);
-        }
-        same
-    });
-    table(&["Kind", "Settings", "Effect"], &rows)
+    let variant = format!("{kind:?}");
+    let effect = variant_doc(kinds, variant.split('(').next().unwrap());
+
+    let settings = Vec::from_iter(kind.settings().iter().map(|setting| code(setting.to_string())));
+    if settings.is_empty() { effect } else { format!("{effect} Settings: {}.", settings.join(", ")) }
 }
 
 /// Returns the table of faults by mode, followed by the numbered reasons for its gaps.
-fn faults_by_mode() -> String {
+fn faults_by_mode(source: &SourceTree) -> String {
     let mut reasons = Vec::new();
     let mut cell = |error: Option<String>| {
         let Some(error) = error else {
@@ -81,10 +70,13 @@ fn faults_by_mode() -> String {
         format!("no ({})", known.map_or(reasons.len(), |index| index + 1))
     };
     let mut rows = Vec::new();
+    let mut previous_kind = None;
     for row in fault_modes::rows() {
+        let is_variant = previous_kind.replace(row.kind) == Some(row.kind);
         let on_processes = [true, false].map(|power_loss| row.lab_error(ExecutionMode::Processes { power_loss }));
         rows.push(vec![
             code(row.words),
+            if is_variant { "A variant of the above.".to_owned() } else { describe_kind(source, row.kind) },
             code(row.kind.name()),
             cell(row.cluster_error.clone()),
             cell(row.lab_error(ExecutionMode::Simulation)),
@@ -95,7 +87,7 @@ fn faults_by_mode() -> String {
         ]);
     }
     let notes = (1..).zip(reasons).map(|(number, reason)| vec![format!("{number}"), reason]);
-    table(&["Example", "Kind", "Running cluster", "`lab sim`", "`lab run`"], &rows)
+    table(&["Example", "Effect", "Kind", "Running cluster", "`lab sim`", "`lab run`"], &rows)
         + &table(&["Note", "Error message"], &Vec::from_iter(notes))
 }
 
@@ -126,8 +118,7 @@ fn the_page_is_current() {
     let mut schema = Schema::new(&source, Syntax::Toml);
     let root = source.type_having("Scenario", "title");
     check_generated(PAGE, "fields", &schema.sections(root));
-    check_generated(PAGE, "faults", &fault_kinds(&source));
-    check_generated("docs/reference/faults.md", "modes", &faults_by_mode());
+    check_generated("docs/reference/faults.md", "modes", &faults_by_mode(&source));
     check_generated(PAGE, "events", &events(&source));
     check_generated(PAGE, "workloads", &workloads(&source));
 }

@@ -92,13 +92,11 @@ pub enum FaultKind {
     Crash,
     /// All nodes of the Region are killed at the same time, and restart when the fault ends.
     Blackout,
-    /// The node's process is frozen. Only `keyrum lab run` supports this kind. In a simulation, use `stall`.
+    /// The node's process is frozen. In a simulation, use `stall`.
     Pause,
-    /// The node loses power during a disk sync, and its unsynced writes are lost. `keyrum lab run` requires
-    /// `--power-loss` for this kind.
+    /// The node loses power during a disk sync, and its unsynced writes are lost.
     LostWrites,
     /// The node loses power during a disk sync, and its unsynced writes are partly written or corrupted.
-    /// `keyrum lab run` requires `--power-loss` for this kind.
     TornWrites,
     /// A sync of the node's disk fails with an error.
     SyncFails,
@@ -110,12 +108,11 @@ pub enum FaultKind {
     /// Needs 3 nodes.
     BitFlip,
     /// Kills a node, removes the last bytes of its journal, and restarts it. A node that then fails to start is
-    /// replaced. Only `keyrum lab run` supports it.
+    /// replaced. Needs 3 nodes.
     Tear,
     /// The node's disk is copied when the fault begins, and restored from that copy when the fault ends. Needs 3 nodes.
-    /// Simulation only.
     OldDisk,
-    /// The node loses all of its stored data. Needs 3 nodes. Simulation only.
+    /// The node loses all of its stored data. Needs 3 nodes.
     LostDisk,
     /// The node is partitioned from the other nodes. Needs 2 nodes.
     Isolate,
@@ -141,9 +138,9 @@ pub enum FaultKind {
     Lose,
     /// Each affected link is limited to `rate` in each direction.
     Bandwidth,
-    /// A percentage of the requests between nodes is delivered twice. Simulation only.
+    /// A percentage of the requests between nodes is delivered twice.
     Repeat,
-    /// A percentage of the requests between nodes is delivered out of order. Simulation only.
+    /// A percentage of the requests between nodes is delivered out of order.
     Reorder,
     /// The Region is partitioned from the Region `to`, or from all other Regions. Needs 2 Regions.
     Sever,
@@ -154,44 +151,44 @@ pub enum FaultKind {
     Delay,
     /// Messages between Regions are delayed by `latency`. Needs 2 Regions.
     Distant,
-    /// The node's clock is offset by `by` for the duration of the fault. Simulation only.
+    /// The node's clock is offset by `by` for the duration of the fault.
     ClockOff,
-    /// The node's clock repeatedly jumps ahead by `by` and back again. Simulation only.
+    /// The node's clock repeatedly jumps ahead by `by` and back again.
     ClockJump,
     /// A new node joins the Region.
     MemberAdded,
     /// The node is permanently removed from the Region.
     MemberRemoved,
-    /// The node writes a snapshot. Simulation only.
+    /// The node writes a snapshot.
     SnapshotNow,
-    /// The node deletes the log entries that its snapshot covers. Simulation only.
+    /// The node deletes the log entries that its snapshot covers.
     PurgeNow,
     /// The Region's clock advances by `days` or `by`, so that key rotations and deletions become due.
     TimePasses,
     /// The Region's domain key, which encrypts all stored key material, is rotated, or an old version of it is
-    /// destroyed. Simulation only.
+    /// destroyed.
     DomainKeyTurns,
-    /// A percentage of KMS requests receives an error, a late response or no response. Requires a `[[fault]]` table.
+    /// A percentage of KMS requests receives an error, a late response or no response. `[random]` never draws it.
     Answer,
     /// The node's clock gradually drifts ahead until it is off by `by`, and the next node's clock drifts behind. Needs
-    /// 2 nodes. Simulation only. Requires a `[[fault]]` table.
+    /// 2 nodes. `[random]` never draws it.
     ClockDrift,
-    /// The node's existing connections to other nodes stay open but no longer carry data. Needs 2 nodes. Simulation
-    /// only. Requires a `[[fault]]` table.
+    /// The node's existing connections to other nodes stay open but no longer carry data. Needs 2 nodes. `[random]`
+    /// never draws it.
     HalfOpen,
-    /// A second process is started on the running node's data directory. Simulation only. Requires a `[[fault]]` table.
+    /// A second process is started on the running node's data directory. `[random]` never draws it.
     SecondStart,
     /// The Region is partitioned from all other Regions while every Region's clock advances by `days`. Needs 2 Regions.
-    /// Simulation only. Requires a `[[fault]]` table.
+    /// `[random]` never draws it.
     Away,
     /// The TLS certificates of all nodes in the Region expire, and are renewed when the fault ends. Needs 2 nodes.
-    /// Simulation only. Requires a `[[fault]]` table.
+    /// `[random]` never draws it.
     CertificatesEnd,
-    /// Every KMS request to the Region fails with status 503, and the Region is partitioned from all others. Requires a
-    /// `[[fault]]` table.
+    /// Every request to the Region fails with status 503, and the Region is partitioned from all others. `[random]`
+    /// never draws it.
     Outage,
     /// The node's monotonic clock, which measures leases and timeouts, runs at `speed` times the true rate. Needs 2
-    /// nodes. Simulation only. Requires a `[[fault]]` table.
+    /// nodes. `[random]` never draws it.
     ClockRate,
     /// A fault of the mock XKS proxy or the mock HSM.
     Store(StoreFault),
@@ -199,14 +196,13 @@ pub enum FaultKind {
     Lag,
     /// Messages between Regions wait, so transient states such as `Creating` do not end.
     Hold,
-    /// Reads of the node's disk fail, which stops the node. Only `keyrum lab run` supports it.
+    /// Reads of the node's disk fail, which stops the node.
     ReadFails,
     /// Every operation on the node's disk waits until the fault ends.
     HungDisk,
-    /// Files are deleted while the node runs. The lab replaces the node if it stops. Needs 3 nodes. Simulation only.
+    /// Files are deleted while the node runs. The lab replaces the node if it stops. Needs 3 nodes.
     FilesDeleted,
     /// One bit is flipped in a file while the node runs. The lab replaces the node if it stops. Needs 3 nodes.
-    /// Simulation only.
     BitRot,
 }
 

@@ -37,8 +37,8 @@ use crate::formatting::compact_duration;
 use crate::node_choice::NodeSetting;
 
 /// A fault that is injected at a fixed time or on an event. A run is inconclusive unless each of these faults had an
-/// effect. Write `inject` and `at`, and optionally `for`, `when`, `when_in` and `random`. All other fields belong to the older
-/// form.
+/// effect. Write `inject` and `at`, and optionally `for`, `when`, `when_in` and `random`. The other fields are a
+/// second way to write `inject`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 // Released versions use this name in their error for a `fault` that is not a table.
 #[serde(deny_unknown_fields, expecting = "struct FaultPlan")]
@@ -49,7 +49,7 @@ pub(super) struct FaultTable {
     /// How the fault was written.
     #[serde(skip)]
     pub(super) syntax: Syntax,
-    /// In the older form, the name of a kind, or `"kill"`, `"cut"` or `"flip"`.
+    /// Without `inject`, the name of a kind, or `"kill"`, `"cut"` or `"flip"`.
     #[serde(default, rename = "kind", deserialize_with = "fault_names::known_name")]
     pub(super) name: String,
     /// The kind, resolved from `name` and the settings.
