@@ -138,7 +138,7 @@ pub(crate) enum CliCommand {
   # Forward requests from port 4600 to the nodes recorded in the data directory .keyrum
   keyrum endpoint --config .keyrum/topology.toml --port 4600")]
     Endpoint(Endpoint),
-    /// Start and manage a cluster with one process per node
+    /// Start a cluster with one process per node, or manage any cluster
     #[command(after_help = "Examples:
   # Start two Regions of three nodes each
   keyrum cluster up --config cluster-config/two-regions.toml

@@ -55,7 +55,7 @@ pub(crate) enum Cluster {
   keyrum cluster force-quorum us-east-1/3 --lost us-east-1/1,us-east-1/2")]
     #[command(alias = "rescue")]
     ForceQuorum(ForceQuorum),
-    /// Clear a false divergence marker, which an earlier version could write after a network partition
+    /// Clear a false divergence marker. The upgrade guide says when to use this
     ///
     /// Run this command on each affected host while its nodes are stopped. It removes only the divergence marker, loses
     /// no data and is safe to rerun.

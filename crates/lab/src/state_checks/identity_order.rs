@@ -1,5 +1,5 @@
 //! The `identity-order` check: a Region that uses a revision of the identities also has every earlier change. Otherwise
-//! it could allow what the home Region never allowed.
+//! it could allow what the first Region never allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use keyrum_types::Region;
 
 use super::Finding;
 
-/// Remembers the home Region's changes. It misses a version that was replaced before the next observation, which only
+/// Remembers the first Region's changes. It misses a version that was replaced before the next observation, which only
 /// makes the check more lenient.
 #[derive(Debug, Default)]
 pub struct IdentityOrderCheck {
@@ -19,7 +19,7 @@ pub struct IdentityOrderCheck {
 }
 
 impl IdentityOrderCheck {
-    /// Records the state of the home Region, or checks that of another Region.
+    /// Records the state of the first Region, or checks that of another Region.
     pub fn observe(&mut self, state: &State) -> Result<(), Finding> {
         let Some(replication) = state.identity_replication() else {
             return Ok(());
@@ -50,7 +50,7 @@ impl IdentityOrderCheck {
             {
                 let message = format!(
                     "revision {revision} of the identities is in effect without revision {expected}, which changed \
-                     {name}; the home Region never had this combination"
+                     {name}; the first Region never had this combination"
                 );
                 return Err(Finding::new("identity-order", message).in_region(region));
             }

@@ -156,7 +156,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that a Region has the same revision of each identity as the home Region. This covers the identities that
+    /// Checks that a Region has the same revision of each identity as the first Region. This covers the identities that
     /// no client has called as.
     fn check_identities(&self, region: usize) -> Result<(), Finding> {
         let revisions = |region: usize| -> BTreeMap<IdentityName, u64> {
@@ -171,7 +171,7 @@ impl Run {
         };
         let [home, own] = [&home, &own]
             .map(|all| all.get(name).map_or("absent".to_owned(), |revision| format!("at revision {revision}")));
-        Err(Finding::new(CHECK, format_args!("{name} is {own} here, but {home} in the home Region")))
+        Err(Finding::new(CHECK, format_args!("{name} is {own} here, but {home} in the first Region")))
     }
 
     fn auditor(&self) -> Option<Auditor> {

@@ -168,7 +168,7 @@ impl Auditor {
         for (before, answers) in self.roles.values().zip(answers.chunks(region_count)) {
             let expected = before.unwrap_or(is_allowed(&answers[0]));
             if let Some(answer) = answers.iter().find(|answer| is_allowed(answer) != expected) {
-                let source = if before.is_some() { "before the restart" } else { "in the home Region" };
+                let source = if before.is_some() { "before the restart" } else { "in the first Region" };
                 return Err(answer.finding(format_args!("has another result than {source}: {}", answer.outcome)));
             }
         }
