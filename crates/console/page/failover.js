@@ -13,7 +13,7 @@ import { commandBox, facts, field, queryError } from './widgets.js';
 /** @import { Result } from './store.js' */
 
 /**
- * @typedef {{ status: string, problem: string, reason: string, fix: string, remark: string | null, keys: string[] }} Finding
+ * @typedef {{ status: string, problem: string, reason: string, fix: string, remark: string | null, resource: string | null, keys: string[] }} Finding
  *
  * What an outage does to one key. `findings` holds indexes into the outage's findings.
  * @typedef {{ key_id: string, account: string, name: string, status: string, summary: string, findings: number[] }} Verdict
@@ -65,9 +65,9 @@ function rowsOf({ outages }) {
  * @param {Verdict} verdict
  */
 function explanation({ lost, findings }, verdict) {
-  const causes = verdict.findings.map((index) => findings[index]).map(({ status, problem, reason, fix, remark }) => h('li', { class: status },
+  const causes = verdict.findings.map((index) => findings[index]).map(({ status, problem, reason, fix, remark, resource }) => h('li', { class: status },
     h('b', null, problem),
-    facts([['Cause', reason], ['Fix', fix]]),
+    facts([['Cause', reason], ['Resource', resource], ['Fix', fix]]),
     remark && h('p', null, remark)));
   return h('div', { class: 'why' }, h('h3', null, `${verdict.name}, if ${lost} is lost`), causes.length ? h('ul', { class: 'statements' }, causes) : h('p', null, verdict.summary));
 }
@@ -76,7 +76,7 @@ function explanation({ lost, findings }, verdict) {
 function asides({ findings, warnings }) {
   return [
     ...findings.filter(({ keys }) => !keys.length).map(({ reason, fix }) => `Unchecked: ${reason} ${fix}`),
-    ...warnings.map(({ problem, reason, fix }) => `Warning: ${problem}. ${reason} ${fix}`),
+    ...warnings.map(({ problem, reason, fix, resource }) => `Warning${resource ? ` about ${resource}` : ''}: ${problem}. ${reason} ${fix}`),
   ];
 }
 

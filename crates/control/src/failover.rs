@@ -8,7 +8,9 @@ use futures_util::future::join_all;
 use keyrum_endpoint::api_faults::CallFilter;
 use keyrum_endpoint::forward::Marker;
 use keyrum_failover::{CheckError, Cluster, RecordedCalls, Unreachable};
-pub use keyrum_failover::{DetachedPolicy, Gap, GapKind, Note, Origin, Place, Report, Request, Source, Status};
+pub use keyrum_failover::{
+    DataCopy, DetachedPolicy, Gap, GapKind, Note, Origin, Place, Report, Request, Source, Status,
+};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::faults::{Fault, FaultScope};
 use keyrum_runtime::World;

@@ -294,7 +294,7 @@ fn anchors(actor: &Actor) -> Option<Vec<Anchor>> {
     allows.map(|rule| rule.conditions.iter().find(is_anchor).map(anchor)).collect()
 }
 
-fn names_everyone(rule: &Rule) -> bool {
+pub(crate) fn names_everyone(rule: &Rule) -> bool {
     rule.has_not_principal
         || rule.statement().is_some_and(|statement| statement.named_principals().contains(&NamedPrincipal::Anyone))
 }

@@ -96,11 +96,17 @@ impl<'g> KeyGaps<'g> {
             if !self.selection.accepts_gap(gap) {
                 return Some(Excuse::Doubt(gap));
             }
-            if !gap.keys.is_empty() || gap.principal.is_some() {
+            if gap.is_specific() {
                 excuse = Some(Excuse::Accepted);
             }
         }
         excuse
+    }
+
+    /// Returns the gaps that the user must accept for such a failure to be accepted. Empty if it would stay broken.
+    pub(crate) fn excusing(&self, cause: Cause, actor: &Actor) -> Vec<&'g Gap> {
+        let gaps = Vec::from_iter(self.gaps.iter().copied().filter(|gap| self.may_repair(gap, cause, actor)));
+        if gaps.iter().any(|gap| gap.is_specific()) { gaps } else { Vec::new() }
     }
 
     fn may_repair(&self, gap: &Gap, cause: Cause, actor: &Actor) -> bool {
@@ -183,7 +189,7 @@ pub(crate) fn diagnosis(gap: &Gap) -> Diagnosis {
         GapKind::KeySettings => (
             Cause::UnknownPolicy,
             "depends on key settings that Keyrum does not have",
-            "Add what is missing with another --seed-file. Or confirm that the Regions agree",
+            "Add the file with what is missing. Or confirm that the Regions agree",
         ),
         GapKind::Permissions => (
             Cause::UnknownPolicy,

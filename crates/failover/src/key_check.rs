@@ -14,7 +14,7 @@
 //! Failures are diagnosed only in the survivor that fails the fewest attempts. All fixes for a key then concern one
 //! Region, and applying them makes the check pass.
 //!
-//! One [`Use`] covers a *class* of operations that the principal's policies and grants treat alike, such as Encrypt and
+//! One `Use` covers a *class* of operations that the principal's policies and grants treat alike, such as Encrypt and
 //! Decrypt if each covers both or neither. The authorizer decides the same for all, so `operations.first()` represents
 //! the class. A principal's classes do not overlap, and GetPublicKey is always alone in its class.
 
@@ -25,15 +25,17 @@ use std::rc::Rc;
 use keyrum_authz::PrincipalKind;
 use keyrum_service::check_state;
 use keyrum_state::{Key, grant_operations_for};
-use keyrum_types::{GrantOperation, KeyState, Region};
+use keyrum_types::{GrantOperation, Region, resource_of};
 
+use crate::attempt::{Attempt, PrincipalUses, Survivor};
 use crate::cohorts::{Cohorts, Representative};
-use crate::compare::{Cache, Comparison, Decision, Use};
+use crate::compare::{Cache, Comparison, Decision};
 use crate::diagnose::access::{Causes, Denial, missing_identity};
 use crate::diagnose::doubt::{undecided, unseen_callers};
-use crate::diagnose::key::{no_replica, not_imported, unusable, wrong_alias};
+use crate::diagnose::key::{no_replica, not_imported, require_alias, unusable, wrong_alias};
 use crate::diagnose::standby::{self, Twin};
 use crate::findings::{Diagnosis, Failure, Findings, Fix, Remark, unreachable};
+use crate::footnotes::{Flag, Footnotes};
 use crate::gaps::{self, Excuse, KeyGaps};
 use crate::notes::GapKind;
 use crate::operations::Operations;
@@ -42,6 +44,7 @@ use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
 use crate::regional_values::translate;
 use crate::report::{Cause, KeyResult, Status};
+use crate::resource_grants;
 use crate::side::Side;
 use crate::site::Actor;
 use crate::text::{count, list};
@@ -58,74 +61,6 @@ const OTHER_ACCOUNTS_NOTE: &str =
 const NO_PRINCIPALS_NOTE: &str =
     "There are no users or roles, so only key policies and grants were checked. A role's own policy can still break.";
 
-/// The key's copy in a surviving Region.
-struct Survivor<'s> {
-    regional: RegionalKey<'s>,
-    /// Why nobody can use it, such as its key state.
-    obstacle: Option<Diagnosis>,
-    /// The principals that may be the standby roles of others. They are looked up at the first denial.
-    standby_candidates: OnceCell<Vec<Rc<Actor>>>,
-}
-
-/// A principal that can use the key, with its uses.
-struct PrincipalUses<'s> {
-    comparison: Comparison<'s>,
-    uses: Rc<[Use]>,
-    /// The other principals that have the same uses, with the same decisions.
-    peers: Vec<Rc<Actor>>,
-}
-
-/// A use, with the name by which it refers to the key.
-struct Attempt<'a> {
-    comparison: &'a Comparison<'a>,
-    peers: &'a [Rc<Actor>],
-    usage: &'a Use,
-    /// `None` if the request names the key by its ID.
-    alias: Option<&'a String>,
-}
-
-impl<'a> Attempt<'a> {
-    /// Returns the request to the lost Region.
-    fn request(&self) -> Probe {
-        Probe { alias: self.alias.cloned(), ..self.usage.probe.clone() }
-    }
-
-    /// Returns the authorizer's decisions in a survivor's Region: one for each of the principal's *successors*, which
-    /// act for it after a failover. They are the principal itself, a *standby role* that takes over from it, or both.
-    fn decisions(&self, survivor: &Survivor<'_>) -> impl Iterator<Item = (&'a Side<'a>, &'a Decision)> {
-        let decisions = self.comparison.surviving_sides.iter().zip(&self.usage.decisions);
-        decisions.filter(|(side, _)| side.region() == survivor.regional.region())
-    }
-
-    /// Returns the survivor's obstacle, unless the use is GetPublicKey, which works on a disabled key.
-    fn obstacle<'s>(&self, survivor: &'s Survivor<'_>) -> Option<&'s Diagnosis> {
-        // GetPublicKey is alone in its class, so this exempts no other operation.
-        let is_get_public_key = self.usage.operations.has(GrantOperation::GetPublicKey);
-        let is_exempt = is_get_public_key && survivor.regional.key.state == KeyState::Disabled;
-        if is_exempt { None } else { survivor.obstacle.as_ref() }
-    }
-
-    /// Returns the attempt's alias, if it does not point to the survivor.
-    fn missing_alias(&self, survivor: &Survivor<'_>) -> Option<&'a String> {
-        self.alias.filter(|alias| !survivor.regional.aliases.contains(alias))
-    }
-
-    /// Returns whether only authorization can make the request fail.
-    fn reaches(&self, survivor: &Survivor<'_>) -> bool {
-        self.obstacle(survivor).is_none() && self.missing_alias(survivor).is_none()
-    }
-
-    /// Returns whether the survivor's Region authorizes at least one of the principal's successors.
-    fn is_allowed(&self, survivor: &Survivor<'_>) -> bool {
-        self.decisions(survivor).any(|(_, decision)| *decision == Decision::Allowed)
-    }
-
-    /// Returns whether the attempt is known to succeed on the survivor. An undecided attempt is not.
-    fn is_served_by(&self, survivor: &Survivor<'_>) -> bool {
-        self.reaches(survivor) && self.is_allowed(survivor)
-    }
-}
-
 /// Why an attempt fails, or cannot be decided.
 struct Explanation<'a> {
     /// The side whose principal the finding names.
@@ -136,7 +71,7 @@ struct Explanation<'a> {
 }
 
 impl<'a> Explanation<'a> {
-    fn undecided(side: &'a Side<'a>, diagnosis: Diagnosis) -> Self {
+    fn without_example(side: &'a Side<'a>, diagnosis: Diagnosis) -> Self {
         Self { side, causes: vec![(diagnosis, None)], failing_probe: None }
     }
 }
@@ -169,8 +104,16 @@ struct Record<'r> {
     cache: &'r mut Cache,
     finding_indexes: BTreeSet<usize>,
     certain_causes: BTreeSet<Cause>,
-    /// Whether the user has accepted something that would have been a finding.
-    has_accepted: bool,
+    notes: &'r mut Footnotes,
+    /// The flags that have accepted something that would have been a finding.
+    accepted_by: BTreeSet<Flag>,
+}
+
+impl Record<'_> {
+    fn accept(&mut self, flag: Flag, name: &str) {
+        self.accepted_by.insert(flag);
+        self.notes.accept(flag, name);
+    }
 }
 
 /// The check of some operations on one key of the lost Region.
@@ -227,26 +170,31 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Records the key's findings and notes, and returns its entry in the report.
-    pub(crate) fn run(&self, cache: &mut Cache, findings: &mut Findings, notes: &mut BTreeSet<String>) -> KeyResult {
-        // Check the declared principals, and those that only this key's rules, a survivor's Deny or real calls name.
-        let survivors = || self.survivors.iter().map(|survivor| &survivor.regional);
-        let keys = Vec::from_iter([&self.lost].into_iter().chain(survivors()));
-        let mut named = self.lost.principals(|_| true);
-        named.extend(survivors().flat_map(|regional| regional.principals(|rule| rule.is_deny)));
-        named.extend(self.outage.calls.other_callers(&self.lost.arn));
-        let mut chosen = self.representatives(&keys, named);
+    pub(crate) fn run(&self, cache: &mut Cache, findings: &mut Findings, notes: &mut Footnotes) -> KeyResult {
+        let mut chosen = self.candidates();
         chosen.retain(|principal| self.outage.selection.includes_principal(&principal.actor.name));
 
         let principals = self.principals_with_uses(chosen, cache);
-        self.add_notes(&principals, notes);
+        self.add_notes(&principals, &mut notes.sentences);
         let record = Record {
             findings,
             cache,
             finding_indexes: BTreeSet::new(),
             certain_causes: BTreeSet::new(),
-            has_accepted: false,
+            notes,
+            accepted_by: BTreeSet::new(),
         };
         self.judge(&principals, record)
+    }
+
+    /// Returns the declared principals, and those that only this key's rules, a survivor's Deny or real calls name.
+    fn candidates(&self) -> Vec<Representative> {
+        let survivors = || self.survivors.iter().map(|survivor| &survivor.regional);
+        let keys = Vec::from_iter([&self.lost].into_iter().chain(survivors()));
+        let mut named = self.lost.principals(|_| true);
+        named.extend(survivors().flat_map(|regional| regional.principals(|rule| rule.is_deny)));
+        named.extend(self.outage.calls.other_callers(&self.lost.arn));
+        self.representatives(&keys, named)
     }
 
     /// Returns the declared principals that may be able to use the first of `keys`, and the undeclared ones among
@@ -342,8 +290,10 @@ impl<'s> KeyCheck<'s> {
         let key = self.lost.key;
         let is_in_use = !principals.is_empty();
 
+        let mut attempts = self.attempts(principals);
+        let granting_regions = self.settle_resource_grants(&mut attempts, &mut record);
+
         // Find the survivor that fails the fewest of all attempts. A tie goes to one without an obstacle.
-        let attempts = self.attempts(principals);
         let failure_count = |survivor: &Survivor<'_>| -> usize {
             let failed = attempts.iter().filter(|attempt| !attempt.is_served_by(survivor));
             failed.map(|attempt| 1 + attempt.peers.len()).sum()
@@ -355,8 +305,12 @@ impl<'s> KeyCheck<'s> {
         self.add_unseen_callers(best, &mut record);
         let has_gap = self.add_gaps(is_in_use, &mut record);
         // A key that awaits its first import has no uses yet, but each Region will need its own import.
-        if let Some(diagnosis) = not_imported(&self.lost).filter(|_| !self.outage.selection.accepts_key(key)) {
-            record.finding_indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
+        match not_imported(&self.lost) {
+            Some(_) if self.outage.selection.accepts_key(key) => record.notes.accept(Flag::Key, &self.lost.name()),
+            Some(diagnosis) => {
+                record.finding_indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
+            }
+            None => {}
         }
 
         // Build the result. If the key has findings, `Report::conclude` later replaces its status and summary.
@@ -365,21 +319,105 @@ impl<'s> KeyCheck<'s> {
             is_in_use
                 && !has_gap
                 && failure_count(survivor) == 0
+                && granting_regions.as_ref().is_none_or(|regions| regions.contains(&survivor.regional.region()))
                 && (is_narrowed || unproven(&self.lost, &[&survivor.regional], self.operations).is_empty())
         });
         let serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.regional.region().clone()));
-        let (status, summary) = self.verdict_without_findings(principals, &serving_regions, record.has_accepted);
-        let logical_id = || self.lost.site.state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
+        let (status, summary) = self.verdict_without_findings(principals, &serving_regions, &record.accepted_by);
         KeyResult {
             arn: self.lost.arn.clone(),
             key_id: key.id.to_string(),
             account: key.account.to_string(),
-            name: self.lost.aliases.first().cloned().or_else(logical_id).unwrap_or_else(|| key.id.to_string()),
+            name: self.lost.name(),
             status,
             summary,
             survivors: serving_regions,
             findings: record.finding_indexes.into_iter().collect(),
         }
+    }
+
+    /// Replaces the failing attempts under resource grants with one note or one finding. If there are any, returns the
+    /// Regions in which a service can create new grants.
+    fn settle_resource_grants(
+        &self,
+        attempts: &mut Vec<Attempt<'_>>,
+        record: &mut Record<'_>,
+    ) -> Option<Vec<&'s Region>> {
+        let grant_count = resource_grants::count_on(&self.lost);
+        let survivor = self.survivors.iter().min_by_key(|it| it.obstacle.is_some()).filter(|_| grant_count > 0)?;
+        let mut failing = Vec::from_iter(attempts.extract_if(.., |attempt| {
+            attempt.uses_resource_grant() && !self.survivors.iter().any(|survivor| attempt.is_served_by(survivor))
+        }));
+        // A service names a key by its ARN.
+        failing.retain(|attempt| attempt.alias.is_none());
+        failing.first()?;
+
+        let regions = self.regions_that_serve_create_grant();
+        if !regions.is_empty() {
+            record.notes.resource_grants += grant_count;
+            return Some(regions);
+        }
+
+        failing.retain(|attempt| !self.accept_attempt(attempt, record));
+        let is_certain = failing.iter().any(|attempt| self.explain_undecided(attempt).is_none());
+        let diagnosis = resource_grants::diagnosis(survivor.regional.region(), is_certain);
+        for attempt in &failing {
+            let cause = survivor.obstacle.as_ref().filter(|_| is_certain).unwrap_or(&diagnosis);
+            self.add_explanation(
+                attempt,
+                Explanation::without_example(&attempt.comparison.lost, cause.clone()),
+                record,
+            );
+        }
+        Some(regions)
+    }
+
+    /// Returns the Regions in which everyone who can create grants on the lost key can still do so.
+    fn regions_that_serve_create_grant(&self) -> Vec<&'s Region> {
+        let check = Self::new(self.outage, self.cohorts, self.lost.key, Operations::only(GrantOperation::CreateGrant));
+        let mut creators = check.candidates();
+        creators.retain(|creator| !self.outage.selection.accepts_principal(&creator.actor.name));
+        let principals = check.principals_with_uses(creators, &mut Cache::default());
+        let mut attempts = check.attempts(&principals);
+        attempts.retain(|attempt| !attempt.uses_resource_grant());
+
+        let serves =
+            |survivor: &&Survivor<'_>| !attempts.is_empty() && attempts.iter().all(|it| it.is_served_by(survivor));
+        self.survivors.iter().filter(serves).map(|survivor| survivor.regional.region()).collect()
+    }
+
+    /// Returns whether the user accepts the failures of the key or of a principal with its peers, and records that.
+    fn accept_failures_of(&self, actor: &Actor, peers: &[Rc<Actor>], record: &mut Record<'_>) -> bool {
+        let selection = self.outage.selection;
+        if selection.accepts_key(self.lost.key) {
+            record.accept(Flag::Key, &self.lost.name());
+            return true;
+        }
+
+        let is_accepted = selection.accepts_principal(&actor.name);
+        if is_accepted {
+            record.accept(Flag::Principal, &actor.name);
+            peers.iter().for_each(|peer| record.accept(Flag::Principal, &peer.name));
+        }
+        is_accepted
+    }
+
+    /// Returns whether the user accepts that an attempt fails, and records that.
+    fn accept_attempt(&self, attempt: &Attempt<'_>, record: &mut Record<'_>) -> bool {
+        if self.accept_failures_of(&attempt.comparison.lost.actor, attempt.peers, record) {
+            return true;
+        }
+        let Some(alias) = attempt.alias.filter(|alias| self.outage.selection.accepts_alias(alias)) else {
+            return false;
+        };
+
+        // A use by key ID has an attempt of its own, which shows whether it survives.
+        let has_other_name =
+            attempt.usage.probe.alias.is_none() || self.survivors.iter().any(|it| attempt.works_by_any_name(it));
+        if has_other_name {
+            record.accept(Flag::Alias, alias);
+        }
+        has_other_name
     }
 
     /// Records the causes of the attempts that no survivor is known to serve, except for those *accepted* with a flag
@@ -392,8 +430,7 @@ impl<'s> KeyCheck<'s> {
             if self.survivors.iter().any(|survivor| attempt.is_served_by(survivor)) {
                 continue;
             }
-            if self.outage.selection.accepts(self.lost.key, &actor.name, attempt.alias) {
-                record.has_accepted = true;
+            if self.accept_attempt(attempt, record) {
                 continue;
             }
 
@@ -420,7 +457,7 @@ impl<'s> KeyCheck<'s> {
         let Explanation { side, causes, failing_probe } = explanation;
         let actor = &attempt.comparison.lost.actor;
         let is_about_access = causes.iter().any(|(diagnosis, _)| diagnosis.cause.is_about_access());
-        let twin = is_about_access.then(|| self.twin(attempt, side)).flatten();
+        let twin = (is_about_access && !attempt.uses_resource_grant()).then(|| self.twin(attempt, side)).flatten();
 
         let is_shared = twin.is_none()
             && causes
@@ -436,6 +473,11 @@ impl<'s> KeyCheck<'s> {
         };
 
         for (mut diagnosis, mut value) in causes {
+            if self.is_about_accepted_alias(&diagnosis) {
+                require_alias(&mut diagnosis);
+            }
+            self.note_excuses(&diagnosis, attempt, record.notes);
+
             let mut remark = Remark::default();
             if diagnosis.cause.is_about_access() {
                 match &twin {
@@ -453,7 +495,7 @@ impl<'s> KeyCheck<'s> {
 
             match self.gaps.excuse(diagnosis.cause, actor).filter(|_| diagnosis.cause.breaks()) {
                 Some(Excuse::Accepted) => {
-                    record.has_accepted = true;
+                    record.accepted_by.insert(Flag::Gap);
                     continue;
                 }
                 // An unknown replica takes the place of the cause. `add_gaps` reports the other kinds of gaps.
@@ -476,6 +518,32 @@ impl<'s> KeyCheck<'s> {
             record.finding_indexes.insert(record.findings.add((diagnosis, value), remark, &failure));
         }
         is_shared
+    }
+
+    fn is_about_accepted_alias(&self, diagnosis: &Diagnosis) -> bool {
+        let alias = || resource_of(&diagnosis.place.as_ref()?.arn);
+        matches!(diagnosis.cause, Cause::AliasMissing | Cause::AliasTarget)
+            && alias().is_some_and(|alias| self.outage.selection.accepts_alias(alias))
+    }
+
+    /// Notes a failure for each gap that would take it out of the report once it is accepted.
+    fn note_excuses(&self, diagnosis: &Diagnosis, attempt: &Attempt<'_>, notes: &mut Footnotes) {
+        let actor = &attempt.comparison.lost.actor;
+        for gap in self.gaps.excusing(diagnosis.cause, actor).into_iter().filter(|_| diagnosis.cause.breaks()) {
+            match &diagnosis.problem {
+                // These problems have the key as their subject.
+                Some(problem) if diagnosis.cause < Cause::AliasMissing => {
+                    notes.excuse(gap, format!("{} {problem}", self.lost.name()));
+                }
+                Some(problem) => notes.excuse(gap, problem.clone()),
+                None => {
+                    let region = diagnosis.region.as_ref().map_or("another Region", Region::as_str);
+                    for principal in attempt.peers.iter().chain([actor]) {
+                        notes.excuse(gap, format!("{} is denied in {region}", principal.label(self.lost.key.account)));
+                    }
+                }
+            }
+        }
     }
 
     /// Returns the principal that may be meant to make an attempt on `side`, unless the user has named one.
@@ -518,8 +586,7 @@ impl<'s> KeyCheck<'s> {
             if !selection.includes_account_of(&root.name) {
                 continue;
             }
-            if selection.accepts(key, &root.name, None) {
-                record.has_accepted = true;
+            if self.accept_failures_of(&root, &[], record) {
                 continue;
             }
 
@@ -541,7 +608,11 @@ impl<'s> KeyCheck<'s> {
             has_gap = true;
             if selection.accepts_gap(gap) || selection.accepts_key(self.lost.key) {
                 // A gap that names neither key nor principal is no sign of a use, so it leaves an unused key unused.
-                record.has_accepted |= is_in_use || !gap.keys.is_empty() || gap.principal.is_some();
+                match (is_in_use || gap.is_specific(), selection.accepts_gap(gap)) {
+                    (true, true) => record.accept(Flag::Gap, &gap.name),
+                    (true, false) => record.accept(Flag::Key, &self.lost.name()),
+                    (false, _) => {}
+                }
             } else if record.certain_causes.is_empty() || !gap.keys.is_empty() {
                 record.finding_indexes.insert(record.findings.add_key(
                     gaps::diagnosis(gap),
@@ -558,15 +629,15 @@ impl<'s> KeyCheck<'s> {
         &self,
         principals: &[PrincipalUses<'_>],
         serving_regions: &[Region],
-        has_accepted: bool,
+        accepted_by: &BTreeSet<Flag>,
     ) -> (Status, String) {
         let state = self.lost.site.state;
         let key = self.lost.key;
         let users = || self.describe(principals);
         if check_state(state, key).is_err() {
             (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))
-        } else if has_accepted {
-            (Status::Accepted, "accepted: not every use survives".to_owned())
+        } else if !accepted_by.is_empty() {
+            (Status::Accepted, format!("accepted with {}", list(accepted_by.iter().map(|flag| flag.name()))))
         } else if principals.is_empty() {
             (Status::Unused, "not in use: none of the checked principals may use it".to_owned())
         } else if serving_regions.is_empty() {
@@ -583,12 +654,12 @@ impl<'s> KeyCheck<'s> {
         let operation = attempt.usage.operations.first();
 
         if let Some(region) = self.unreachable_region {
-            return Some(Explanation::undecided(lost, unreachable(region, format!("needs {region}"))));
+            return Some(Explanation::without_example(lost, unreachable(region, format!("needs {region}"))));
         }
         let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
         for (side, decision) in reached.flat_map(|survivor| attempt.decisions(survivor)) {
             if let Decision::Undecided(doubt) = decision {
-                return Some(Explanation::undecided(side, undecided(lost, side, operation, doubt)));
+                return Some(Explanation::without_example(side, undecided(lost, side, operation, doubt)));
             }
         }
         None
@@ -640,10 +711,12 @@ impl<'s> KeyCheck<'s> {
     /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is
     /// alone.
     fn describe(&self, principals: &[PrincipalUses<'_>]) -> String {
+        let has_resource_grants = resource_grants::count_on(&self.lost) > 0;
         let mut counts = BTreeMap::<Category, usize>::new();
         for PrincipalUses { comparison: Comparison { lost, .. }, peers, .. } in principals {
             let is_unused = self.outage.placeholders.remark(&lost.actor.name).is_some_and(|remark| remark.is_doubt);
             let category = match lost.actor.kind {
+                _ if has_resource_grants && resource_grants::is_only_holder(lost) => continue,
                 _ if is_unused => Category::Placeholder,
                 PrincipalKind::Root if !lost.is_cross_account() => continue,
                 PrincipalKind::Root => Category::OtherAccount,

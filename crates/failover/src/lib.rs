@@ -23,12 +23,15 @@
 //!   those that only other principals can meet.
 //! - Whatever a loader has skipped and could matter is unchecked too. See `notes` and `gaps`.
 
+mod attempt;
 mod cohorts;
 mod compare;
+mod data_copies;
 mod derive;
 mod diagnose;
 mod doubt;
 mod findings;
+mod footnotes;
 mod gaps;
 mod guessed_accounts;
 mod holder_paths;
@@ -45,10 +48,12 @@ mod recorded;
 mod regional_key;
 mod regional_values;
 mod report;
+mod resource_grants;
 mod rule;
 mod selection;
 mod side;
 mod site;
+mod table;
 mod text;
 mod unexercised;
 mod unseen_callers;
@@ -60,12 +65,13 @@ use std::collections::BTreeSet;
 use keyrum_state::{Stacks, State};
 use keyrum_types::{Region, UnixMillis};
 
-pub use notes::{DetachedPolicy, Gap, GapKind, Note, Origin};
+pub use notes::{DataCopy, DetachedPolicy, Gap, GapKind, Note, Origin};
 pub use probe::Probe;
 pub use recorded::RecordedCalls;
 pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status, Unreachable};
 pub use selection::{CheckError, Request};
 
+use footnotes::Footnotes;
 use gaps::Gaps;
 use interner::Interner;
 use origins::Origins;
@@ -100,10 +106,14 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let loader_notes = Vec::from_iter(Note::all_in(stacks));
     let mut loaded_gaps = cluster.gaps.clone();
     let mut detached = Vec::new();
+    let mut copies = Vec::new();
+    let mut possible_gaps = BTreeSet::new();
     for note in &loader_notes {
         match note {
             Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
             Note::DetachedPolicy(policy) => detached.push(policy.clone()),
+            Note::DataCopy(copy) => copies.push(copy),
+            Note::PossibleGap { name } => _ = possible_gaps.insert(name),
             Note::Origin(_) | Note::InventedKeyId { .. } | Note::UndefinedKey(_) | Note::GuessedAccount(_) => {}
         }
     }
@@ -125,11 +135,11 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let gaps = Gaps::new(&loaded_gaps);
     // A policy does not show that a key exists, so an undefined key excuses no failure of the others.
     let all_gaps = [loaded_gaps.clone(), gaps::of_undefined_keys(&loader_notes, &cluster.states)].concat();
-    let selection = Selection::resolve(request, &sites, &cluster.calls, &all_gaps)
+    let selection = Selection::resolve(request, &sites, &cluster.calls, &all_gaps, &possible_gaps)
         .map_err(|error| error.mentioning(&cluster.unreachable))?;
 
     let mut outages = Vec::new();
-    let mut notes = BTreeSet::new();
+    let mut notes = Footnotes::new(&all_gaps, &selection);
     // The Regions that the check needed, but could not use.
     let mut unusable = BTreeSet::new();
     for lost in lost_regions {
@@ -159,6 +169,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         };
         let mut outage = outage_check.run(&mut notes);
         outage_check.add_assumed_failures(&widened_sites, &widened, &mut outage);
+        data_copies::examine(&copies, &outage_check, &mut outage, &mut notes);
         outages.push(outage);
     }
 
@@ -170,18 +181,21 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     }
 
     // Build the report. `conclude` replaces the placeholders in `result` and `text`.
-    notes.extend(cluster.calls.gap.clone());
+    notes.sentences.extend(cluster.calls.gap.clone());
     let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));
     let mut report = Report {
         result: Status::Ok,
         regions: cluster.regions.clone(),
         unreachable: needed_but_down.cloned().collect(),
         outages,
-        notes: notes.into_iter().collect(),
+        notes: notes.lines(),
         text: String::new(),
     };
     let origins = Origins::new(stacks, &loader_notes);
-    report.findings_mut().for_each(|finding| origins.reword(finding));
+    for finding in report.findings_mut() {
+        notes.complete_advice(finding);
+        origins.reword(finding);
+    }
     report.conclude();
     Ok(report)
 }

@@ -41,6 +41,36 @@ pub enum Note {
     GuessedAccount(Gap),
     /// A file has no resources, so it may be the wrong one. Unlike other notes, it goes once its file is not loaded.
     EmptyFile(Gap),
+    /// A resource is a gap only in some cases, as a custom resource is. `--accept-gap` may name it in all of them, so
+    /// that a command in CI keeps working once Keyrum can decide the resource.
+    PossibleGap {
+        /// The name that its gap would have.
+        name: String,
+    },
+    /// A service copies data to another Region.
+    DataCopy(DataCopy),
+}
+
+/// A replica of a secret, or a bucket's replication rule. The service encrypts the copy again, under a key of its own.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct DataCopy {
+    /// The logical ID or Terraform address.
+    pub resource: String,
+    /// The Region of the original, if it is known.
+    pub region: Option<Region>,
+    /// The ID, ARN or alias of the original's key, if the file names one.
+    pub key: Option<String>,
+    /// The Region of the copy, if it is known.
+    pub target_region: Option<Region>,
+    /// The ID, ARN or alias of the copy's key.
+    pub target_key: String,
+    /// The place in a file.
+    pub source: Option<Source>,
+}
+
+impl DataCopy {
+    /// The key of a replica secret that names none. Source: AWS Secrets Manager API Reference, ReplicaRegionType.
+    pub const DEFAULT_SECRET_KEY: &str = "alias/aws/secretsmanager";
 }
 
 /// A part of the deployment that Keyrum does not have, and that could change a verdict.
@@ -63,6 +93,11 @@ pub struct Gap {
 }
 
 impl Gap {
+    /// Returns whether the gap names its keys or its principal.
+    pub(crate) fn is_specific(&self) -> bool {
+        !self.keys.is_empty() || self.principal.is_some()
+    }
+
     /// Returns a gap that may concern any key, Region and principal.
     pub fn new(name: impl Into<String>, kind: GapKind, reason: impl Into<String>) -> Self {
         Self {

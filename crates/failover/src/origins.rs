@@ -42,7 +42,7 @@ impl<'n> Origins<'n> {
                 Note::InventedKeyId { key_id } => {
                     origins.invented.insert(key_id.as_str(), Vec::new());
                 }
-                Note::Gap(_) | Note::UndefinedKey(_) | Note::GuessedAccount(_) | Note::EmptyFile(_) => {}
+                _ => {}
             }
         }
 

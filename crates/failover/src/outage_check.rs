@@ -9,6 +9,7 @@ use keyrum_types::{GrantOperation, Region};
 use crate::cohorts::{Cohorts, Treatment};
 use crate::compare::Cache;
 use crate::findings::Findings;
+use crate::footnotes::Footnotes;
 use crate::gaps::Gaps;
 use crate::key_check::KeyCheck;
 use crate::operations::Operations;
@@ -41,7 +42,7 @@ pub(crate) struct OutageCheck<'s> {
 
 impl OutageCheck<'_> {
     /// Checks every selected key, and adds the notes that apply to `notes`.
-    pub(crate) fn run(&self, notes: &mut BTreeSet<String>) -> Outage {
+    pub(crate) fn run(&self, notes: &mut Footnotes) -> Outage {
         let selected = Vec::from_iter(self.lost.state.all_keys().filter(|key| self.selection.includes_key(key)));
         let sites = Vec::from_iter([self.lost].into_iter().chain(self.survivors.iter().copied()));
         let cohorts =
@@ -60,13 +61,13 @@ impl OutageCheck<'_> {
 
             if self.warns_about_grants && check.has_survivors() {
                 let check = check.for_operations(Operations::only(GrantOperation::CreateGrant));
-                check.run(&mut grant_cache, &mut warnings, &mut BTreeSet::new());
+                check.run(&mut grant_cache, &mut warnings, &mut Footnotes::default());
             }
         }
 
         let findings = findings.finish(self.lost.interner);
         let warnings = further_warnings(warnings.finish(self.lost.interner), &findings);
-        notes.extend((!warnings.is_empty()).then(|| CREATE_GRANT_NOTE.to_owned()));
+        notes.sentences.extend((!warnings.is_empty()).then(|| CREATE_GRANT_NOTE.to_owned()));
         // `Report::conclude` fills in the summary.
         Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings, warnings }
     }
@@ -89,7 +90,7 @@ impl OutageCheck<'_> {
             placeholders,
             warns_about_grants: false,
         };
-        let assumed = check.run(&mut BTreeSet::new());
+        let assumed = check.run(&mut Footnotes::default());
 
         // Both checks list the same keys in the same order.
         let Outage { keys, findings, .. } = outage;

@@ -62,6 +62,12 @@ impl<'s> RegionalKey<'s> {
         self.key.multi_region == Some(MultiRegionRole::Primary)
     }
 
+    /// Returns the key's name in a report: its first alias, or else its logical ID, or else its ID.
+    pub(crate) fn name(&self) -> String {
+        let name = self.aliases.first().map(String::as_str).or_else(|| self.site.state.stacks().logical_id(&self.arn));
+        name.map_or_else(|| self.key.id.to_string(), str::to_owned)
+    }
+
     /// Returns the key's name in a sentence, such as `the replica in eu-west-1`.
     pub(crate) fn title(&self) -> String {
         format!("the {} in {}", self.noun(), self.region())
@@ -113,7 +119,7 @@ impl<'s> RegionalKey<'s> {
     }
 
     /// Returns a grantee's ARN, or its service name without the Region. A grant may store a unique ID for the ARN.
-    fn grantee_name(&self, grantee: &GrantPrincipal) -> Option<String> {
+    pub(crate) fn grantee_name(&self, grantee: &GrantPrincipal) -> Option<String> {
         match grantee {
             GrantPrincipal::Aws(arn) if arn.starts_with("arn:") => Some(arn.clone()),
             GrantPrincipal::Aws(id) => self.site.state.principal_arn(id),

@@ -68,7 +68,7 @@ pub struct Outage {
     pub keys: Vec<KeyResult>,
     /// One finding for each cause.
     pub findings: Vec<Finding>,
-    /// The findings about CreateGrant, unless the request selects operations. They affect no status.
+    /// The findings about replicated data, and by default those about CreateGrant. They affect no status.
     #[serde(default)]
     pub warnings: Vec<Finding>,
 }

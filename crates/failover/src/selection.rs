@@ -101,7 +101,7 @@ impl Request {
         let is_narrowed = !self.principals.is_empty() || !self.operations.is_empty();
         match keys.first() {
             None if self.keys.is_empty() => Err(CheckError::NoKeys(format!(
-                "there are no keys to check in {regions}; create keys first, or name a template that has some with --seed-file"
+                "there are no keys to check in {regions}; create keys first, or name a file that has some"
             ))),
             None => {
                 Err(invalid(format!("none of the selected keys is in {regions}; select other keys or another Region")))
@@ -141,6 +141,7 @@ impl Selection {
         sites: &[Site<'_>],
         calls: &RecordedCalls,
         gaps: &[Gap],
+        possible_gaps: &BTreeSet<&String>,
     ) -> Result<Self, CheckError> {
         // Listing the principals reads every key's rules, so do it only if a selector needs them.
         let selectable = std::cell::LazyCell::new(|| selectable_principals(sites, calls, gaps));
@@ -178,10 +179,14 @@ impl Selection {
             accepted_keys: select_all(&request.accept_keys, keys)?,
             accepted_aliases: select_all(&request.accept_aliases, |selector| select_aliases(selector, sites))?,
             accepted_principals: select_all(&request.accept_principals, principals)?,
-            accepted_gaps: select_all(&request.accept_gaps, |selector| select_gaps(selector, gaps))?,
+            accepted_gaps: select_all(&request.accept_gaps, |selector| select_gaps(selector, gaps, possible_gaps))?,
             standby,
             has_direction: request.lose.is_some(),
         })
+    }
+
+    pub(crate) fn includes_all_keys(&self) -> bool {
+        self.keys.is_empty()
     }
 
     pub(crate) fn includes_key(&self, key: &Key) -> bool {
@@ -230,11 +235,8 @@ impl Selection {
         self.accepted_keys.contains(&key.reference())
     }
 
-    /// Returns whether the user accepts that a request fails, because of its key, its alias or its principal.
-    pub(crate) fn accepts(&self, key: &Key, principal: &str, alias: Option<&String>) -> bool {
-        self.accepts_key(key)
-            || alias.is_some_and(|alias| self.accepts_alias(alias))
-            || self.accepted_principals.contains(principal)
+    pub(crate) fn accepts_principal(&self, name: &str) -> bool {
+        self.accepted_principals.contains(name)
     }
 
     /// Returns the principals that may make the requests of `name` in a surviving Region, the expected one first.
@@ -338,10 +340,11 @@ fn has_address(site: &Site<'_>, arn: &str, selector: &str) -> bool {
     address.is_some_and(|address| selector.contains('.') && matches_wildcards(selector, address))
 }
 
-fn select_gaps(selector: &str, gaps: &[Gap]) -> Result<Vec<String>, CheckError> {
+fn select_gaps(selector: &str, gaps: &[Gap], possible: &BTreeSet<&String>) -> Result<Vec<String>, CheckError> {
     let names = BTreeSet::from_iter(gaps.iter().map(|gap| &gap.name));
-    let matched =
-        Vec::from_iter(names.iter().filter(|name| matches_wildcards(selector, name)).map(|name| (*name).clone()));
+    let matched = Vec::from_iter(
+        names.union(possible).filter(|name| matches_wildcards(selector, name)).map(|name| (*name).clone()),
+    );
     if matched.is_empty() {
         let hint =
             if names.is_empty() { "there is none to accept".to_owned() } else { format!("there are {}", list(names)) };

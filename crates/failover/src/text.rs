@@ -1,20 +1,13 @@
 //! Sums up and formats the report of `keyrum failover check`.
 //!
-//! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then a table
-//! with the keys' names on the left and their findings on the right.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then its `table`.
 
 use keyrum_types::escape_for_terminal;
 
-use crate::probe::Probe;
-use crate::report::{Cause, Finding, KeyResult, Outage, Report, Status};
+use crate::report::{Cause, Finding, Outage, Report, Status};
 
 /// The most names that a sentence lists.
 const LISTED_MAX: usize = 4;
-
-/// The most keys without findings that the text lists for one Region.
-const KEYS_WITHOUT_FINDINGS_MAX: usize = 20;
 
 impl Report {
     /// Sets the statuses, the summaries and the text from the findings.
@@ -72,7 +65,7 @@ impl Outage {
     }
 
     /// Returns the findings about keys that Keyrum does not have.
-    fn unknown_keys(&self) -> impl Iterator<Item = &Finding> {
+    pub(crate) fn unknown_keys(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| finding.keys.is_empty() && finding.cause == Cause::UnknownKey)
     }
 
@@ -104,52 +97,6 @@ impl Outage {
         }
         format!("If {} is lost, {result}.", self.lost)
     }
-
-    /// Returns the lines of the table: each finding under the first key that it affects, the warnings, and then the keys
-    /// without findings.
-    fn lines(&self) -> Vec<String> {
-        let names = BTreeMap::from_iter(self.keys.iter().map(|key| (&key.arn, key.name.as_str())));
-        let mut rows = Vec::new();
-
-        // Show each finding once. Many keys can lack a replica for the same reason, which is not repeated.
-        let mut keys = Vec::from_iter(&self.keys);
-        keys.sort_by_key(|key: &&KeyResult| key.findings.first().map(|index| self.findings[*index].urgency()));
-        let mut shown = BTreeSet::new();
-        let mut previous: Option<&Finding> = None;
-        for key in keys {
-            for finding in key.findings.iter().filter(|index| shown.insert(**index)).map(|index| &self.findings[*index])
-            {
-                let repeats = |other: &Finding| {
-                    finding.cause == Cause::NoReplica && other.fix == finding.fix && other.reason == finding.reason
-                };
-                if previous.is_some_and(repeats) {
-                    rows.push((key.name.as_str(), format!("{} either{}", finding.problem, finding.location())));
-                } else {
-                    rows.extend(finding.rows("", Some(&key.arn), &names));
-                }
-                previous = Some(finding);
-            }
-        }
-        for finding in self.unknown_keys() {
-            rows.extend(finding.rows("", None, &names));
-        }
-        for warning in &self.warnings {
-            rows.extend(warning.rows("warning: ", warning.keys.first(), &names));
-        }
-
-        // List the keys without findings, up to a limit.
-        let mut without_findings = self.keys.iter().filter(|key| key.findings.is_empty());
-        let listed = without_findings.by_ref().take(KEYS_WITHOUT_FINDINGS_MAX);
-        rows.extend(listed.map(|key| (key.name.as_str(), key.summary.clone())));
-        match without_findings.count() {
-            0 => {}
-            more => rows.push(("...", format!("{} without findings, which --json lists", count(more, "more key")))),
-        }
-
-        // Align the two columns.
-        let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-        rows.iter().map(|(name, text)| format!("{name:width$}  {text}")).collect()
-    }
 }
 
 impl Finding {
@@ -160,63 +107,9 @@ impl Finding {
     }
 
     /// Returns a value that is smaller the more a reader must act. A useless replica is more surprising than none.
-    fn urgency(&self) -> (Status, bool) {
+    pub(crate) fn urgency(&self) -> (Status, bool) {
         (self.status, self.cause == Cause::NoReplica)
     }
-
-    /// Returns the finding's rows of the table: the problem, an example if one helps, the reason, the fix and the other
-    /// affected keys. The first row starts with the name of the key `arn`. `names` has the keys' names by their ARNs.
-    fn rows<'a>(
-        &'a self,
-        prefix: &str,
-        arn: Option<&String>,
-        names: &BTreeMap<&String, &'a str>,
-    ) -> Vec<(&'a str, String)> {
-        let prefix = if prefix.is_empty() && self.status == Status::Unchecked { "unchecked: " } else { prefix };
-        let mut lines = vec![format!("{prefix}{}", self.problem)];
-        // The causes up to `IdentityMissing` affect every request, so an example would add nothing.
-        let example = self.examples.first().filter(|_| self.cause > Cause::IdentityMissing);
-        lines.extend(example.and_then(|example| example_line(&example.probe)));
-        lines.push(format!("{}{}.", self.reason.trim_end_matches('.'), self.location()));
-        lines.push(self.fix.clone());
-        lines.extend(self.remark.clone());
-
-        let mut others =
-            Vec::from_iter(self.keys.iter().filter(|other| Some(*other) != arn).filter_map(|other| names.get(other)));
-        others.sort();
-        if !others.is_empty() {
-            lines.push(format!("This also affects {}.", list(others)));
-        }
-
-        let name = arn.and_then(|arn| names.get(arn).copied()).or(self.resource.as_deref()).unwrap_or_default();
-        [name].into_iter().chain(std::iter::repeat("")).zip(lines).collect()
-    }
-
-    /// Returns where the cause is written, in parentheses and after a space, or nothing if that is unknown.
-    fn location(&self) -> String {
-        // A template's line says more than its logical ID. A Terraform address, which has a period, is always needed.
-        let line = self.source.as_ref().map(|source| source.line).filter(|line| *line > 0);
-        let resource =
-            self.resource.iter().filter(|name| self.place.is_some() && (line.is_none() || name.contains('.')));
-
-        let mut parts = Vec::from_iter(resource.cloned());
-        parts.extend(self.source.iter().map(|source| source.file.clone()));
-        parts.extend(line.map(|line| format!("line {line}")));
-        if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
-    }
-}
-
-/// Returns the line that shows an example request, or `None` if it has no alias, service, source ARN, encryption
-/// context or condition value to show.
-fn example_line(probe: &Probe) -> Option<String> {
-    let mut parts = Vec::from_iter(probe.alias.iter().map(|alias| format!("by {alias}")));
-    parts.extend(probe.via_service.iter().map(|service| format!("through {service}")));
-    parts.extend(probe.source_arn.iter().map(|arn| format!("for {arn}")));
-    for (prefix, pairs) in [("with the encryption context", &probe.encryption_context), ("with", &probe.conditions)] {
-        let pairs = Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}={value}")));
-        parts.extend((!pairs.is_empty()).then(|| format!("{prefix} {}", pairs.join(","))));
-    }
-    (!parts.is_empty()).then(|| format!("Example: a request {}.", parts.join(", ")))
 }
 
 /// Abbreviates each complete group of actions as a policy would: `ReEncrypt*` for ReEncryptFrom and ReEncryptTo.

@@ -19,6 +19,7 @@ async fn the_grid_shows_what_breaks_and_why() {
     page.press("Failover").await;
     page.press("Breaks: alias/orders without us-east-1").await;
     page.expect_text_in(".explained", "role/orders cannot").await;
+    page.expect_text_in(".explained .facts div:nth-child(2)", "RoleDefaultPolicy5FFB7DAB").await;
     page.expect_text_in(".explained", "arn:aws:kms:eu-west-1:").await;
     page.expect_text_in("[data-lost=eu-west-1]", "Survives").await;
 

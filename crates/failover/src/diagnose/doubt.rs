@@ -74,7 +74,7 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
         Doubt::SessionPolicy => (Cause::UnknownPolicy, "and then"),
         Doubt::Principal | Doubt::ManagedPolicy(_) => (Cause::UnknownPolicy, "or"),
     };
-    let fix = Fix::Text(format!("{fix}, {conjunction} use --accept-principal."));
+    let fix = Fix::Text(format!("{fix}, {conjunction} use --accept-principal, which accepts all of its failures."));
     diagnosis(side, cause, place, reason, fix)
 }
 

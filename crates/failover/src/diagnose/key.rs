@@ -130,3 +130,11 @@ pub(crate) fn wrong_alias(lost: &RegionalKey<'_>, survivor: &RegionalKey<'_>, al
         },
     }
 }
+
+/// Rewords the diagnosis of an alias that the user has accepted, for the principals that cannot do without it.
+pub(crate) fn require_alias(diagnosis: &mut Diagnosis) {
+    let problem = diagnosis.problem.take().unwrap_or_default();
+    diagnosis.reason = format!("Its permission depends on the alias, and {problem}.");
+    diagnosis.fix =
+        Fix::Text("Allow the surviving key's own alias too. --accept-alias needs a name that works.".to_owned());
+}

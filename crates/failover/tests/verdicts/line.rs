@@ -82,7 +82,7 @@ impl<'t> Line<'t> {
     }
 
     pub(crate) fn pairs(&mut self, name: &str) -> Option<BTreeMap<String, String>> {
-        let pairs = self.option(name)?.split(',').map(|pair| pair.split_once(':').expect(pair));
+        let pairs = self.option(name)?.split(',').map(|pair| pair.rsplit_once(':').expect(pair));
         Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 

@@ -14,8 +14,10 @@
 //! | `call KEY PRINCIPAL OPERATION` | `context`, `session-policy` | Records a successful call |
 //! | `note TYPE NAME KIND` | `keys`, `region`, `principal` | Stores a `Note` with a `Gap`, by their JSON names |
 //! | `detached PRINCIPAL STATEMENT` | | Stores a note with the policy of an undefined principal |
+//! | `copy NAME KEY REGION KEY` | | Stores a note that data is copied from us-east-1 to a Region, under the second key |
 //! | `down REGION` | | Makes a Region unreachable |
 //! | `check` | The command's flags | Prints the result of losing us-east-1, or each Region with `lose=each` |
+//! | `print` | The same | Prints the text of that check, as the command does |
 //!
 //! A `STATEMENT` is `Allow` or `Deny` and a list of operations, with the options `resource` and `if=OPERATOR,KEY,VALUE`.
 //! The option `in` lists a line's Regions. By default, a role is in all of them, and anything else is in us-east-1.
@@ -23,7 +25,9 @@
 use std::collections::BTreeMap;
 
 use keyrum_authz::{default_policy, managed_key_policy, regional_service_name};
-use keyrum_failover::{Cluster, DetachedPolicy, Gap, Note, RecordedCalls, Request, Unreachable, check};
+use keyrum_failover::{
+    Cluster, DataCopy, DetachedPolicy, Gap, Note, RecordedCalls, Report, Request, Unreachable, check,
+};
 use keyrum_server::decision::CallDecision;
 use keyrum_state::command::{self, SeedKeySettings, SeededGrant};
 use keyrum_state::{
@@ -73,7 +77,9 @@ impl Script {
             let mut line = line.clone();
             match verb {
                 "reset" => *self = Self::new(),
-                "check" => output += &self.check(&mut line),
+                "check" => output += &self.check(&mut line, report_text),
+                // An empty line would end the block.
+                "print" => output += &self.check(&mut line, |report| report.text.replace("\n\n", "\n")),
                 "call" => self.record_call(&parse(region), &mut line),
                 "down" => self.take_down(parse(line.word())),
                 _ => change(self.state(&parse(region)), verb, &mut line),
@@ -121,7 +127,7 @@ impl Script {
         self.cluster.calls.add(line.word(), None, line.pairs("context").unwrap_or_default(), &decision);
     }
 
-    fn check(&self, line: &mut Line<'_>) -> String {
+    fn check(&self, line: &mut Line<'_>, format: fn(&Report) -> String) -> String {
         let lose = line.option("lose").unwrap_or(REGIONS[0]);
         let request = Request {
             lose: (lose != "each").then(|| parse(lose)),
@@ -136,7 +142,7 @@ impl Script {
             standby: line.pairs("standby").unwrap_or_default(),
         };
         abbreviate(match check(&self.cluster, &request) {
-            Ok(report) => report_text(&report),
+            Ok(report) => format(&report),
             Err(error) => format!("error: {error}\n"),
         })
     }
@@ -177,6 +183,17 @@ fn change(state: &mut State, verb: &str, line: &mut Line<'_>) {
         }
         "boundary" => extend_role(state, line, |role| role.boundary.get_or_insert(EMPTY_POLICY.into())),
         "note" => store_note(state, gap_note(line)),
+        "copy" => {
+            let copy = DataCopy {
+                resource: line.word().to_owned(),
+                region: Some(state.region().clone()),
+                key: Some(expand(line.word())),
+                target_region: Some(parse(line.word())),
+                target_key: expand(line.word()),
+                source: None,
+            };
+            store_note(state, Note::DataCopy(copy));
+        }
         "detached" => {
             let holder = expand(line.word());
             let document = Some(with_statement(EMPTY_POLICY, statement(line)));

@@ -1,0 +1,136 @@
+//! Examines the keys of the data that Secrets Manager and S3 copy to another Region.
+//!
+//! These services decrypt the original, and encrypt the copy under the key that its settings name. A surviving key is
+//! therefore useless to a copy under another key, and two single-Region keys can be a correct design. No file shows what
+//! else a key encrypts, so this module only adds warnings and changes advice. It never changes a status.
+
+use std::collections::BTreeMap;
+
+use keyrum_types::{AliasName, Arn, Region, resource_of};
+
+use crate::findings::{Diagnosis, Fix, without_key};
+use crate::footnotes::Footnotes;
+use crate::notes::DataCopy;
+use crate::outage_check::OutageCheck;
+use crate::report::{Cause, Finding, KeyResult, Outage, Status};
+use crate::site::Site;
+use crate::text::shell_word;
+
+const SCOPE_NOTE: &str =
+    "Replica secrets and S3 replication were examined. Other consumers of keys, such as databases, are not examined.";
+
+/// The most copies that one finding describes.
+const DESCRIBED_MAX: usize = 2;
+
+/// Adds the warnings and the advice for the copies from and to the lost Region.
+pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mut Outage, notes: &mut Footnotes) {
+    notes.sentences.extend((!copies.is_empty()).then(|| SCOPE_NOTE.to_owned()));
+    let Outage { lost, keys, findings, warnings, .. } = outage;
+
+    let mut sentences_by_key = BTreeMap::<&str, Vec<String>>::new();
+    for copy in copies {
+        let DataCopy { resource, key, target_key, .. } = copy;
+        let from = copy.region.clone().or_else(|| region_in(key.as_ref()?));
+        let to = copy.target_region.clone().or_else(|| region_in(target_key));
+        let Some((from, to)) = from.zip(to).filter(|(from, to)| from != to) else {
+            continue;
+        };
+        let may_take_over = |region: &Region| check.to.is_none_or(|only| only == region);
+
+        if from == *lost && may_take_over(&to) {
+            let original = key.as_ref().and_then(|name| find_key(check.lost, keys, name));
+            match wrong_key(copy, &to) {
+                Some(diagnosis) if original.is_some() || check.selection.includes_all_keys() => {
+                    warnings.extend(without_key(diagnosis, None).into_iter().map(|warning| Finding {
+                        status: Status::Unchecked,
+                        keys: original.iter().map(|key| key.arn.clone()).collect(),
+                        resource: Some(resource.clone()),
+                        source: copy.source.clone(),
+                        ..warning
+                    }));
+                }
+                Some(_) => {}
+                // A copy under the original's own ID does need the replica.
+                None => {
+                    if let Some(key) = original.filter(|key| !target_key.ends_with(&key.key_id)) {
+                        let sentence = format!("The data of {resource} has a copy in {to}, under {target_key}.");
+                        sentences_by_key.entry(&key.arn).or_default().push(sentence);
+                    }
+                }
+            }
+        } else if to == *lost
+            && may_take_over(&from)
+            && let Some(key) = find_key(check.lost, keys, target_key)
+        {
+            let sentence = format!("It encrypts the copy of {resource}, whose original is in {from}.");
+            sentences_by_key.entry(&key.arn).or_default().push(sentence);
+        }
+    }
+
+    for key in keys.iter() {
+        if let Some(sentences) = sentences_by_key.remove(key.arn.as_str()) {
+            advise(key, sentences, findings);
+        }
+    }
+}
+
+fn region_in(key: &str) -> Option<Region> {
+    Arn::parse(key)?.region.parse().ok()
+}
+
+/// Returns the key of the lost Region that an ID, an alias or the ARN of either names.
+fn find_key<'k>(lost: &Site<'_>, keys: &'k [KeyResult], name: &str) -> Option<&'k KeyResult> {
+    let arn = Arn::parse(name);
+    let resource = resource_of(name).unwrap_or(name);
+    let alias = AliasName::new(resource).ok();
+    let alias_target = |key: &KeyResult| Some(lost.state.alias(key.account.parse().ok()?, alias.as_ref()?)?.target.id);
+
+    keys.iter()
+        .filter(|key| arn.as_ref().is_none_or(|arn| arn.region == lost.region().as_str() && arn.account == key.account))
+        .find(|key| {
+            key.key_id == resource.trim_start_matches("key/")
+                || alias_target(key).is_some_and(|id| id.to_string() == key.key_id)
+        })
+}
+
+/// Describes a copy in the Region `to` whose key is probably not the intended one.
+fn wrong_key(copy: &DataCopy, to: &Region) -> Option<Diagnosis> {
+    let is_default = |key: &str| key.ends_with(DataCopy::DEFAULT_SECRET_KEY);
+    let (predicate, reason) = if let Some(region) = region_in(&copy.target_key).filter(|region| region != to) {
+        (format!("names a key in {region}"), "A service can use only the keys of its own Region.")
+    } else if is_default(&copy.target_key) && copy.key.as_deref().is_some_and(|key| !is_default(key)) {
+        (
+            "is under aws/secretsmanager".to_owned(),
+            "Your key's policy does not apply there, and no other account can read it.",
+        )
+    } else {
+        return None;
+    };
+
+    Some(Diagnosis {
+        cause: Cause::NoReplica,
+        region: Some(to.clone()),
+        place: None,
+        problem: Some(format!("the copy of {} in {to} {predicate}", copy.resource)),
+        reason: reason.to_owned(),
+        fix: Fix::Text(format!("Give the copy the ARN of your key in {to}.")),
+    })
+}
+
+/// Replaces the advice to replicate or replace a key whose data exists under another Region's key.
+fn advise(key: &KeyResult, mut sentences: Vec<String>, findings: &mut [Finding]) {
+    let Some(&index) = key.findings.iter().find(|index| findings[**index].cause == Cause::NoReplica) else {
+        return;
+    };
+
+    sentences.dedup();
+    if sentences.len() > DESCRIBED_MAX {
+        let total = format!("There are {} such copies in all.", sentences.len());
+        sentences.splice(DESCRIBED_MAX.., [total]);
+    }
+    findings[index].reason = sentences.join(" ");
+    findings[index].fix = format!(
+        "That design needs no multi-Region key. If all of this key's data is copied, use --accept-key {}.",
+        shell_word(&key.name)
+    );
+}

@@ -1,0 +1,79 @@
+//! Recognizes *resource grants*, which EBS and RDS hold for one volume or database.
+//!
+//! Such a grant does not fail over. The standby is another resource, for which the service creates another grant in the
+//! name of its user. What must survive is therefore CreateGrant.
+//!
+//! Source: AWS KMS Developer Guide, "How Amazon EBS uses AWS KMS", and the RDS User Guide's encryption context. The form
+//! in which ListGrants returns these grants is inferred from those guides.
+
+use keyrum_authz::PrincipalMatch;
+use keyrum_state::GrantPrincipal;
+use keyrum_types::Region;
+
+use crate::cohorts::names_everyone;
+use crate::compare::Use;
+use crate::findings::{Diagnosis, Fix};
+use crate::regional_key::RegionalKey;
+use crate::report::Cause;
+use crate::rule::{Body, Rule};
+use crate::side::Side;
+
+/// The names in an encryption context whose values identify a volume or a database.
+const RESOURCE_IDS: [&str; 3] = ["aws:ebs:id", "aws:rds:db-id", "aws:rds:dbc-id"];
+
+/// Returns the number of a key's resource grants.
+pub(crate) fn count_on(key: &RegionalKey<'_>) -> usize {
+    key.rules.iter().filter(|rule| is_resource_grant(key, rule)).count()
+}
+
+/// Returns whether a request is one that a principal makes under a resource grant: it names the resource, or no other rule
+/// names the principal for that operation.
+pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
+    let naming = || {
+        side.rules_for(usage.operations.first())
+            .filter(|(rule, named)| names_directly(rule, *named))
+            .map(|(rule, _)| rule)
+    };
+    let is_resource_grant = |rule: &Rule| is_resource_grant(side.regional, rule);
+    let names_resource = RESOURCE_IDS.iter().any(|name| usage.probe.encryption_context.contains_key(*name));
+    is_only_holder(side) || (naming().any(is_resource_grant) && (names_resource || naming().all(is_resource_grant)))
+}
+
+/// Returns whether nothing but resource grants names a principal, as for an EC2 instance's session.
+pub(crate) fn is_only_holder(side: &Side<'_>) -> bool {
+    let mut naming = side.rules.iter().filter(|(rule, named)| names_directly(rule, *named)).peekable();
+    naming.peek().is_some() && naming.all(|(rule, _)| is_resource_grant(side.regional, rule))
+}
+
+fn names_directly(rule: &Rule, named: PrincipalMatch) -> bool {
+    named > PrincipalMatch::Account && !rule.is_deny && !names_everyone(rule)
+}
+
+fn is_resource_grant(key: &RegionalKey<'_>, rule: &Rule) -> bool {
+    let Body::Grant(grant) = &rule.body else {
+        return false;
+    };
+    let terms = &grant.terms;
+    let mut context = terms.constraints.context_equals.iter().chain(&terms.constraints.context_subset).flatten();
+    if !context.any(|(name, _)| RESOURCE_IDS.contains(&name.as_str())) {
+        return false;
+    }
+
+    // No service renews a grant that somebody has given to one of their own roles.
+    let is_of_aws =
+        |name: String| !name.starts_with("arn:") || name.contains("/aws:") || name.contains("/AWSServiceRole");
+    matches!(terms.retiring, Some(GrantPrincipal::Service(_)))
+        || key.grantee_name(&terms.grantee).is_some_and(is_of_aws)
+}
+
+/// Describes all resource grants for which `region` may be unable to create new ones.
+pub(crate) fn diagnosis(region: &Region, is_certain: bool) -> Diagnosis {
+    Diagnosis {
+        cause: if is_certain { Cause::Grant } else { Cause::UnknownPolicy },
+        region: Some(region.clone()),
+        place: None,
+        problem: Some(format!("EBS or RDS needs new grants in {region}")),
+        reason: "A standby volume or database gets its own grant, but CreateGrant is not known to survive.".to_owned(),
+        fix: Fix::Text(format!("Allow kms:CreateGrant in {region}. --operation CreateGrant shows who lacks it.")),
+    }
+}
