@@ -15,6 +15,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::Path;
 
 use keyrum_node::deployment::SeedSource;
 use serde::Deserializer as _;
@@ -185,8 +186,11 @@ pub(crate) fn translate(
     inventory.accounts.extend(readings.iter().flat_map(Reading::accounts).copied());
     inventory.accounts.extend(exports.iter().map(|(_, export)| export.account));
 
+    let (mut plans, applied): (Vec<_>, Vec<_>) = readings.into_iter().partition(Reading::is_plan);
+    let resolved = Vec::from_iter(plans.iter().map(|plan| plan.resolve_links(&inventory)));
+    plans.iter_mut().zip(&resolved).for_each(|(plan, resolved)| plan.use_resolved(resolved));
+
     // Only a second inventory, without the states, shows where they contradict an export.
-    let (plans, applied): (Vec<_>, Vec<_>) = readings.iter().partition(|reading| reading.is_plan());
     let exported = (!applied.is_empty() && !exports.is_empty()).then(|| inventory.without_resources());
     collect(&plans, &applied, &exports, &mut inventory);
     if let Some(mut exported) = exported {
@@ -204,8 +208,8 @@ pub(crate) fn translate(
 
 /// Adds the resources of plans, states and exports to an inventory.
 fn collect<'a>(
-    plans: &[&Reading<'a>],
-    states: &[&Reading<'a>],
+    plans: &[Reading<'a>],
+    states: &[Reading<'a>],
     exports: &[(&SeedSource, &Export)],
     inventory: &mut Inventory,
 ) {
@@ -250,11 +254,15 @@ fn apply_plans(documents: &mut [Document<'_>]) {
     }
 }
 
-/// Returns a state's claim to a stack name. Without `STACK=`, that is the file's name without its last extension.
+/// Returns the name of a state's stack without `STACK=`: the file's name without its last extension.
+pub(crate) fn default_stack_name(file: &Path) -> String {
+    file.file_stem().unwrap_or_default().to_string_lossy().replace(|c: char| !c.is_ascii_alphanumeric(), "-")
+}
+
+/// Returns a state's claim to a stack name.
 fn claim<'a>(source: &'a SeedSource, defaults: &SeedDefaults<'_>) -> Claim<'a> {
-    let stem = source.path.file_stem().unwrap_or_default().to_string_lossy();
     let target = Target {
-        name: source.stack.clone().unwrap_or_else(|| stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-")),
+        name: source.stack.clone().unwrap_or_else(|| default_stack_name(&source.path)),
         account: defaults.account,
         region: source.region.as_ref().unwrap_or(defaults.region).clone(),
         tags: [].into(),

@@ -90,6 +90,8 @@ pub(crate) async fn run(
         record = Record::begin(description, files, &regions, update, &mut notice)
             .await
             .map_err(|problem| SeedFileError::Stacks { problem })?;
+    } else {
+        Record::renew_notes(&description.catalog, &regions).await.map_err(failed)?;
     }
 
     // A stack's replica gets its policy only once it exists.

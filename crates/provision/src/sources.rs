@@ -6,9 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::path::Path;
 
+use keyrum_control::failover::{Gap, GapKind, Note};
 use keyrum_node::deployment::SeedSource;
 use keyrum_service::check_seeds;
 use keyrum_types::text;
@@ -43,6 +45,14 @@ fn invalid_text(at: &Position, mut problem: String) -> SeedFileError {
     SeedFileError::invalid(at, problem)
 }
 
+fn open(path: &Path) -> io::Result<File> {
+    match File::open(path) {
+        // Standard input has no path to open if it is a socket, as under Node.js.
+        Err(_) if path == Path::new("/dev/stdin") => Ok(io::stdin().as_fd().try_clone_to_owned()?.into()),
+        opened => opened,
+    }
+}
+
 /// Returns the text of a file, which may be a pipe.
 fn read_text(path: &Path) -> Result<String, SeedFileError> {
     let unreadable = |cause| SeedFileError::Unreadable { file: path.to_owned(), cause };
@@ -50,7 +60,7 @@ fn read_text(path: &Path) -> Result<String, SeedFileError> {
     let too_large =
         || invalid("the file is larger than 512 MiB, so remove the resources other than those of KMS and IAM");
 
-    let file = File::open(path).map_err(unreadable)?;
+    let file = open(path).map_err(unreadable)?;
     let size = file.metadata().map_err(unreadable)?.len();
     if size > FILE_BYTES_MAX {
         return Err(too_large());
@@ -114,6 +124,9 @@ pub(crate) fn read(
             templates.push(TemplateSource { source, text: Some(text) });
         } else {
             add_key_list(&mut description, source, &text, defaults)?;
+            if text.trim().is_empty() && sources.len() > 1 {
+                note_empty_file(&mut description, &source.path, defaults);
+            }
         }
     }
 
@@ -138,6 +151,18 @@ pub(crate) fn read(
     description.settle_assumed_keys();
     check(&description, defaults)?;
     Ok((description, stack_files))
+}
+
+/// Gives an empty file the gap of an empty state. It does not become a stack, or an update would remove that stack's
+/// resources after a failed `terraform show`.
+fn note_empty_file(description: &mut Description, file: &Path, defaults: &SeedDefaults<'_>) {
+    let name = deployed::default_stack_name(file);
+    let reason = "The file is empty; check that the command that writes it has succeeded";
+    let gap = Gap { source: Some(Position::of_file(file).to_source()), ..Gap::new(name, GapKind::KeySettings, reason) };
+
+    // No stack's name has a space.
+    let owner = ("empty files".to_owned(), defaults.region.clone(), defaults.account);
+    description.catalog.add_note(&owner, Note::EmptyFile(gap));
 }
 
 /// Adds the keys of a file in the format of Keyrum or local-kms.

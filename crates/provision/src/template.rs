@@ -44,6 +44,7 @@ use crate::position::Position;
 use crate::stack_names::{Claim, StackFiles, default_name};
 use crate::target::Target;
 
+mod consumers;
 mod custom_resources;
 mod cycles;
 mod dependencies;
@@ -238,6 +239,7 @@ fn translate_stacks(
     // would not report that failure, so each gets a new evaluator.
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
     custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
+    consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
 
     let summary = report.render(stacks);

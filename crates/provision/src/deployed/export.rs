@@ -264,9 +264,16 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, invento
         }
     };
 
+    // An AWS managed key cannot have tags, and its policy may deny ListResourceTags.
+    let is_managed = exported.key_metadata.as_ref().is_some_and(|it| it.key_manager.as_deref() == Some("AWS"));
+    let lacks_tags = exported.tags.is_none() && !is_managed;
+    if is_managed {
+        report.possible_gap(at);
+    }
+
     // `keys` reports a missing policy.
     for (is_absent, what, operation) in
-        [(exported.grants.is_none(), "grants", "ListGrants"), (exported.tags.is_none(), "tags", "ListResourceTags")]
+        [(exported.grants.is_none(), "grants", "ListGrants"), (lacks_tags, "tags", "ListResourceTags")]
     {
         if is_absent {
             let reason = format!("its {what} are unknown, because {}", why_absent(operation, &exported.unreadable));

@@ -85,7 +85,7 @@ fn to_text(version: &str, statements: &[Value]) -> String {
 }
 
 /// Returns whether an action, which may have wildcards, could be one of a service.
-fn may_be_of(action: &Value, service: &str) -> bool {
+pub(super) fn may_be_of(action: &Value, service: &str) -> bool {
     let prefix = action.as_str().unwrap_or("*").split(':').next().unwrap_or_default();
     prefix.eq_ignore_ascii_case(service) || prefix.contains(['*', '?'])
 }

@@ -103,6 +103,11 @@ impl Report {
         self.note(definition, Note::Gap(gap));
     }
 
+    /// Lets `--accept-gap` name a resource, even if it leaves no gap.
+    pub(super) fn possible_gap(&mut self, definition: &Definition) {
+        self.note(definition, Note::PossibleGap { name: definition.address.clone() });
+    }
+
     /// Adds a gap because two files describe the same resources differently.
     pub(super) fn rival_file(&mut self, one: &Definition, other: &Definition) {
         let files = [one, other].map(|definition| self.stack(definition).file.display().to_string());

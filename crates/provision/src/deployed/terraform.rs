@@ -1,6 +1,7 @@
 //! Reads a state or plan of Terraform or OpenTofu into an inventory.
 //!
-//! `document` parses the file into instances. A [`Reading`] then passes them to `kms` and `iam` in these steps:
+//! `document` parses the file into instances, and `links` fills in what a plan's unknown values refer to.
+//! A [`Reading`] then passes the instances to `kms` and `iam` in these steps:
 //!
 //! 1. [`define`](Reading::define) adds the keys, roles, users, groups and managed policies.
 //! 2. [`retract`](Reading::retract) removes what their attributes still list, although it is gone or about to go.
@@ -19,14 +20,19 @@ pub(super) use self::document::State;
 use self::instance::{Instance, Kind};
 use super::inventory::Inventory;
 use super::repair::policy_concerns_kms;
+use super::report::Definition;
 use crate::target::Target;
 
+mod configuration;
+mod consumers;
 mod context;
 mod document;
 mod iam;
 mod instance;
 mod kms;
+mod links;
 mod outlook;
+mod policy_document;
 
 /// The starts of the CloudFormation types that may create keys or aliases, directly or through templates and code.
 const KEY_TYPES: [&str; 6] = [
@@ -59,6 +65,16 @@ impl<'a> Reading<'a> {
         self.0.state.is_plan
     }
 
+    /// Returns a copy of a plan, with the values that its references show. The inventory must have all files' accounts.
+    pub(super) fn resolve_links(&self, inventory: &Inventory) -> State {
+        self.0.resolve_links(inventory)
+    }
+
+    /// Reads that copy from now on.
+    pub(super) fn use_resolved(&mut self, plan: &'a State) {
+        self.0.use_resolved(plan);
+    }
+
     /// Adds a gap if `other` is another version of this state or plan. Their union is neither version.
     pub(super) fn compare_with(&self, other: &Self, inventory: &mut Inventory) {
         if self.0.state.contradicts(other.0.state) {
@@ -77,6 +93,8 @@ impl<'a> Reading<'a> {
         if context.state.is_empty {
             inventory.report.empty_file(&context.whole_file());
         }
+        self.note_late_values(inventory);
+        context.note_data_copies(inventory);
 
         for instance in &context.state.instances {
             match instance.kind {
@@ -138,6 +156,27 @@ impl<'a> Reading<'a> {
         let Self(context) = self;
         for instance in context.state.instances.iter().filter(|instance| instance.kind == Kind::Alias) {
             context.add_alias(instance, inventory);
+        }
+    }
+
+    /// Adds a gap for each late policy document that could matter unseen, and notes the resources that are predicted.
+    fn note_late_values(&self, inventory: &mut Inventory) {
+        let Self(context) = self;
+        for (address, document) in &context.state.late_documents {
+            if document.has_hidden_use && document.concerns_kms() {
+                let definition = Definition { stack: context.stack, address: address.clone() };
+                let reason = "the plan does not show who gets this policy; use it directly in a resource such as \
+                              aws_iam_role_policy, and not through a dynamic block, local or variable";
+                inventory.report.permissions_gap(&definition, None, reason);
+            }
+        }
+
+        for instance in context.state.instances.iter().filter(|instance| instance.is_new || !instance.links.is_empty())
+        {
+            inventory.report.possible_gap(&context.definition(instance));
+        }
+        if !context.outlook.new_keys.is_empty() {
+            inventory.report.possible_gap(&context.whole_file());
         }
     }
 

@@ -276,14 +276,15 @@ fn a_plan_leaves_unknown_values_unchecked() {
     let after = json!({ "region": "ap-south-1", "enabled": true, "primary_key_arn": key_arn("us-east-1") });
     let create = json!({ "actions": ["create"], "after": after, "after_unknown": { "arn": true, "policy": true } });
     let replica = ("aws_kms_replica_key", "new");
-    check(&[plan(&keys(), replica, create.clone(), &[])], &["ap-south-1 Enabled", "key-default-1", "!gap"]);
+    check(&[plan(&keys(), replica, create.clone(), &[])], &["ap-south-1 Enabled", "key-default-1", "!{gap"]);
     check(
         &[plan(&keys(), replica, create, &["policy"])],
         &["keyrum-unknown-policy", "kind:key-settings", "!key-default-1"],
     );
 
     let create = json!({ "actions": ["create"], "after": { "region": "us-east-1" }, "after_unknown": { "arn": true } });
-    check(&[plan(&keys(), ("aws_kms_key", "new"), create.clone(), &[])], &["invented-key-id", "does not exist yet"]);
+    check(&[plan(&keys(), ("aws_kms_key", "new"), create.clone(), &[])], &["invented-key-id", "!{gap"]);
+    check(&[plan(&keys(), ("aws_kms_external_key", "new"), create.clone(), &[])], &["will have key material"]);
     check(&[plan(&keys(), replica, create, &[])], &["kind:key,", "does not know its key"]);
 
     let after = json!({ "key_id": key_arn("us-east-1"), "grantee_principal": ROLE, "operations": ["Decrypt"] });

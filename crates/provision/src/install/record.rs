@@ -99,6 +99,17 @@ impl Record {
         Ok(record)
     }
 
+    /// Replaces the notes about empty files, in a start that loads no stack.
+    pub(super) async fn renew_notes(catalog: &Catalog, regions: &Regions<'_>) -> Result<(), String> {
+        let (old, resources): (Vec<_>, Vec<_>) = regions.recorded().iter().cloned().partition(Note::is_entry);
+        let may_change = false;
+        let new = StoredNotes::new(old.clone(), catalog).at_begin(catalog, may_change);
+        if new == old {
+            return Ok(());
+        }
+        regions.record(&[resources, new].concat().into()).await
+    }
+
     /// Stores the old record again, with its notes, because the files were rejected and nothing else has changed.
     pub(super) async fn withdraw(&self, regions: &Regions<'_>) {
         if let Some(replaced) = &self.replaced {

@@ -5,10 +5,11 @@
 //!
 //! What the code does is judged from the texts of the resource and of its function: the calls that they name, and the
 //! keys that they refer to. A resource with neither, such as CDK's log retention, leaves no gap.
+//! CDK's `Custom::AWS` states its calls, so only those count.
 
 use std::collections::BTreeSet;
 
-use keyrum_control::failover::{Gap, GapKind};
+use keyrum_control::failover::{Gap, GapKind, Note};
 
 use super::functions::{Evaluator, Scope};
 use super::node::{TemplateNode, Value, is_listed};
@@ -16,8 +17,13 @@ use super::report::Report;
 use super::stacks::Resource;
 use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
 
-/// The custom resources that only pass values between stacks, which Keyrum does in their place.
-const EMULATED: &str = "Custom::CrossRegionExportWriter Custom::CrossRegionExportReader Custom::AWSCDKCfnJson";
+/// CDK's own types that at most use a key. The first three pass values between stacks, which Keyrum does in their place.
+const HARMLESS: &str = "Custom::CrossRegionExportWriter Custom::CrossRegionExportReader Custom::AWSCDKCfnJson \
+                        Custom::AWSCDKCfnJsonStringify Custom::CDKBucketDeployment Custom::S3AutoDeleteObjects \
+                        Custom::S3BucketNotifications Custom::ECRAutoDeleteImages Custom::LogRetention \
+                        Custom::DynamoDBReplica Custom::AWSCDK-EKS-Cluster Custom::AWSCDK-EKS-FargateProfile \
+                        Custom::AWSCDK-EKS-HelmChart Custom::AWSCDK-EKS-KubernetesResource \
+                        Custom::AWSCDK-EKS-KubernetesPatch Custom::AWSCDK-EKS-KubernetesObjectValue";
 
 /// The calls that can change a verdict, in lowercase, by what they leave unknown.
 const CALLS: [(GapKind, &str, &str); 3] = [
@@ -44,19 +50,25 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     for (scope, resource) in evaluator.resources() {
         let Resource { id, kind, node, .. } = resource;
         let is_custom = kind.starts_with("Custom::") || kind == "AWS::CloudFormation::CustomResource";
-        if !is_custom || is_listed(EMULATED, kind) || !scope.is_deployed(node).unwrap_or(true) {
+        if !is_custom || !scope.is_deployed(node).unwrap_or(true) {
+            continue;
+        }
+        report.notes.push((resource.stack, Note::PossibleGap { name: id.clone() }));
+        if is_listed(HARMLESS, kind) {
             continue;
         }
 
         let text = text_of(scope, resource);
         let keys = Vec::from_iter(key_ids.iter().filter(|id| text.contains(*id)).cloned());
-        // Calls are spelled `ReplicateKey`, `replicate_key` or `replicate-key`.
-        let words = text.to_ascii_lowercase().replace(['_', '-'], "");
+        let stated = stated_actions(scope, resource);
+        // Calls are spelled `ReplicateKey`, `replicate_key` or `replicate-key`. CreateKeyPair belongs to EC2.
+        let words =
+            stated.as_ref().unwrap_or(&text).to_ascii_lowercase().replace(['_', '-'], "").replace("keypair", " ");
         let named = CALLS.iter().filter(|(.., calls)| calls.split_whitespace().any(|call| words.contains(call)));
         let mut effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
 
         // CDK's `Custom::AWS` makes only the calls that it names. Other code can do anything with a key that it gets.
-        if effects.is_empty() && !keys.is_empty() && kind != "Custom::AWS" {
+        if effects.is_empty() && !keys.is_empty() && stated.is_none() && kind != "Custom::AWS" {
             effects.push((GapKind::Key, "replicate the key that it refers to"));
             effects.push((GapKind::KeySettings, "change the key that it refers to"));
         }
@@ -67,6 +79,36 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
             report.add_gap(resource.stack, &node.at, Gap { keys, ..Gap::new(id, kind, reason) });
         }
     }
+}
+
+/// Returns the KMS and IAM actions of CDK's AwsCustomResource, which can have any type. Returns `None` for another
+/// resource, and if a call cannot be read.
+fn stated_actions(scope: Scope<'_>, resource: &Resource) -> Option<String> {
+    let mut actions = None;
+    for event in ["Create", "Update", "Delete"] {
+        let Some(call) = scope.property(resource, event).ok()? else {
+            continue;
+        };
+        let service = call_member(&call, "service")?.to_ascii_lowercase();
+        let action = call_member(&call, "action")?;
+
+        let actions = actions.get_or_insert_with(String::new);
+        if matches!(service.trim_start_matches("@aws-sdk/client-"), "kms" | "iam") {
+            *actions += &format!("{action} ");
+        }
+    }
+    actions
+}
+
+/// Returns a known member of a call, which is a mapping or a JSON text. Other parts of that text may be unknown.
+fn call_member(call: &TemplateNode, name: &str) -> Option<String> {
+    let json = match &call.value {
+        Value::Text(text) => text,
+        Value::Unknown(problem) => &problem.missing.as_ref()?.pattern,
+        _ => return call.text_of(name).ok()?.map(str::to_owned),
+    };
+    let members: serde_json::Value = serde_json::from_str(json).ok()?;
+    members[name].as_str().filter(|text| !text.contains("${")).map(str::to_owned)
 }
 
 /// Returns all texts in a custom resource's properties, and in the code and variables of its function.

@@ -527,6 +527,16 @@ fn custom_resources_leave_a_gap_where_they_can_matter() {
         ("{Type: Custom::Thing, Properties: {Key: !GetAtt Key.Arn}}", Some("kind:key-settings,keys:[mrk-")),
         ("{Type: Custom::Thing, Properties: {ServiceToken: !GetAtt Fn.Arn}}", Some("kind:key,keys:[]")),
         ("{Type: Custom::LogRetention, Properties: {Days: 1}}", None),
+        ("{Type: Custom::CDKBucketDeployment, Properties: {Key: !Ref Key}}", None),
+        ("{Type: Custom::AWS, Properties: {Create: {service: EC2, action: createKeyPair}}}", None),
+        (
+            r#"{Type: Custom::AWS, Properties: {Update: !Sub '{"service":"Lambda","action":"updateAlias","a":"${Required}"}'}}"#,
+            None,
+        ),
+        (
+            "{Type: Custom::Own, Properties: {Update: {service: '@aws-sdk/client-kms', action: UpdateAliasCommand}}}",
+            Some("kind:key-settings"),
+        ),
     ] {
         let template = format!("{}\n  It: {resource}\n  {function}", with_key("MultiRegion: true"));
         let text = describe(Path::new("app.yaml"), Some(&template), &[]);

@@ -197,6 +197,7 @@ pub(super) struct ExportedKey {
 #[serde(rename_all = "PascalCase")]
 pub(super) struct KeyMetadata {
     pub(super) key_state: String,
+    pub(super) key_manager: Option<String>,
     pub(super) description: Option<String>,
     pub(super) key_spec: Option<String>,
     pub(super) customer_master_key_spec: Option<String>,

@@ -63,8 +63,13 @@ impl<'a> Context<'a> {
         }
 
         let partition = partition.unwrap_or(target.region.partition());
-        let outlook = if state.is_plan { Outlook::of(state, &target) } else { Outlook::default() };
-        Self { state, stack, target, given_region, partition, outlook, in_file, by_provider }
+        Self { state, stack, target, given_region, partition, outlook: Outlook::default(), in_file, by_provider }
+    }
+
+    /// Replaces a plan with its copy from `resolve_links`. The ARNs that only the copy has are no evidence.
+    pub(super) fn use_resolved(&mut self, plan: &'a State) {
+        self.state = plan;
+        self.outlook = Outlook::of(plan, &self.target);
     }
 
     pub(super) fn definition(&self, instance: &Instance) -> Definition {
@@ -124,8 +129,14 @@ impl<'a> Context<'a> {
     pub(super) fn region(&self, instance: &Instance) -> Option<Region> {
         let in_arn = || instance.text("arn")?.split(':').nth(3);
         let own = instance.text("region").or_else(in_arn).and_then(|name| name.parse().ok());
-        own.or_else(|| self.state.provider_regions.get(instance.provider.as_deref()?).cloned())
+        if instance.is_unknown("region") {
+            return own;
+        }
+
+        let configured = instance.provider.as_deref().and_then(|provider| self.state.provider_regions.get(provider));
+        own.or_else(|| configured.filter(|it| it.is_constant).map(|it| it.region.clone()))
             .or_else(|| only(&self.of_provider(instance)?.regions).cloned())
+            .or_else(|| configured.map(|it| it.region.clone()))
             .or_else(|| self.given_region.clone())
     }
 }

@@ -9,18 +9,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use keyrum_types::{Region, escape_for_terminal};
+use keyrum_types::escape_for_terminal;
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::error::Category;
 use serde_json::{Map, Value};
 
+use super::configuration::{Configuration, ProviderRegion, Variable};
 use super::instance::{Instance, Kind};
+use super::policy_document::LateDocument;
+use crate::deployed::inventory::HolderKind;
 
 /// The attributes that Keyrum reads, in order. `grant_token` and `key_material_base64` are not among them.
-const ATTRIBUTES: [&str; 51] = [
+const ATTRIBUTES: [&str; 64] = [
     "arn",
     "assume_role_policy",
+    "bucket",
     "constraints",
     "custom_key_store_id",
     "customer_master_key_spec",
@@ -39,11 +43,15 @@ const ATTRIBUTES: [&str; 51] = [
     "key_spec",
     "key_state",
     "key_usage",
+    "kms_key_id",
     "managed_policy_arns",
     "max_session_duration",
     "multi_region",
     "name",
+    "name_prefix",
     "operations",
+    "override_json",
+    "override_policy_documents",
     "path",
     "permissions_boundary",
     "policy",
@@ -53,12 +61,19 @@ const ATTRIBUTES: [&str; 51] = [
     "policy_names",
     "primary_key_arn",
     "region",
+    "replica",
+    "replication_configuration",
     "retiring_principal",
     "role",
     "role_name",
     "roles",
     "rotation_period_in_days",
+    "rule",
+    "server_side_encryption_configuration",
     "service_name",
+    "source_json",
+    "source_policy_documents",
+    "statement",
     "tags",
     "tags_all",
     "target_key_arn",
@@ -70,9 +85,11 @@ const ATTRIBUTES: [&str; 51] = [
     "user",
     "user_name",
     "users",
+    "version",
 ];
 
 /// The relevant resources of a state or plan.
+#[derive(Clone, Default)]
 pub(in crate::deployed) struct State {
     pub(in crate::deployed) is_plan: bool,
     /// Whether the file has no managed resource of any type. A state that only yields all of them to a plan is not empty.
@@ -81,14 +98,18 @@ pub(in crate::deployed) struct State {
     pub(super) instances: Vec<Instance>,
     /// The instances that a plan deletes, replaces or changes, as they are before it.
     pub(super) previous: Vec<Instance>,
+    /// The secrets, buckets and their settings, which are not loaded, but name keys. A plan's are sorted by address.
+    pub(super) consumers: Vec<Instance>,
+    /// The policy documents that a plan evaluates only when it is applied, by address.
+    pub(super) late_documents: BTreeMap<String, LateDocument>,
     /// The number of managed resources of other types.
     pub(super) skipped: usize,
     /// Whether planning failed, so that changes may be missing.
     pub(super) has_failed: bool,
     /// Whether a plan reads data sources only when it is applied. An unknown value can then name an existing resource.
     pub(super) has_late_reads: bool,
-    /// The Region of each provider configuration that has a constant one.
-    pub(super) provider_regions: BTreeMap<String, Region>,
+    /// The Region of each provider configuration that shows one.
+    pub(super) provider_regions: BTreeMap<String, ProviderRegion>,
 }
 
 /// The top-level members of all three documents.
@@ -106,6 +127,7 @@ struct File {
     prior_state: Option<PriorState>,
     resource_changes: Option<Vec<Kept<ResourceChange>>>,
     configuration: Option<Configuration>,
+    variables: Option<BTreeMap<String, Variable>>,
     errored: Option<bool>,
 }
 
@@ -173,38 +195,6 @@ struct Change {
     after_unknown: Attributes,
 }
 
-#[derive(Default, Deserialize)]
-struct Configuration {
-    provider_config: Option<BTreeMap<String, ProviderConfiguration>>,
-    root_module: Option<ConfiguredModule>,
-}
-
-#[derive(Deserialize)]
-struct ProviderConfiguration {
-    #[serde(default)]
-    expressions: Attributes,
-}
-
-#[derive(Deserialize)]
-struct ConfiguredModule {
-    resources: Option<Vec<Kept<ConfiguredResource>>>,
-    module_calls: Option<BTreeMap<String, ModuleCall>>,
-}
-
-#[derive(Deserialize)]
-struct ModuleCall {
-    module: Option<ConfiguredModule>,
-}
-
-#[derive(Deserialize)]
-struct ConfiguredResource {
-    address: String,
-    mode: String,
-    r#type: String,
-    provider_config_key: Option<String>,
-    expressions: Option<BTreeMap<String, IgnoredAny>>,
-}
-
 /// A resource in any part of a document.
 trait Typed {
     fn mode_and_type(&self) -> (&str, &str);
@@ -220,7 +210,7 @@ macro_rules! typed {
     };
 }
 
-typed!(RawResource, ShownResource, ResourceChange, ConfiguredResource);
+typed!(RawResource, ShownResource, ResourceChange);
 
 /// A resource, or only its mode if Keyrum does not read its type.
 enum Kept<T> {
@@ -288,20 +278,15 @@ impl State {
                 Category::Syntax | Category::Io => "is not valid JSON",
             };
             let line = error.line();
-let column = error.column();
+            let column = error.column();
             format!("the state or plan {problem}, at line {line}, column {column}, so write it again with `terraform show -json`")
         })?;
         file.check_version()?;
 
         let mut state = Self {
             is_plan: file.planned_values.is_some() || file.resource_changes.is_some(),
-            is_empty: false,
-            instances: Vec::new(),
-            previous: Vec::new(),
-            skipped: 0,
             has_failed: file.errored == Some(true),
-            has_late_reads: false,
-            provider_regions: BTreeMap::new(),
+            ..Self::default()
         };
         state.add_raw_resources(file.resources.unwrap_or_default());
 
@@ -312,8 +297,12 @@ let column = error.column();
             values.root_module.into_iter().for_each(|module| state.add_module(module));
         }
         if state.is_plan {
-            state.apply_changes(file.resource_changes.unwrap_or_default(), file.configuration.unwrap_or_default());
+            let configuration = file.configuration.unwrap_or_default();
+            state.provider_regions = configuration.provider_regions(&file.variables.unwrap_or_default());
+            state.apply_changes(file.resource_changes.unwrap_or_default(), &configuration);
         }
+        state.consumers = state.instances.extract_if(.., |instance| instance.kind.is_consumer()).collect();
+        state.previous.retain(|instance| !instance.kind.is_consumer());
 
         let has_only_data = state.instances.iter().all(|instance| instance.kind == Kind::Data);
         state.is_empty = has_only_data && state.skipped == 0 && state.previous.is_empty();
@@ -322,8 +311,10 @@ let column = error.column();
 
     /// Returns the instance that a plan has at an address.
     pub(super) fn planned(&self, address: &str) -> Option<&Instance> {
-        let index = self.instances.binary_search_by(|instance| instance.address.as_str().cmp(address)).ok()?;
-        Some(&self.instances[index])
+        [&self.instances, &self.consumers].into_iter().find_map(|instances| {
+            let index = instances.binary_search_by(|instance| instance.address.as_str().cmp(address)).ok()?;
+            Some(&instances[index])
+        })
     }
 
     /// Returns whether two files describe one deployment of a root module, because both have the same object at the same
@@ -350,6 +341,7 @@ let column = error.column();
         let planned = plan.instances.iter().chain(&plan.previous);
         let addresses = BTreeSet::from_iter(planned.map(|instance| instance.address.as_str()));
         self.instances.retain(|instance| !addresses.contains(instance.address.as_str()));
+        self.consumers.clear();
     }
 
     fn add_raw_resources(&mut self, resources: Vec<Kept<RawResource>>) {
@@ -383,7 +375,12 @@ let column = error.column();
 
     fn count_if_skipped<T>(&mut self, resource: Kept<T>) -> Option<(Kind, T)> {
         match resource {
-            Kept::Relevant(kind, resource) => Some((kind, *resource)),
+            // The resources that use an evaluated document have its text.
+            Kept::Relevant(Kind::PolicyDocument, _) => None,
+            Kept::Relevant(kind, resource) => {
+                self.skipped += usize::from(kind.is_consumer());
+                Some((kind, *resource))
+            }
             Kept::Other { is_data } => {
                 self.skipped += usize::from(!is_data);
                 None
@@ -392,20 +389,8 @@ let column = error.column();
     }
 
     /// Replaces the instances with those that exist after a plan's changes.
-    fn apply_changes(&mut self, changes: Vec<Kept<ResourceChange>>, configuration: Configuration) {
-        let mut configured = BTreeMap::new();
-        if let Some(module) = configuration.root_module {
-            add_configured(module, "", &mut configured);
-        }
-        for (key, provider) in configuration.provider_config.into_iter().flatten() {
-            let region = provider
-                .expressions
-                .0
-                .get("region")
-                .and_then(|it| it["constant_value"].as_str()?.parse::<Region>().ok());
-            self.provider_regions.extend(region.map(|region| (key, region)));
-        }
-
+    fn apply_changes(&mut self, changes: Vec<Kept<ResourceChange>>, configuration: &Configuration) {
+        let configured = configuration.index();
         let mut instances = BTreeMap::from_iter(self.instances.drain(..).map(|it| (it.address.clone(), it)));
         for change in changes {
             // A data source has a change only if it is read late.
@@ -416,6 +401,11 @@ let column = error.column();
             let ResourceChange { address, deposed, change: Change { actions, before, after, after_unknown }, .. } =
                 *change;
             let does = |action: &str| actions.iter().any(|other| other == action);
+            if kind == Kind::PolicyDocument {
+                let document = does("read").then(|| LateDocument::new(&after.0.into(), &after_unknown.0.into()));
+                self.late_documents.extend(document.map(|it| (escape_for_terminal(&address).into_owned(), it)));
+                continue;
+            }
             self.has_late_reads |= does("read");
             // A resource that is forgotten stays in AWS as it is.
             if deposed.is_some() || actions == ["forget"] {
@@ -431,14 +421,18 @@ let column = error.column();
                 continue;
             }
             instance.is_new = does("create");
-            instance.unknown = unknown_attributes(&after_unknown, configured.get(&without_indexes(&address)));
+            configured.note_unknown_values(&mut instance, &after_unknown.0);
             instances.insert(instance.address.clone(), instance);
         }
 
         self.instances = instances.into_values().collect();
         for instance in self.instances.iter_mut().chain(&mut self.previous) {
-            let resource = configured.get(&without_indexes(&instance.address));
-            instance.provider = resource.and_then(|resource| resource.provider_config_key.clone());
+            instance.provider = configured.provider_of(&instance.address);
+        }
+
+        let creates_role = self.instances.iter().any(|it| it.is_new && it.kind == Kind::Holder(HolderKind::Role));
+        for (address, document) in &mut self.late_documents {
+            document.has_hidden_use = configured.hides_use_of(address, creates_role);
         }
     }
 }
@@ -472,69 +466,14 @@ fn instance_of(address: &str, kind: Kind, attributes: Attributes) -> Instance {
         provider: None,
         attributes: attributes.0,
         unknown: BTreeSet::new(),
+        links: Vec::new(),
         is_new: false,
-    }
-}
-
-/// Adds the resources of a module and of its children, by their addresses without indexes.
-fn add_configured(module: ConfiguredModule, prefix: &str, configured: &mut BTreeMap<String, ConfiguredResource>) {
-    for resource in module.resources.into_iter().flatten() {
-        if let Kept::Relevant(_, resource) = resource {
-            configured.insert(format!("{prefix}{}", resource.address), *resource);
-        }
-    }
-    for (name, call) in module.module_calls.into_iter().flatten() {
-        if let Some(child) = call.module {
-            add_configured(child, &format!("{prefix}module.{name}."), configured);
-        }
-    }
-}
-
-/// Returns an address without the indexes of `count` and `for_each`, as the configuration has it.
-fn without_indexes(address: &str) -> String {
-    let mut plain = String::new();
-    let mut is_in_index = false;
-    let mut is_quoted = false;
-    let mut characters = address.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' if is_quoted => _ = characters.next(),
-            '"' => is_quoted = !is_quoted,
-            '[' | ']' if !is_quoted => is_in_index = character == '[',
-            _ if !is_in_index => plain.push(character),
-            _ => {}
-        }
-    }
-    plain
-}
-
-/// Returns the attributes that depend on something which the plan does not know.
-///
-/// A plan also marks an attribute as unknown if the configuration omits it and AWS will supply its default, as for a
-/// key without `policy`. Such an attribute counts as absent instead. A grant's `constraints` have no default, and only
-/// look omitted if they are a `dynamic` block.
-fn unknown_attributes(after_unknown: &Attributes, configured: Option<&ConfiguredResource>) -> BTreeSet<String> {
-    let is_omitted = |name: &String| {
-        configured.is_some_and(|resource| resource.expressions.as_ref().is_none_or(|set| !set.contains_key(name)))
-    };
-    let unknown = after_unknown.0.iter().filter(|(name, marks)| match marks {
-        Value::Bool(is_unknown) => *is_unknown && (*name == "constraints" || !is_omitted(name)),
-        _ => has_mark(marks),
-    });
-    unknown.map(|(name, _)| name.clone()).collect()
-}
-
-/// Returns whether any part of a value is marked as unknown.
-fn has_mark(marks: &Value) -> bool {
-    match marks {
-        Value::Array(items) => items.iter().any(has_mark),
-        Value::Object(members) => members.values().any(has_mark),
-        other => *other == true,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::configuration::without_indexes;
     use super::*;
 
     /// Catches an attribute that the binary search misses, and a quoted index that is taken for part of a name.

@@ -16,7 +16,7 @@ use crate::deployed::repair::policy_concerns_kms;
 
 impl Context<'_> {
     /// Returns the ARN that a holder or managed policy has or will have. `word` is its type in the ARN.
-    fn iam_arn(&self, instance: &Instance, word: &str, inventory: &Inventory) -> Option<String> {
+    pub(super) fn iam_arn(&self, instance: &Instance, word: &str, inventory: &Inventory) -> Option<String> {
         if let Some(arn) = instance.text("arn") {
             return Some(arn.to_owned());
         }
@@ -179,8 +179,11 @@ impl Context<'_> {
         let account = name.and_then(|name| self.holder_account(instance, kind, name, inventory));
         let (Some(name), Some(account)) = (name, account) else {
             if instance.text("policy").is_none_or(policy_concerns_kms) {
-                let what = if name.is_some() { "the account of its" } else { "its" };
-                let reason = format!("it is not loaded, because {what} {} is unknown", kind.word());
+                let word = kind.word();
+                let reason = match name {
+                    Some(_) => format!("it is not loaded, because the account of its {word} is unknown"),
+                    None => format!("the plan does not know its {word}; refer to the {word} directly, or by `.name`"),
+                };
                 inventory.report.permissions_gap(&self.definition(instance), None, &reason);
             }
             return None;
@@ -260,7 +263,9 @@ impl Context<'_> {
             };
 
             if !is_known {
-                inventory.report.permissions_gap(&definition, principal, "the plan does not know its policy");
+                let reason = "the plan does not know its policy; name new resources in an aws_iam_policy_document \
+                              instead of jsonencode, and apply a new key first";
+                inventory.report.permissions_gap(&definition, principal, reason);
                 inventory.report.leave_undetermined(&arn);
             }
             if let (Kind::InlinePolicy(_), Some(name)) = (instance.kind, instance.text("name"))

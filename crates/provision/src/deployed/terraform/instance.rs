@@ -32,6 +32,12 @@ pub(super) enum Kind {
     UserGroups,
     /// A data source, which describes something that the state does not own. Only its ARN is used.
     Data,
+    /// The data source `aws_iam_policy_document`.
+    PolicyDocument,
+    Secret,
+    Bucket,
+    BucketEncryption,
+    BucketReplication,
     OrganizationPolicy,
     /// A CloudFormation stack or stack set.
     Stack,
@@ -53,8 +59,11 @@ impl Kind {
     /// Returns the kind of a resource type, or `None` if it cannot matter.
     pub(super) fn of(name: &str, is_data: bool) -> Option<Self> {
         if is_data {
-            return matches!(name, "aws_caller_identity" | "aws_iam_role" | "aws_iam_user" | "aws_kms_key")
-                .then_some(Self::Data);
+            return match name {
+                "aws_caller_identity" | "aws_iam_role" | "aws_iam_user" | "aws_kms_key" => Some(Self::Data),
+                "aws_iam_policy_document" => Some(Self::PolicyDocument),
+                _ => None,
+            };
         }
 
         Some(match name {
@@ -70,6 +79,10 @@ impl Kind {
             "aws_iam_policy_attachment" => Self::Attachments,
             "aws_iam_group_membership" => Self::GroupMembers,
             "aws_iam_user_group_membership" => Self::UserGroups,
+            "aws_secretsmanager_secret" => Self::Secret,
+            "aws_s3_bucket" => Self::Bucket,
+            "aws_s3_bucket_server_side_encryption_configuration" => Self::BucketEncryption,
+            "aws_s3_bucket_replication_configuration" => Self::BucketReplication,
             "aws_organizations_policy" | "awscc_organizations_policy" => Self::OrganizationPolicy,
             "aws_cloudformation_stack"
             | "aws_cloudformation_stack_set"
@@ -93,6 +106,11 @@ impl Kind {
         })
     }
 
+    /// Returns whether the resource is read only for the keys that it names.
+    pub(super) fn is_consumer(self) -> bool {
+        matches!(self, Self::Secret | Self::Bucket | Self::BucketEncryption | Self::BucketReplication)
+    }
+
     /// Returns the kind of a type such as `role` or `role_policy`.
     fn of_holder(name: &str) -> Option<Self> {
         let kinds = [HolderKind::Role, HolderKind::User, HolderKind::Group];
@@ -109,21 +127,41 @@ impl Kind {
 }
 
 /// One object of a resource, such as `aws_kms_alias.app["eu"]`.
+#[derive(Clone)]
 pub(super) struct Instance {
     pub(super) address: String,
     pub(super) kind: Kind,
     /// The provider configuration, which has one account and a default Region. `show -json` of a state omits it.
     pub(super) provider: Option<String>,
     pub(super) attributes: Map<String, Value>,
-    /// The attributes that a plan does not know, wholly or in part.
+    /// The paths of the values that a plan does not know, such as `policy` or `tags.team`.
     pub(super) unknown: BTreeSet<String>,
+    pub(super) links: Vec<Link>,
     /// Whether a plan creates the object.
     pub(super) is_new: bool,
 }
 
+/// An unknown value of a plan that refers to one attribute of one instance.
+#[derive(Clone)]
+pub(super) struct Link {
+    /// The value's entry in [`Instance::unknown`].
+    pub(super) path: String,
+    /// The value's place among the attributes, as a JSON pointer.
+    pub(super) pointer: String,
+    /// The address of the instance to which it refers.
+    pub(super) target: String,
+    pub(super) attribute: String,
+}
+
 impl Instance {
-    pub(super) fn is_unknown(&self, name: &str) -> bool {
-        self.unknown.contains(name)
+    /// Returns whether a plan does not know a value, wholly or in part.
+    pub(super) fn is_unknown(&self, path: &str) -> bool {
+        self.unknown.iter().filter_map(|it| it.strip_prefix(path)).any(|rest| rest.is_empty() || rest.starts_with('.'))
+    }
+
+    /// Returns the name of the bucket that the resource is or configures. The address stands for an unknown name.
+    pub(super) fn bucket_name(&self) -> &str {
+        self.text("bucket").unwrap_or(&self.address)
     }
 
     pub(super) fn get(&self, name: &str) -> &Value {

@@ -1,7 +1,7 @@
 //! Reads the KMS resources of a Terraform state or plan into an inventory.
 //!
-//! A key that a plan creates has no ID yet, so it gets a generated one. The resources that refer to such a key cannot be
-//! matched with it, so they become *gaps* instead.
+//! A key that a plan creates has no ID yet, so it gets a generated one. A resource that `links` cannot match with such
+//! a key becomes a *gap*.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl Context<'_> {
     }
 
     /// Returns where a key is or will be, or else the property that is unknown.
-    fn key_place(
+    pub(super) fn key_place(
         &self,
         instance: &Instance,
         primary: Option<&KeyPlace>,
@@ -50,7 +50,8 @@ impl Context<'_> {
         }
         let region = self.region(instance).ok_or("Region")?;
         if let Some(primary) = primary {
-            return Ok(KeyPlace { key: primary.key, region });
+            // No replica is in its primary key's Region, so the evidence for that Region was misleading.
+            return if region == primary.region { Err("Region") } else { Ok(KeyPlace { key: primary.key, region }) };
         }
         if instance.is_unknown("multi_region") {
             return Err("`multi_region`");
@@ -95,8 +96,11 @@ impl Context<'_> {
         let region = Some(&place.region);
         if instance.text("arn").is_none() && !is_replica {
             report.note(&definition, Note::InventedKeyId { key_id: place.key.id.to_string() });
-            let reason = "it does not exist yet, so the plan does not know what will refer to it; apply the plan, and load the state";
-            report.key_gap(&definition, GapKind::KeySettings, &ids, region, reason);
+            if is_external {
+                let reason =
+                    "the plan does not show whether it will have key material; apply the plan, and load the state";
+                report.key_gap(&definition, GapKind::KeySettings, &ids, region, reason);
+            }
         }
         for name in ["is_enabled", "enabled", "tags"].into_iter().filter(|name| instance.is_unknown(name)) {
             report.key_gap(

@@ -12,7 +12,7 @@ use crate::target::Target;
 /// What a plan creates and keeps.
 #[derive(Default)]
 pub(super) struct Outlook<'a> {
-    /// The IDs of the keys that the plan creates, and then of those that get a new replica. Empty without the former.
+    /// The IDs of the keys that the plan creates, and of those that get a new replica. Empty without the former.
     pub(super) new_keys: Vec<KeyId>,
     /// Whether an `aws_kms_key_policy` is for a key that the plan does not know.
     pub(super) sets_unknown_key_policy: bool,
@@ -28,6 +28,8 @@ impl<'a> Outlook<'a> {
         if !new_keys.is_empty() {
             let primaries = new().filter_map(|replica| KeyPlace::parse(replica.text("primary_key_arn")?));
             new_keys.extend(primaries.map(|primary| primary.key.id));
+            new_keys.sort();
+            new_keys.dedup();
         }
 
         let is_for_unknown_key = |it: &Instance| it.kind == Kind::KeyPolicy && it.text("key_id").is_none();

@@ -1,0 +1,101 @@
+//! Fills in the unknown values of a plan that must name a resource, so that it reads like the state after its apply.
+//!
+//! For example, an attachment's `policy_arn` is unknown, because the policy is new. Its [`Link`] leads to that policy,
+//! whose ARN follows from its account, path and name. A value without a link stays unknown, and becomes a gap.
+
+use serde_json::Value;
+
+use super::context::Context;
+use super::document::State;
+use super::instance::{Instance, Kind, Link};
+use crate::deployed::inventory::{Inventory, KeyPlace};
+
+/// The longest chain of links: from an alias to a replica to its key, or from an attachment to a policy to its document.
+const CHAIN_LENGTH_MAX: usize = 2;
+
+impl Context<'_> {
+    /// Returns a copy of the plan with the values of its links.
+    pub(super) fn resolve_links(&self, inventory: &Inventory) -> State {
+        let mut plan = self.state.clone();
+        plan.instances.iter_mut().for_each(|instance| self.generate_name(instance));
+
+        for _ in 0..CHAIN_LENGTH_MAX {
+            let values_of = |instance: &Instance| {
+                let open = instance.links.iter().filter(|link| instance.is_unknown(&link.path));
+                Vec::from_iter(open.filter_map(|link| Some((link.clone(), self.value_of(link, &plan, inventory)?))))
+            };
+            let values = Vec::from_iter(plan.instances.iter().chain(&plan.consumers).map(values_of));
+            for (instance, values) in plan.instances.iter_mut().chain(&mut plan.consumers).zip(values) {
+                values.into_iter().for_each(|(link, value)| fill_in(instance, &link, value));
+            }
+        }
+        plan
+    }
+
+    /// Names a new role or managed policy that has no `name`, in the provider's form: its prefix and 26 digits.
+    fn generate_name(&self, instance: &mut Instance) {
+        let needs_name = instance.is_new && matches!(instance.kind, Kind::Holder(_) | Kind::ManagedPolicy);
+        let is_omitted = instance.text("name").is_none() && !instance.is_unknown("name");
+        if needs_name && is_omitted && !instance.is_unknown("name_prefix") {
+            let prefix = instance.text("name_prefix").unwrap_or("terraform-");
+            let name = format!("{prefix}{:026}", self.target.hash(&instance.address) % 10_u128.pow(26));
+            instance.attributes.insert("name".to_owned(), name.into());
+        }
+    }
+
+    /// Returns a link's value, if its target is the kind of resource that its attribute must name.
+    fn value_of(&self, link: &Link, plan: &State, inventory: &Inventory) -> Option<String> {
+        let attribute = link.attribute.as_str();
+        if let ("policy" | "inline_policy.policy", "json" | "minified_json") = (link.path.as_str(), attribute) {
+            return plan.late_documents.get(&link.target)?.text.clone();
+        }
+
+        // If the plan knows the target's attribute, then a function such as `uuid` makes the value unknown.
+        let target = plan.planned(&link.target).filter(|target| target.is_new)?;
+        if self.state.planned(&link.target)?.text(attribute).is_some() {
+            return None;
+        }
+
+        match (target.kind, link.path.as_str(), attribute) {
+            (Kind::Holder(kind), path, "id" | "name") => {
+                let names_holder = matches!(path.strip_prefix(kind.word())?, "" | "_name" | "s.*");
+                target.text("name").filter(|_| names_holder).map(str::to_owned)
+            }
+            (Kind::Holder(kind), "grantee_principal" | "retiring_principal", "arn") => {
+                self.iam_arn(target, kind.word(), inventory)
+            }
+            (
+                Kind::ManagedPolicy,
+                "policy_arn" | "permissions_boundary" | "policy_arns.*" | "managed_policy_arns.*",
+                "arn" | "id",
+            ) => target.text("policy").and_then(|_| self.iam_arn(target, "policy", inventory)),
+            (Kind::Key { is_replica, .. }, path, "arn" | "id" | "key_id")
+                if (path.ends_with("key_id") && !path.starts_with("tags")) || path == "primary_key_arn" =>
+            {
+                let primary = if is_replica { Some(KeyPlace::parse(target.text("primary_key_arn")?)?) } else { None };
+                let place = self.key_place(target, primary.as_ref(), inventory).ok()?;
+                Some(if attribute == "arn" { place.arn() } else { place.key.id.to_string() })
+            }
+            (Kind::Bucket, "bucket" | "rule.destination.bucket", "arn" | "id" | "bucket") => {
+                Some(target.bucket_name().to_owned())
+            }
+            _ => None,
+        }
+    }
+}
+
+fn fill_in(instance: &mut Instance, link: &Link, value: String) {
+    // A plan omits an unknown attribute, and has a null for an unknown item.
+    let mut steps = link.pointer.split('/').skip(1);
+    let attribute = instance.attributes.entry(steps.next().unwrap_or_default()).or_insert(Value::Null);
+    let slot = steps.try_fold(attribute, |parent, step| match parent {
+        Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
+        Value::Object(members) => Some(members.entry(step).or_insert(Value::Null)),
+        _ => None,
+    });
+
+    if let Some(slot) = slot {
+        *slot = value.into();
+        instance.unknown.remove(&link.path);
+    }
+}
