@@ -197,3 +197,33 @@ async fn findings_name_what_the_files_have() {
     check(&[&denied], "--lose us-east-1", 3, "DescribeKey failed with AccessDeniedException").await;
     check(&[&denied], "--lose eu-west-1", 3, ".\n\nalias/app  unchecked: depends on key settings").await;
 }
+
+/// Catches a replica secret or a replication rule whose key is not read from a state or from a template.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_keys_of_replicated_data_are_read() {
+    let keys = keys_with(json!({ "Principal": { "AWS": ACCOUNT } }));
+    let primary = key_arn(REGIONS[0]);
+    let target = json!({ "bucket": "arn:aws:s3:::b", "encryption_configuration": [{ "replica_kms_key_id": primary }] });
+    let rules = json!({ "region": REGIONS[0], "rule": [{ "status": "Enabled", "destination": [target] }] });
+    let state = state_of(&[
+        ("aws_secretsmanager_secret", json!({ "kms_key_id": primary, "replica": [{ "region": REGIONS[1] }] })),
+        ("aws_s3_bucket", json!({ "bucket": "b", "region": REGIONS[1] })),
+        ("aws_s3_bucket_replication_configuration", rules),
+    ]);
+    check(&[&keys, &state], "", 0, "aws_secretsmanager_secret.a in eu-west-1 is under aws/secretsmanager").await;
+    check(&[&keys, &state], "", 0, "replication_configuration.a in eu-west-1 names a key in us-east-1").await;
+
+    let key = json!({ "Ref": "Key" });
+    let encryption = json!([{ "ServerSideEncryptionByDefault": { "KMSMasterKeyID": key } }]);
+    let target = json!({ "EncryptionConfiguration": { "ReplicaKmsKeyID": key_arn(REGIONS[1]) } });
+    let template = json!({ "Resources": {
+        "Key": { "Type": "AWS::KMS::Key" },
+        "Token": { "Type": "AWS::SecretsManager::Secret", "Properties": {
+            "KmsKeyId": key, "ReplicaRegions": [{ "Region": REGIONS[1] }] } },
+        "Logs": { "Type": "AWS::S3::Bucket", "Properties": {
+            "BucketEncryption": { "ServerSideEncryptionConfiguration": encryption },
+            "ReplicationConfiguration": { "Rules": [{ "Status": "Enabled", "Destination": target }] } } },
+    } });
+    check(&[&template], "", 1, "Token in eu-west-1 is under aws/secretsmanager").await;
+    check(&[&template], "", 1, "The data of Logs has a copy in eu-west-1").await;
+}

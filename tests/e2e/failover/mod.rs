@@ -5,6 +5,7 @@ mod evidence;
 mod generate;
 mod mutations;
 mod outages;
+mod plans;
 mod templates;
 
 use serde_json::{Value, json};

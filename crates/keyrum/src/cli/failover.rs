@@ -1,7 +1,8 @@
 //! The arguments of `keyrum failover check`.
 
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
-use keyrum_node::deployment::Deployment;
+use keyrum_node::deployment::{Deployment, SeedSource};
 use keyrum_types::Region;
 
 use super::ClusterSelector;
@@ -11,14 +12,17 @@ pub(crate) enum Failover {
     /// Show which uses of keys stop working if a Region is lost, and how to fix each cause
     ///
     /// Every cryptographic request that works in the lost Region must work in a surviving one, by key ID and by each
-    /// alias. The command checks the files in --seed-file, or else a running cluster, and changes nothing. The flags that
+    /// alias. The command checks the given files, or else a running cluster, and changes nothing. The flags that
     /// select keys, principals and operations may be repeated, and accept the wildcard *.
     ///
     /// The exit status is 0 if everything survives, 1 if something breaks, 2 for wrong input or no keys, and 3 if only
     /// unchecked uses remain.
     #[command(after_help = "Examples:
   # Check a CDK app, without a running cluster
-  keyrum failover check --seed-file cdk.out
+  keyrum failover check cdk.out
+
+  # Check a pull request's Terraform plan
+  terraform show -json plan | keyrum failover check -
 
   # Check one failover of the running cluster, whose standby Region has its own role
   keyrum failover check --lose us-east-1 --to eu-west-1 --standby role/app=role/app-standby")]
@@ -27,6 +31,10 @@ pub(crate) enum Failover {
 
 #[derive(Debug, Args)]
 pub(crate) struct FailoverCheck {
+    /// Templates, cdk.out directories, Terraform states or plans, exports or seed files, as for --seed-file. Use - for
+    /// standard input
+    #[arg(value_name = "FILE", value_parser = OsStringValueParser::new().try_map(SeedSource::parse))]
+    pub(crate) files: Vec<SeedSource>,
     /// Region to lose [default: each Region in turn]
     #[arg(long, value_name = "REGION")]
     pub(crate) lose: Option<Region>,
@@ -52,7 +60,8 @@ pub(crate) struct FailoverCheck {
     /// Accept that this principal's uses break, or cannot be checked
     #[arg(long, value_name = "NAME")]
     pub(crate) accept_principal: Vec<String>,
-    /// Accept that this part of the deployment is unknown, such as a custom resource. The report gives its name
+    /// Accept that this part of the deployment is unknown, such as a custom resource. The report gives its name, and
+    /// the failures that are accepted with it
     #[arg(long, value_name = "NAME")]
     pub(crate) accept_gap: Vec<String>,
     /// Make a role's requests as another role after the failover. May be repeated

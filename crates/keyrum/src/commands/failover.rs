@@ -3,13 +3,14 @@
 //! Templates are loaded into a private cluster, so they are checked exactly as `keyrum dev` would serve them.
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use futures_util::FutureExt as _;
 use keyrum_control::controller::Controller;
 use keyrum_control::failover::{Place, Report, Request, Source, Status};
 use keyrum_control::signals::Signals;
-use keyrum_node::deployment::Deployment;
+use keyrum_node::deployment::{Deployment, SeedSource};
 use keyrum_provision::{Position, SeedFile};
 use keyrum_runtime::Tasks;
 use keyrum_terminal::output;
@@ -40,7 +41,7 @@ pub(crate) async fn run(args: FailoverCheck, tasks: Tasks) -> Result<ExitCode, F
     }))
 }
 
-async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
+async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
     let request = Request {
         lose: args.lose,
         to: args.to,
@@ -57,17 +58,20 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
         return Err("--standby names a role twice; check one standby at a time, with --to".into());
     }
 
+    args.deployment.seed_files.append(&mut args.files);
+    resolve_standard_input(&mut args.deployment.seed_files)?;
+
     let cluster = &args.cluster;
     if args.deployment == Deployment::default() {
         return Ok(selection::controller(cluster).await?.check_failover(request).await?);
     }
 
     if args.deployment.seed_files.is_empty() {
-        return Err("the flags of a deployment need --seed-file; omit them to check a running cluster".into());
+        return Err("the flags of a deployment need --seed-file or a FILE; omit them to check a running cluster".into());
     }
     if cluster.endpoint.is_some() || cluster.data.is_some() || cluster.config.is_some() {
         return Err(
-            "--seed-file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into(),
+            "a file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into()
         );
     }
 
@@ -85,6 +89,20 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
         return Err(DistinctFailure::Interrupted.into());
     }
     outcome?
+}
+
+/// Replaces the file name `-` with that of standard input.
+fn resolve_standard_input(sources: &mut [SeedSource]) -> Result<(), Failure> {
+    for (index, source) in sources.iter_mut().filter(|source| source.path.as_os_str() == "-").enumerate() {
+        if index > 0 {
+            return Err("standard input can be read only once; save the other input to a file".into());
+        }
+        if std::io::stdin().is_terminal() {
+            return Err("- needs a pipe, as in `terraform show -json plan | keyrum failover check -`".into());
+        }
+        source.path = "/dev/stdin".into();
+    }
+    Ok(())
 }
 
 /// Adds each finding's template line, and the resources that Keyrum could not load.

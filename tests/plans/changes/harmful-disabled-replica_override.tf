@@ -1,0 +1,3 @@
+resource "aws_kms_replica_key" "orders" {
+  enabled = false
+}

@@ -1,0 +1,3 @@
+resource "aws_kms_alias" "standby" {
+  name = "alias/orders-standby"
+}

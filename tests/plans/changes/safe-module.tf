@@ -1,0 +1,6 @@
+module "billing" {
+  source = "./service"
+  name   = "billing"
+  trust  = local.trust
+  keys   = local.keys
+}
