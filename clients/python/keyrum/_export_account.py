@@ -22,6 +22,12 @@ THREADS = 4
 
 IAM_LISTS = ("UserDetailList", "GroupDetailList", "RoleDetailList", "Policies")
 
+#: The settings that every AWS managed key has, by the operation that reads them.
+MANAGED_KEY_SETTINGS: dict[str, Json] = {
+    "ListResourceTags": {"Tags": []},
+    "GetKeyRotationStatus": {"Rotation": {"KeyRotationEnabled": True}},
+}
+
 #: Receives a line of progress, and whether that line ends a step. Only the others may be dropped.
 Progress = Callable[[str, bool], None]
 
@@ -146,7 +152,18 @@ def _read_key(kms: ReadOnlyClient, listed: Json) -> Json | None:
     if _rotates_automatically(key["KeyMetadata"]):
         with _recording_failure(key):
             key["Rotation"] = kms.call("GetKeyRotationStatus", KeyId=key_id)
+    if key["KeyMetadata"].get("KeyManager") == "AWS":
+        _supply_managed_settings(key)
     return key
+
+
+def _supply_managed_settings(key: Json) -> None:
+    """Replace the denied reads of an AWS managed key's fixed settings. The policy of `aws/acm` denies them."""
+    for failure in key.pop("Unreadable", []):
+        if failure["Code"].startswith("AccessDenied") and failure["Operation"] in MANAGED_KEY_SETTINGS:
+            key.update(MANAGED_KEY_SETTINGS[failure["Operation"]])
+        else:
+            key.setdefault("Unreadable", []).append(failure)
 
 
 def _rotates_automatically(metadata: Json) -> bool:

@@ -265,6 +265,22 @@ def test_denied_keys_and_parts_of_keys_are_recorded(
     assert "--print-policy" in messages
 
 
+def test_an_aws_managed_key_may_deny_its_tags_and_rotation(
+    cluster: keyrum.Cluster, capsys: pytest.CaptureFixture[str], hook: Hook
+) -> None:
+    """Catches a warning that no permission can remove, and the same denial ignored for the account's own key."""
+    managed = cluster.client().describe_key(KeyId="alias/aws/s3")["KeyMetadata"]["KeyId"]
+    own = cluster.client().create_key()["KeyMetadata"]["KeyId"]
+    denial = {"Error": {"Code": "AccessDeniedException", "Message": "no"}}
+    for operation in "ListResourceTags", "GetKeyRotationStatus":
+        hook(f"before-call.kms.{operation}", lambda **_: respond(400, denial))
+    exported, messages = run(capsys)
+
+    assert key_in(exported, 0, managed)["Tags"] == []
+    assert managed not in messages
+    assert f"{own}: ListResourceTags" in messages
+
+
 def test_a_region_that_is_down_or_omitted_is_named(
     cluster: keyrum.Cluster, key: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
