@@ -79,12 +79,13 @@ lint_python() {
     cd "$tools/python"
     PATH=$PWD/.venv/bin:$PATH
     for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py" \
-      "$tests/released" "$benches/explore_pytest.py"; do
+      "$tests/released" "$tests/plans" "$benches/explore_pytest.py"; do
       ruff format --config pyproject.toml --check --quiet "$linted"
       ruff check --config pyproject.toml --quiet "$linted"
     done
     mypy
-    mypy "$packages/train.py" "$xtask/managed_policies.py" "$tests/released/clients.py" "$benches/explore_pytest.py"
+    mypy "$packages/train.py" "$xtask/managed_policies.py" "$tests/released/clients.py" "$tests/plans/record.py" \
+      "$benches/explore_pytest.py"
   )
 }
 
