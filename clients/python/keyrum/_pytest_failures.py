@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import inspect
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any, TypeVar
@@ -11,7 +12,8 @@ from unittest import mock
 import pytest
 
 from ._attach import notify_explorer
-from ._failed_calls import record_child_starts, record_failed_calls
+from ._failed_calls import frames_of, record_child_starts, record_failed_calls
+from ._pytest_rerun import is_in_unittest_fixture
 from ._test_lines import failed_assertion, label_own_calls
 from ._verdict import Evidence
 
@@ -112,13 +114,20 @@ class ReportFailures:
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
         """Report a failure. A fixture's teardown can have assertions too."""
         report = (yield).get_result()
-        if call.when == "call" and report.passed and self._evidence.has_expected_every_error():
+        # pytest runs unittest's fixtures as part of the test, but their errors are not the test's.
+        has_fixture_failed = call.excinfo is not None and is_in_unittest_fixture(frames_of(call.excinfo.value))
+        body_calls = [failed for failed in self._evidence.recorded if not is_in_unittest_fixture(failed.frames)]
+        body = dataclasses.replace(self._evidence, recorded=body_calls)
+
+        if call.when == "call" and (report.passed or has_fixture_failed) and body.has_expected_every_error():
             notify_explorer("failure", {"kind": "safe"})
         if call.when == "setup" or not report.failed or VIOLATED in vars(item):
             return
-        is_teardown = call.when == "teardown"
+
+        is_teardown = call.when == "teardown" or has_fixture_failed
+        evidence = self._evidence if is_teardown else body
         # A plugin for soft assertions fails a test without an exception.
-        kinds = self._evidence.judge(call.excinfo.value, is_teardown=is_teardown) if call.excinfo else {"unclear"}
+        kinds = evidence.judge(call.excinfo.value, is_teardown=is_teardown) if call.excinfo else {"unclear"}
         details: dict[str, dict[str, object]] = {
             "violation": {"invariant": f"an assertion in {item.name}"},
             "child-failed": {"started_ms": max(self._evidence.child_starts_ms, default=0)},

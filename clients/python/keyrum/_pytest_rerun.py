@@ -6,6 +6,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Callable, Generator
+from types import FrameType
 from unittest import mock
 
 import pytest
@@ -67,6 +68,11 @@ def configure_rerun(config: pytest.Config) -> None:
     # Despite `--no-cov`, pytest-cov's plugin would handle the marker `no_cover`, and fail.
     for name in (*CACHE_PLUGINS, *(["_cov"] if config.getoption("no_cov", False) else [])):
         config.pluginmanager.set_blocked(name)
+
+
+def is_in_unittest_fixture(frames: list[FrameType]) -> bool:
+    """Return whether a stack passes through unittest's `setUp`, its `tearDown` or a clean-up."""
+    return any(frame.f_code.co_name in UNITTEST_FIXTURES for frame in frames)
 
 
 class ExcludeFixtureCalls:

@@ -133,6 +133,16 @@ def cleanup():
     yield
     encrypt(CARD)
 def test_safe__kms_error_in_teardown(cleanup): encrypt(CARD)
+class FailedTearDown(unittest.TestCase):
+    def tearDown(self): encrypt(CARD)
+    def test_safe__raised(self): encrypt(CARD)
+    def test_safe__expected(self):
+        with self.assertRaises(Exception): encrypt(CARD)
+    def test_unreported__handled(self): store(CARD)
+class Cleanups(unittest.IsolatedAsyncioTestCase):
+    async def clean(self): encrypt(CARD)
+    def test_unreported__kms_error(self): self.addAsyncCleanup(self.clean); store(CARD)
+    def test_unclear__assertion(self): self.addCleanup(self.assertNotEqual, CARD, store(CARD))
 
 def test_unclear__finally_unittest():
     try: export(CARD)
