@@ -66,7 +66,7 @@ impl Measurements {
         let cleanup = Cleanup::of(experiment);
         let mut measured = Self::excluding(&cleanup, experiment);
         if cleanup.has_faults() {
-            for (name, whole) in Self::including_cleanup(experiment).values {
+            for (name, whole) in Self::excluding(&Cleanup::ignored(experiment), experiment).values {
                 let is_wait = name.ends_with("_ms") && name != "measured_ms";
                 if is_wait && measured.values.get(&name).is_some_and(|value| *value < whole) {
                     measured.lower_bounds.insert(name);
@@ -78,7 +78,12 @@ impl Measurements {
 
     /// Measures an experiment as if it had cleared its remaining faults itself.
     pub(crate) fn including_cleanup(experiment: &Experiment) -> Self {
-        Self::excluding(&Cleanup::ignored(experiment), experiment)
+        // Real processes take a while to restart, and the clients go on calling meanwhile.
+        let fault_ends_us =
+            experiment.faults.iter().filter(|_| !experiment.simulated).filter_map(|fault| fault.until_us);
+        let load_until_us = fault_ends_us.fold(experiment.load_until_us, u64::max);
+        let extended = Experiment { load_until_us, ..experiment.clone() };
+        Self::excluding(&Cleanup::ignored(&extended), &extended)
     }
 
     fn excluding(cleanup: &Cleanup<'_>, experiment: &Experiment) -> Self {
@@ -556,6 +561,12 @@ mod tests {
             .into(),
             ..Experiment::default()
         };
+
+        // Real clients go on calling while the lab restarts a node, and `expect metric` must see those calls.
+        let ended_early = Experiment { load_until_us: 1_100_000, ..experiment.clone() };
+        assert_eq!(Measurements::of(&ended_early).values["failed_calls"], 0.0);
+        assert_eq!(Measurements::including_cleanup(&ended_early).values["failed_calls"], 1.0);
+
         let measured = Measurements::of(&experiment);
         let items = METRICS.iter().filter_map(|metric| Some(format!("{} {}", metric.label, measured.text(metric)?)));
         assert_eq!(

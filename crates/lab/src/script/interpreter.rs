@@ -364,9 +364,10 @@ fn check_metric(
 
     match (value, whole_value) {
         (Some(value), _) if !is_lower_bound && !holds(value) => mismatch(format_rounded(value)),
-        (_, Some(whole)) if !holds(whole) => {
-            mismatch(format!("{} even though the lab cleared the remaining faults", format_rounded(whole)))
-        }
+        (_, Some(whole)) if !holds(whole) => mismatch(format!(
+            "{} if the time until the lab had cleared the remaining faults is included",
+            format_rounded(whole)
+        )),
         (Some(_), _) => Ok(()),
         (None, _) if measured.falls_on_failure(name) => mismatch("a call that failed".to_owned()),
         (None, _) => Err(LineError::Untested(format!("the run gave no occasion to measure {name}"))),
