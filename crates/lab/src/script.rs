@@ -54,6 +54,7 @@ pub struct Script {
     uses_key_stores: bool,
     faults: Vec<FaultPlan>,
     observed_regions: BTreeSet<String>,
+    pub(crate) answer_labels: Vec<(usize, String)>,
 }
 
 impl Script {

@@ -11,7 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::experiment::{Experiment, FaultWindow};
+use crate::experiment::Experiment;
 use crate::formatting::count;
 use crate::measure::{Measurements, Metric, wrap};
 use crate::scenario::{FaultKind, Question};
@@ -65,6 +65,7 @@ impl Summary {
     pub fn of(experiment: &Experiment, question: Option<&Question>, metrics: &[&Metric], adds_defaults: bool) -> Self {
         let measured = LazyCell::new(|| Measurements::of(experiment));
         let mut rows = question.map(|question| script_rows(question, experiment)).unwrap_or_default();
+        rows.extend(question.and_then(|_| reaction_to_flipped_bit(experiment)));
         for part in question.iter().flat_map(|question| &question.answer).map(toml::Spanned::get_ref) {
             let label = part.label.as_deref();
             let metric = part.metric.as_deref().and_then(Metric::named).filter(|_| metrics.is_empty());
@@ -159,10 +160,11 @@ fn script_rows(question: &Question, experiment: &Experiment) -> Vec<Row> {
 /// Returns a sentence that names or counts the injected faults, or an empty string if there were none.
 fn describe_faults(experiment: &Experiment) -> String {
     let faults = Vec::from_iter(experiment.faults.iter().filter(|fault| fault.skipped.is_none()));
-    let describe = |fault: &&FaultWindow| format!("{}{}", fault.description, reaction_to_corruption(fault, experiment));
     match faults.len() {
         0 => String::new(),
-        1..=LISTED_FAULTS_MAX => format!("Faults: {}.", Vec::from_iter(faults.iter().map(describe)).join("; ")),
+        1..=LISTED_FAULTS_MAX => {
+            format!("Faults: {}.", Vec::from_iter(faults.iter().map(|fault| &*fault.description)).join("; "))
+        }
         many => {
             let kinds = BTreeSet::from_iter(faults.iter().map(|fault| &fault.kind));
             format!("Faults: {many} of {}.", count(kinds.len(), "kind", "kinds"))
@@ -170,20 +172,16 @@ fn describe_faults(experiment: &Experiment) -> String {
     }
 }
 
-/// Says what became of a node with a flipped bit. The lab replaces such a node only if it stops itself.
-fn reaction_to_corruption(fault: &FaultWindow, experiment: &Experiment) -> &'static str {
+/// Says what became of the node, if the only fault flipped a bit. The lab replaces such a node only if it stops itself.
+fn reaction_to_flipped_bit(experiment: &Experiment) -> Option<Row> {
+    let [fault] = &experiment.faults[..] else { return None };
     let region = experiment.regions.iter().find(|region| Some(&region.name) == fault.region.as_ref());
-    let Some(region) = region.filter(|_| fault.kind == FaultKind::BitFlip.name()) else {
-        return "";
-    };
+    let region = region.filter(|_| fault.kind == FaultKind::BitFlip.name() && fault.skipped.is_none())?;
 
     let mut observations = experiment.leaders.iter().filter(|seen| seen.region == region.name);
     let has_new_node = observations.clone().any(|seen| !region.nodes.contains(&seen.node));
     let stayed_down =
         observations.rfind(|seen| fault.nodes.contains(&seen.node)).is_some_and(|last| last.leader.is_none());
-    if stayed_down && has_new_node {
-        " (the node detected it, refused to run, and was replaced)"
-    } else {
-        " (the node was not replaced)"
-    }
+    let reaction = if stayed_down && has_new_node { "detected it, and was replaced" } else { "was not replaced" };
+    Some(Row::new(Source::FlippedBit, "the damaged node").with_result(reaction))
 }

@@ -221,7 +221,8 @@ async fn run_seed(
     }
     history_checks::run_checkers(&mut experiment, expected);
     let question = scenario.question.as_ref().filter(|_| args.command.is_empty());
-    let status = outputs::print_and_write(&experiment, question, args.seed, &args.outputs)?;
+    let question = question.map(|question| question.changed_by(&scenario.overrides));
+    let status = outputs::print_and_write(&experiment, question.as_ref(), args.seed, &args.outputs)?;
     if let RunDirectory::Kept(keep_dir) = &dir {
         output::print_stderr(&format!("the cluster's data is in {}", keep_dir.display()));
     }

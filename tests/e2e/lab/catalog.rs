@@ -101,6 +101,7 @@ fn the_answer_comes_from_the_run() {
     for (name, text) in [
         ("moved.toml", copy.replace("settle\n", "settle\nprint $key.KeySpec\n")),
         ("endless.toml", format!("{before_healing}'''\n[topology]\nregions = 1")),
+        ("resultless.toml", copy.replace("fault heal", "fault heal # answer: healed")),
         ("wrong.toml", copy.replace("{ checker = \"durable\"", "{ metric = \"failover\"")),
     ] {
         std::fs::write(directory.join(name), text).unwrap();
@@ -113,7 +114,10 @@ fn the_answer_comes_from_the_run() {
         ("sim moved.toml", 0, "$key.KeySpec SYMMETRIC_DEFAULT one down: write ok"),
         ("sweep endless.toml --vary nodes=3 --seeds 1 --metric write_outage_max_ms", 0, " s or more"),
         ("sim fresh-read --without read-index --seed 1", 1, "--without read-index Can a partitioned leader"),
-        ("sim bit-flip", 0, "the node detected it"),
+        ("sim quorum-loss --set nodes=5", 0, "two of three? (changed: nodes=5)"),
+        ("sweep lost-update --vary values.reads=lease --seeds 1", 1, "a-b-c (unexpected)"),
+        ("sim bit-flip --seeds 1", 0, "the damaged node detected it"),
+        ("sim resultless.toml", 1, "this line has no result"),
         ("sim wrong.toml", 1, "did you mean failover_ms"),
         ("sim quorum-loss --metric failover", 2, "did you mean failover_ms"),
     ] {

@@ -296,8 +296,8 @@ pub(crate) struct LabSim {
     /// Run COUNT consecutive seeds starting at --seed (or at 1), in parallel on all cores, with one process per seed
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["trace", "history", "report"])]
     pub(crate) seeds: Option<NonZeroU64>,
-    /// Run consecutive seeds until one fails, but at most --seeds (or 1000). This is the default if --without has neither
-    /// --seed nor --seeds
+    /// Run consecutive seeds until one fails, but at most --seeds (or 1000). This is the default if you pass --without
+    /// and choose no seed
     #[arg(long, conflicts_with_all = ["trace", "history", "report", "faults", "shorten"])]
     pub(crate) until_failure: bool,
     /// Exit with 1 if the seeds never reach a code probe, an operation or a fault that they could have reached

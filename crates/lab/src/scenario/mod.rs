@@ -388,9 +388,6 @@ impl Scenario {
         overrides::remove_zero_faults(table.get_mut(), overrides);
         let mut scenario = Self::deserialize(toml::Deserializer::from(table)).map_err(malformed)?;
         scenario.overrides = overrides.to_vec();
-        if let Some(question) = &mut scenario.question {
-            question.read_labels(text);
-        }
 
         // Resolve node names and fault kinds.
         let mut faults = Vec::new();
@@ -418,6 +415,9 @@ impl Scenario {
         scenario.check(&faults, execution_mode).map_err(|(offset, message)| invalid(Some(offset), message))?;
         let parsed = scenario.parse_script(text, execution_mode);
         scenario.parsed = parsed.map_err(|(offset, message)| invalid(Some(offset), message))?.map(Rc::new);
+        if let Some((question, script)) = scenario.question.as_mut().zip(scenario.parsed.as_ref()) {
+            question.lines.clone_from(&script.answer_labels);
+        }
         Ok(scenario)
     }
 

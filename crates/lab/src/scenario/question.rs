@@ -6,11 +6,9 @@
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::Override;
 use crate::formatting::list;
 use crate::measure::metrics::Metric;
-
-/// The start of the comment that labels a script's line.
-const LABEL_MARK: &str = "# answer:";
 
 /// The question that a scenario asks. The output and the report open with it and with its answer. The answer has the
 /// script's `print` lines, each line that ends with the comment `# answer: LABEL`, and the entries of `answer`.
@@ -32,7 +30,7 @@ pub struct Question {
 
 /// One part of the answer. It names either a metric or a checker.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table such as `metric = \"p50_ms\"` in braces")]
 pub(crate) struct AnswerPart {
     /// A metric to show, such as `"write_outage_max_ms"`.
     #[serde(default)]
@@ -46,14 +44,13 @@ pub(crate) struct AnswerPart {
 }
 
 impl Question {
-    /// Collects the labels in a scenario file's text.
-    pub(super) fn read_labels(&mut self, text: &str) {
-        let label = |(number, line): (usize, &str)| {
-            let (statement, label) = line.rsplit_once(LABEL_MARK)?;
-            let is_statement = statement.trim_start().starts_with(|first| first != '#');
-            is_statement.then(|| (number, label.trim().to_owned()))
-        };
-        self.lines = (1..).zip(text.lines()).filter_map(label).collect();
+    /// Returns the question of an experiment that `--set` may have changed. Its `setup` may then no longer be true.
+    #[must_use]
+    pub fn changed_by(&self, overrides: &[Override]) -> Self {
+        if overrides.is_empty() {
+            return self.clone();
+        }
+        Self { text: format!("{} (changed: {})", self.text, list(overrides)), setup: String::new(), ..self.clone() }
     }
 }
 

@@ -4,11 +4,14 @@
 //! word begins a comment.
 
 /// The words of one statement. A statement spans several lines of the file if it contains a JSON value that does.
+#[derive(Default)]
 pub(super) struct Line {
     /// The number of the statement's first line in the scenario file.
     pub(super) number: usize,
     /// The words, including their quotes.
     pub(super) words: Vec<String>,
+    /// The text after the `#` that ends the line.
+    pub(super) comment: String,
 }
 
 /// Splits a script into its non-empty lines. `first_number` is the number of the script's first line in the scenario
@@ -17,7 +20,7 @@ pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>
     let mut lines = Vec::new();
     let mut line_number = first_number;
     let mut word = String::new();
-    let mut line = Line { number: line_number, words: Vec::new() };
+    let mut line = Line { number: line_number, ..Line::default() };
     let mut quote = None;
     let mut bracket_depth = 0_usize;
     let mut chars = source.chars().chain(['\n']).peekable();
@@ -44,9 +47,8 @@ pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>
             }
             (None, '{' | '[') if begins_value || bracket_depth > 0 => bracket_depth += 1,
             (None, '}' | ']') if bracket_depth > 0 => bracket_depth -= 1,
-            // Skip a comment, up to the end of its line.
             (None, '#') if word.is_empty() => {
-                while chars.next_if(|next| *next != '\n').is_some() {}
+                line.comment = std::iter::from_fn(|| chars.next_if(|next| *next != '\n')).collect();
                 continue;
             }
             (None, _) if c.is_whitespace() => {
@@ -62,7 +64,7 @@ pub(super) fn split_lines(source: &str, first_number: usize) -> Result<Vec<Line>
                     line.words.push(std::mem::take(&mut word));
                 }
                 if c == '\n' {
-                    let next = Line { number: line_number, words: Vec::new() };
+                    let next = Line { number: line_number, ..Line::default() };
                     let finished = std::mem::replace(&mut line, next);
                     if !finished.words.is_empty() {
                         lines.push(finished);

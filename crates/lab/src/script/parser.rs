@@ -92,13 +92,16 @@ impl Script {
                 scenario.faults().filter(|fault| fault.kind.adds_node() && fault.targets.region().as_str() == region);
             scenario.topology.nodes() + node_adding_faults.count() as NodeId
         };
+        let lines = lexer::split_lines(source, first_line)?;
+        let answer_labels = if scenario.question.is_some() { answer_labels(&lines)? } else { Vec::new() };
+
         let mut parser = Parser {
             scenario,
             execution_mode,
             highest_node_ids: regions.iter().map(highest_node).collect(),
             regions,
 
-            lines: lexer::split_lines(source, first_line)?.into_iter(),
+            lines: lines.into_iter(),
             constants,
             scope: Scope::new(),
             saved_calls: BTreeMap::new(),
@@ -120,8 +123,26 @@ impl Script {
             observed_regions: parser.observed_regions,
             uses_key_stores: parser.uses_key_stores,
             faults: parser.faults,
+            answer_labels,
         })
     }
+}
+
+/// Returns the number and the label of each line that ends with `# answer: LABEL`.
+fn answer_labels(lines: &[Line]) -> Result<Vec<(usize, String)>, (usize, String)> {
+    let mut labels = Vec::new();
+    for line in lines {
+        let Some(label) = line.comment.trim_start().strip_prefix("answer:") else { continue };
+        let words = Vec::from_iter(line.words.iter().map(String::as_str));
+        if matches!(words[..], ["clients" | "end" | "fault" | "repeat", ..] | ["wait", _]) {
+            return Err((
+                line.number,
+                "this line has no result; put `# answer:` on a call, a `wait for` or a `print`".to_owned(),
+            ));
+        }
+        labels.push((line.number, label.trim().to_owned()));
+    }
+    Ok(labels)
 }
 
 /// Returns an error message if a constant in `[values]` has a reserved name, or if the script never uses it.
@@ -172,7 +193,7 @@ impl Parser<'_> {
     /// the script's end.
     fn parse_block(&mut self, opened_at: Option<usize>) -> Result<Vec<Statement>, ParseError> {
         let mut statements = Vec::new();
-        while let Some(Line { number, words }) = self.lines.next() {
+        while let Some(Line { number, words, .. }) = self.lines.next() {
             if words == ["end"] {
                 if opened_at.is_none() {
                     let message = "this `end` has no `repeat` or `clients` before it";

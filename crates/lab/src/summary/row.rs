@@ -20,6 +20,7 @@ pub(crate) enum Source {
     Metric(String),
     Line(usize),
     Checker(String),
+    FlippedBit,
 }
 
 /// A part of the answer, in one run or in several.
@@ -40,7 +41,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    fn new(source: Source, label: &str) -> Self {
+    pub(super) fn new(source: Source, label: &str) -> Self {
         Self {
             source,
             label: label.to_owned(),
@@ -53,7 +54,7 @@ impl Row {
         }
     }
 
-    fn with_result(mut self, result: &str) -> Self {
+    pub(super) fn with_result(mut self, result: &str) -> Self {
         self.results.insert(result.to_owned(), 1);
         self
     }
@@ -91,8 +92,10 @@ impl Row {
         };
         if let Some(reason) = step.results.keys().find_map(|result| result.strip_prefix(STOPPED)) {
             // The finding above the answer already quotes the whole response.
-            row.evidence.extend(reason.split(": {").next());
-            return row.with_result("unexpected result");
+            let observed = reason.split_once("but got ").and_then(|(_, response)| response.split(": ").next());
+            return row.with_result(
+                &observed.map_or("unexpected result".to_owned(), |result| format!("{result} (unexpected)")),
+            );
         }
         if step.role == StepRole::Wait {
             row.evidence = format!(" ({})", list(step.shown_results().keys()));

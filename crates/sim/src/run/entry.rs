@@ -119,9 +119,9 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     }
 
     // A scenario with neither a question nor a script has only the default metrics to show.
-    let question = scenario.and_then(|scenario| scenario.question.as_ref());
+    let question = scenario.and_then(|scenario| Some(scenario.question.as_ref()?.changed_by(&scenario.overrides)));
     let asks_nothing = verdict.scenario.is_some() && question.is_none() && experiment.script.is_empty();
-    verdict.summary = Summary::of(&experiment, question, &options.metrics, options.measure || asks_nothing);
+    verdict.summary = Summary::of(&experiment, question.as_ref(), &options.metrics, options.measure || asks_nothing);
 
     experiment.title = match scenario {
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),

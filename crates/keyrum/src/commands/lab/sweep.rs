@@ -36,7 +36,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
         if let Some((_, scenario)) = sim::prepare(&runs)?.scenario {
             sweep.title = scenario.title;
             sweep.about = scenario.about;
-            sweep.question = scenario.question;
+            sweep.question = scenario.question.map(|question| question.changed_by(&args.overrides));
         }
         cell.replay = batch::replay_command(&runs);
         args_by_cell.push(runs);
