@@ -47,7 +47,9 @@ mod tests {
         let parse = |fault: &str| {
             let fault = fault.replace("REGION", "us-east-1").replace("NODE", "leader");
             let text = format!("title = 't'\ntopology.regions = 2\nscript = 'fault {fault}'");
-            Scenario::parse("t".as_ref(), &text, ExecutionMode::Simulation).map(drop).map_err(|error| error.to_string())
+            // A simulation has no `pause`, and its error names the substitute.
+            let mode = ExecutionMode::Processes { power_loss: false };
+            Scenario::parse("t".as_ref(), &text, mode).map(drop).map_err(|error| error.to_string())
         };
         for (words, faults) in SYNONYMS {
             for fault in faults {
