@@ -9,7 +9,7 @@ use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Feature};
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-/// Internal limits of the nodes. Low values make rare paths common, such as a backlog that takes several batches. Only a
+/// Internal limits of the nodes. Lower them to test rare situations, such as a backlog that takes several batches. Only a
 /// simulation supports them, and a size above the production limit has no effect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -183,7 +183,7 @@ enum ScriptValue {
 #[serde(deny_unknown_fields)]
 pub struct Random {
     /// The fault kinds to draw from. `"all"` selects every kind that the topology and the command support, except
-    /// `old-disk`, `lost-disk`, the `store-*` kinds and the kinds that require a `[[fault]]` table.
+    /// `old-disk`, `lost-disk`, the `store-*` kinds and the kinds that `[random]` never draws.
     kinds: Spanned<RandomKinds>,
     /// The mean number of faults per minute in each Region. It must be above 0 and at most 600.
     per_minute: Spanned<f64>,
