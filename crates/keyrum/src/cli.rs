@@ -112,8 +112,9 @@ pub(crate) enum CliCommand {
     Dev(Box<Dev>),
     /// Print shell commands that point AWS clients and `keyrum` at a running cluster
     ///
-    /// The variables are those of `keyrum dev -- COMMAND`. Your own credentials, Region and AWS_ENDPOINT_URL are kept.
-    /// If no cluster is selected or found, the command tries 127.0.0.1:4599.
+    /// The printed commands set the same environment variables as `keyrum dev -- COMMAND`, such as the URL for KMS. If
+    /// you already have AWS credentials, a Region or AWS_ENDPOINT_URL, they stay unchanged. If you select no cluster
+    /// and none is found, `keyrum env` tries 127.0.0.1:4599.
     #[command(after_help = "Examples:
   # Configure bash, zsh or another POSIX shell
   eval \"$(keyrum env)\"
@@ -123,7 +124,8 @@ pub(crate) enum CliCommand {
     Env(Env),
     /// Show a running cluster's endpoint, Regions and faults; exit with status 1 if a Region is unavailable
     ///
-    /// If no cluster is selected or found, the command tries 127.0.0.1:4599. `keyrum cluster status` shows each node.
+    /// If you select no cluster and none is found, this command tries 127.0.0.1:4599. `keyrum cluster status` shows
+    /// each node.
     Status(ClusterSelector),
     /// Run a single node of a cluster in this process
     #[command(after_help = "Examples:
@@ -362,8 +364,8 @@ pub(crate) struct Endpoint {
 pub(crate) enum Clock {
     /// Move every Region's clock forward permanently (test clusters only)
     ///
-    /// The clocks stop at each date on which a deletion, expiry or rotation is due, so one long advance has the effect
-    /// of many short ones.
+    /// Key deletions, expirations and rotations in the skipped time happen in order, each at its due date. Advancing by
+    /// a year therefore has the same effect as advancing by a day 365 times.
     ///
     /// If a Region is unreachable or has no quorum, its clock stays behind, and the command reports that Region and
     /// fails. Run `keyrum clock level` when the Region is available again.
@@ -442,8 +444,9 @@ pub(crate) enum Identity {
     },
     /// Create a session of a role, as the AWS service that the role trusts would, and print its credentials
     ///
-    /// The trust policy stays as it is in production, and its conditions apply. A role that trusts no service must trust
-    /// its own account. This works only on a cluster that accepts any credentials.
+    /// Use this command to test as a role, such as a Lambda function's, without editing its trust policy. That policy
+    /// must allow an AWS service or the role's own account, and its conditions apply. The cluster must accept any
+    /// credentials, as `keyrum dev` does by default.
     CreateSession(CreateSession),
     /// Enable a disabled access key
     EnableAccessKey {

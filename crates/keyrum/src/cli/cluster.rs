@@ -57,8 +57,9 @@ pub(crate) enum Cluster {
     ForceQuorum(ForceQuorum),
     /// Clear a false divergence marker. The upgrade guide says when to use this
     ///
-    /// Run this command on each affected host while its nodes are stopped. It removes only the divergence marker, loses
-    /// no data and is safe to rerun.
+    /// A node that finds its state inconsistent with its Region's marks itself as diverged, and stops. If that was a
+    /// false alarm, stop the nodes on its host and run this command there. It removes only the marker, loses no data
+    /// and is safe to rerun.
     #[command(alias = "recover")]
     UnmarkDiverged(ClusterSelector),
     /// Resume replication between the other Regions and a Region that has lost part of its log
@@ -87,8 +88,8 @@ pub(crate) enum Cluster {
     ///
     /// The cluster may be running or stopped. On several hosts, run the command on any of them while every Region has a
     /// quorum. The backup contains every acknowledged write, the domain keys, the certificate authority of a cluster on
-    /// several hosts, and the mock key stores. A backup directory of a cluster on one host also starts directly, as an
-    /// independent cluster.
+    /// several hosts, and the mock key stores. If the cluster runs on one host, you can also start an independent copy
+    /// directly from the backup directory.
     #[command(after_help = "Examples:
   # Back up a cluster to one encrypted file
   keyrum cluster backup --output monday.backup --passphrase-file passphrase")]
@@ -235,7 +236,8 @@ pub(crate) struct BackUpCluster {
     /// Like --encrypt, but read the passphrase from this file. Use `-` for standard input
     #[arg(long, value_name = "FILE|-")]
     pub(crate) passphrase_file: Option<PathBuf>,
-    /// Back up what remains if a Region has no quorum, has diverged or lacks a key file. The backup lists what it lacks
+    /// Write an incomplete backup instead of failing if a Region has no quorum, has diverged (holds inconsistent data)
+    /// or lacks a key file. The backup lists what is missing
     #[arg(long)]
     pub(crate) partial: bool,
 }
@@ -278,9 +280,9 @@ pub(crate) struct RemoveRegion {
     /// Attest that all nodes of these Regions are stopped permanently. Without this flag, the Regions are drained first
     #[arg(long)]
     pub(crate) lost: bool,
-    /// Region whose replica becomes the primary of a key that loses its primary, if the key has a replica there that is
-    /// not pending deletion. The target of an accepted UpdatePrimaryRegion takes precedence
-    /// [default: the first in alphabetical order]
+    /// New primary Region for multi-Region keys whose primary is in the removed Region. It applies to keys with a
+    /// replica in NAME that is not pending deletion. An UpdatePrimaryRegion in progress keeps its own target [default:
+    /// the first in alphabetical order]
     #[arg(long, value_name = "NAME")]
     pub(crate) promote: Option<Region>,
     /// Do not ask for confirmation

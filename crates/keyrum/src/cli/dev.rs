@@ -40,8 +40,8 @@ pub(crate) struct Dev {
     /// reads the environment variables of local-kms and its seed file
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     pub(crate) local_kms_port: Option<u16>,
-    /// Forward IAM and the services and STS actions that Keyrum lacks to the emulator at this URL, such as
-    /// http://moto:5000. With --enforce-iam, that emulator's IAM changes also apply to Keyrum
+    /// URL of another AWS emulator, such as http://moto:5000. Keyrum forwards IAM requests to it, and requests for
+    /// services and STS actions that Keyrum lacks. With --enforce-iam, forwarded IAM changes also apply to Keyrum
     #[arg(long, value_name = "URL", help_heading = NETWORK)]
     pub(crate) forward: Option<UpstreamUrl>,
     /// Address that the endpoint listens on
@@ -92,8 +92,8 @@ pub(crate) struct Dev {
     pub(crate) audit_required: bool,
     #[command(flatten)]
     pub(crate) unlock_args: UnlockArgs,
-    /// Run the *.sh and *.py scripts in this directory in name order, once every Region has a leader. Keyrum writes the
-    /// ready file and prints `Ready.` after the scripts have finished. May be repeated
+    /// Run the *.sh and *.py scripts in this directory in name order, once every Region has a leader. Keyrum writes
+    /// --ready-file and prints `Ready.` after the scripts have finished. May be repeated
     #[arg(long, value_name = "DIR", help_heading = DATA)]
     pub(crate) init: Vec<PathBuf>,
     /// Write the cluster's addresses to this file as one line of JSON, once every Region has a leader

@@ -20,17 +20,18 @@ pub(crate) struct LabExplore {
     /// Shell command that prepares KMS once, without faults. Every run of COMMAND starts from the state that it leaves
     #[arg(long, value_name = "SHELL_COMMAND", help_heading = RUNS)]
     setup: Option<String>,
-    /// Shell command that runs after every run of COMMAND, whatever its exit status, while KMS is healthy. If it fails,
-    /// the run has done harm, such as leaking plaintext or losing data
+    /// Shell command that checks whether your application did harm, such as leaking plaintext or losing data, and fails
+    /// if so. It runs with KMS healthy after every run of COMMAND, even a failed one
     #[arg(long, value_name = "SHELL_COMMAND", help_heading = RUNS)]
     check: Option<String>,
     #[command(flatten, next_help_heading = RUNS)]
     role: super::RoleArgs,
-    /// Treat these calls as set-up, and do not explore them. A PATTERN is an operation (CreateKey) or a call from the
-    /// matrix (us-east-1/CreateKey/3fa1), with * for any text. May be repeated
+    /// Inject no faults into KMS calls that match PATTERN, such as calls that only set up a test. PATTERN is an
+    /// operation (CreateKey) or a call's ID from the printed results (us-east-1/CreateKey/3fa1), with * for any text.
+    /// May be repeated
     #[arg(long, value_delimiter = ',', value_name = "PATTERN", help_heading = CASES)]
     exclude: Vec<CallPattern>,
-    /// Explore only these calls. May be repeated
+    /// Inject faults only into KMS calls that match PATTERN. May be repeated
     #[arg(long = "call", value_delimiter = ',', value_name = "PATTERN", help_heading = CASES)]
     calls: Vec<CallPattern>,
     /// Inject only these faults. May be repeated
@@ -41,8 +42,8 @@ pub(crate) struct LabExplore {
     #[arg(long = "skip-fault", value_delimiter = ',', value_parser = fault_parser(), hide_possible_values = true,
           value_name = "FAULT", help_heading = CASES)]
     skip_faults: Vec<Fault>,
-    /// Run N cases at a time. Each job has its own cluster, runs the set-up command, and sets KEYRUM_EXPLORE_JOB to its
-    /// number
+    /// Test N faults in parallel, to finish sooner. Each parallel job has its own cluster, runs the --setup command,
+    /// and passes its number to your application in KEYRUM_EXPLORE_JOB
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u8).range(1..=64), value_name = "N",
           help_heading = RUNS)]
     jobs: u8,
@@ -55,8 +56,9 @@ pub(crate) struct LabExplore {
     /// Explore the first N occurrences of a call that the command repeats, for example in a loop
     #[arg(long, default_value = "1", value_name = "N", help_heading = CASES)]
     repeats: NonZeroUsize,
-    /// Count it as a finding if the command fails under a lasting fault, such as an outage, that begins at one of these
-    /// calls. Without a PATTERN, or with the PATTERN `cryptographic`, at any cryptographic operation
+    /// Require your application to succeed despite a lasting fault, such as a Region outage. Use this if it should
+    /// switch Regions. It applies to faults that begin at a KMS call matching PATTERN, such as Decrypt. The default
+    /// PATTERN, `cryptographic`, matches every cryptographic operation
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = CRYPTOGRAPHIC,
           value_delimiter = ',', value_name = "PATTERN", help_heading = CASES)]
     must_fail_over: Vec<CallPattern>,
@@ -72,8 +74,8 @@ pub(crate) struct LabExplore {
     /// Stop after this time, such as 10m, and report the remaining cases as not run
     #[arg(long, value_parser = super::parse_whole_millis, value_name = "DURATION", help_heading = RUNS)]
     budget: Option<Duration>,
-    /// How long one run may take before it counts as hanging [default: 30s, or 70s in a silence, plus three times a run
-    /// without faults]
+    /// How long one run of your application may take before it is reported as hanging [default: three times its run
+    /// time without faults, plus 30s, or plus 70s if the fault is that KMS never responds]
     #[arg(long, value_parser = super::parse_whole_millis, value_name = "DURATION", help_heading = RUNS)]
     timeout: Option<Duration>,
     /// Write an HTML report to this file

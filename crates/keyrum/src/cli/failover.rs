@@ -15,8 +15,8 @@ pub(crate) enum Failover {
     /// alias. The command checks the given files, or else a running cluster, and changes nothing. The flags that
     /// select keys, principals and operations may be repeated, and accept the wildcard *.
     ///
-    /// The exit status is 0 if everything survives, 1 if something breaks, 2 for wrong input or no keys, and 3 if only
-    /// unchecked uses remain.
+    /// The exit status is 0 if every use of a key survives the loss of the Region, 1 if one breaks, 2 for invalid input
+    /// or no keys, and 3 if nothing is known to break but some uses could not be checked.
     #[command(after_help = "Examples:
   # Check a CDK app, without a running cluster
   keyrum failover check cdk.out

@@ -26,8 +26,8 @@ use super::headings::{FAULTS, OUTPUT};
 pub(crate) enum Lab {
     /// List the built-in experiments, each with the question that it answers
     ///
-    /// The commands `sim`, `run`, `sweep` and `compare` take one of these names or a scenario file. If a file has the
-    /// same name as an experiment, they use the file.
+    /// The commands `sim`, `run`, `sweep` and `compare` take the name of a built-in experiment, or a scenario file that
+    /// describes your own. If a file has the same name as an experiment, they use the file.
     List {
         /// Describe only this experiment or scenario file
         #[arg(value_name = "SCENARIO", value_parser = scenario_file_parser())]
@@ -35,8 +35,8 @@ pub(crate) enum Lab {
     },
     /// Find the KMS failures that break your application, by rerunning it with each failure at each of its calls
     ///
-    /// The exit status is 0 if the command survived or failed safely in every case, 1 if there are findings, and 3
-    /// if the exploration is inconclusive.
+    /// The exit status is 0 if your application succeeded or failed without harm under every fault, 1 if a fault
+    /// exposed a problem in it, and 3 if the result is inconclusive, for example because time ran out.
     #[command(after_help = "Examples:
   # Try every failure at every KMS call of a program
   keyrum lab explore -- python3 examples/retry.py
@@ -49,8 +49,9 @@ pub(crate) enum Lab {
     Explore(Box<super::LabExplore>),
     /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
     ///
-    /// Without a scenario, each seed draws its own small cluster, workloads and faults (swarm testing). With --region-count,
-    /// --nodes, --minutes, --disaster, --measure or a deployment, a run instead mixes the standard faults and workloads.
+    /// If you name no scenario, the seed generates a random small cluster, workloads and faults (swarm testing). If you
+    /// load your own keys and roles, or pass --region-count, --nodes, --minutes, --disaster or --measure, a
+    /// general-purpose test runs instead: nodes and links fail at random while clients use multi-Region keys.
     ///
     /// With --json, each seed's verdict is one line, and --seeds adds a summary line.
     #[command(after_help = "Examples:
@@ -88,8 +89,9 @@ pub(crate) enum Lab {
     Sweep(LabSweep),
     /// Simulate a scenario with and without a safety mechanism, and show what the mechanism prevents and what it costs
     ///
-    /// Without arguments, lists the mechanisms. The exit status is 0 if the run fails only without the mechanism, 1 if
-    /// it fails with it, and 3 if the comparison shows no difference.
+    /// Without arguments, the command lists the safety mechanisms that you can switch off, such as Raft's read index.
+    /// The exit status is 0 if the simulation fails only with the mechanism off, 1 if it fails with the mechanism on,
+    /// and 3 if the comparison shows no difference.
     #[command(after_help = "Examples:
   # See what the read index is for, with a diagram of both runs
   keyrum lab compare --without read-index --output read-index.html
@@ -148,8 +150,8 @@ pub(crate) struct LabRun {
 /// The flags that choose an experiment's output files and measurements.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LabOutputs {
-    /// Write the history of all requests and faults to this file. The format is JSON, or by file extension: .edn for
-    /// EDN, .elle.edn for Elle, .jsonl for Porcupine
+    /// Write the history of all requests and faults to this file. The format is JSON by default. For an external
+    /// consistency checker, end the name in .edn (Jepsen's EDN), .elle.edn (Elle) or .jsonl (Porcupine)
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub(crate) history: Option<PathBuf>,
     /// Write an HTML report of the experiment to this file
@@ -189,8 +191,9 @@ pub(crate) struct LabSweep {
     /// A name from `keyrum lab list`, or a scenario file
     #[arg(value_name = "SCENARIO", value_parser = scenario_file_parser())]
     pub(crate) file: PathBuf,
-    /// A setting of the scenario and its values, such as nodes=3,5 or fault.1.for=2s,10s. May be repeated. The first
-    /// setting is the x axis of the plots. Required, except with --without or a built-in sweep
+    /// Run the scenario with each of these values of a setting, such as nodes=3,5, or fault.1.for=2s,10s for a fault's
+    /// duration. May be repeated; the first setting is the x axis of the plots. Required unless you pass --without or
+    /// name a built-in sweep
     #[arg(long, value_name = "NAME=VALUE,...")]
     pub(crate) vary: Vec<Axis>,
     /// Also run every combination without each of these safety mechanisms. `keyrum lab compare` lists them
@@ -289,22 +292,23 @@ pub(crate) struct LabReport {
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LabSim {
-    /// Seed for the whole simulation. The same binary and seed repeat a run, unless it has both expiring
-    /// certificates and a bandwidth limit [default: 1, or a search with --without]
+    /// Number that determines the simulation's random choices. Reuse it with the same binary to replay a run. Only a
+    /// run that simulates both expiring certificates and a bandwidth limit may differ [default: 1; if --without
+    /// switches off a safety mechanism, seeds are tried until one fails]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
     /// Run COUNT consecutive seeds starting at --seed (or at 1), in parallel on all cores, with one process per seed
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["trace", "history", "report"])]
     pub(crate) seeds: Option<NonZeroU64>,
-    /// Run consecutive seeds until one fails, but at most --seeds (or 1000). This is the default if you pass --without
-    /// and choose no seed
+    /// Search for a failure: simulate one seed after another until a run fails, up to --seeds runs (or 1000). This is
+    /// the default if you switch off a safety mechanism with --without and choose no seed
     #[arg(long, conflicts_with_all = ["trace", "history", "report", "faults", "shorten"])]
     pub(crate) until_failure: bool,
     /// Exit with 1 if the seeds never reach a code probe, an operation or a fault that they could have reached
     #[arg(long, requires = "seeds")]
     pub(crate) require_reached: bool,
-    /// Keep the scenario that --seed draws even if it never exercises a mechanism in --without. By default, the mixed
-    /// run then takes its place
+    /// Always run the random scenario that --seed generates. By default, if that scenario never uses a safety mechanism
+    /// that you switch off with --without, Keyrum runs a general-purpose test of node and link failures instead
     #[arg(long)]
     pub(crate) swarm: bool,
     /// Print SCENARIO, or else the scenario that the seed draws, instead of running it

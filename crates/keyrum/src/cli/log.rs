@@ -33,9 +33,9 @@ pub(crate) enum Log {
     Show(Box<LogShow>),
     /// Check that the nodes' histories agree, and that replaying them gives each node's state
     ///
-    /// The command names the first entry that differs, and lists what it could not cover. It exits with status 1 if
-    /// something differs or cannot be read. The cluster keeps serving requests meanwhile. With --json, each Region is
-    /// one line.
+    /// The command reports the first log entry on which the nodes' histories or their replay disagree, and lists what
+    /// it could not verify. It exits with status 1 if something differs or cannot be read. The cluster keeps serving
+    /// requests meanwhile. With --json, each Region is one line.
     #[command(after_help = "Examples:
   # Verify every Region
   keyrum log verify")]

@@ -9,8 +9,8 @@ use super::ClusterSelector;
 
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
-    /// Give AWS clients a session of this role, as the service that it trusts would: app, role/app,
-    /// 111122223333:role/app, an ARN or a logical ID
+    /// Give your application temporary credentials of this IAM role, as Lambda or ECS would. ROLE is a name (app,
+    /// role/app or 111122223333:role/app), an ARN or a CloudFormation logical ID
     #[arg(long, value_name = "ROLE")]
     role: Option<String>,
     /// Function, task or instance that runs as the role, for a trust policy that tests aws:SourceArn

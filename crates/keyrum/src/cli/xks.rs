@@ -63,8 +63,8 @@ pub(crate) struct XksFault {
     /// Return a wrong response: garbage, wrong-integrity-value, or an error name such as ThrottlingException
     #[arg(long, value_name = "WHAT")]
     pub(crate) answer: Option<FaultyResponse>,
-    /// Number of external key managers that do not respond. A mock proxy has one key manager, and a mock HSM cluster
-    /// has two
+    /// Simulate an outage of this many key managers, the servers that hold a custom key store's keys. A mock XKS proxy
+    /// has one, and a mock HSM cluster has two
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     pub(crate) down: usize,
     /// Report these keys as not found
