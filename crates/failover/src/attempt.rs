@@ -93,6 +93,13 @@ impl<'a> Attempt<'a> {
         self.obstacle(survivor).is_none() && self.decisions(survivor).any(allows)
     }
 
+    pub(crate) fn is_explicitly_denied_by(&self, survivor: &Survivor<'_>) -> bool {
+        self.decisions(survivor).any(|(side, _)| {
+            let moved = side.equivalent_probe(&self.usage.probe, &self.comparison.lost);
+            side.rules_for(self.usage.operations.first()).any(|(rule, _)| rule.is_deny && side.applies(rule, &moved))
+        })
+    }
+
     pub(crate) fn uses_resource_grant(&self) -> bool {
         resource_grants::is_use(&self.comparison.lost, self.usage)
     }

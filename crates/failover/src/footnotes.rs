@@ -6,7 +6,10 @@ use crate::notes::Gap;
 use crate::report::Finding;
 use crate::selection::Selection;
 use crate::site::label;
-use crate::text::{count, list, shell_word};
+use crate::text::{count, full_list, shell_word};
+
+pub(crate) const PREDICTED_POLICIES: &str =
+    "A plan does not show what functions or dynamic blocks add to a policy. Check the state after the apply too.";
 
 /// A flag with which the user accepts failures.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +72,7 @@ impl Footnotes {
     /// Adds to a gap's finding which failures its flag would accept.
     pub(crate) fn complete_advice(&self, finding: &mut Finding) {
         if let Some(failures) = finding.resource.as_ref().and_then(|gap| self.excused.get(gap)) {
-            finding.fix += &format!(" That also accepts that {}.", list(failures));
+            finding.fix += &format!(" That also accepts that {}.", full_list(failures));
         }
     }
 
@@ -80,13 +83,18 @@ impl Footnotes {
             for name in names {
                 match (flag, self.excused.get(name)) {
                     (Flag::Gap, Some(failures)) => {
-                        lines.push(format!("Accepted with --accept-gap {}: {}.", shell_word(name), list(failures)));
+                        lines.push(format!(
+                            "Accepted with --accept-gap {}: {}.",
+                            shell_word(name),
+                            full_list(failures)
+                        ));
                     }
                     (Flag::Principal, _) => listed.push(label(name, None)),
                     _ => listed.push(name.clone()),
                 }
             }
-            lines.extend((!listed.is_empty()).then(|| format!("Accepted with {}: {}.", flag.name(), list(listed))));
+            lines
+                .extend((!listed.is_empty()).then(|| format!("Accepted with {}: {}.", flag.name(), full_list(listed))));
         }
 
         if self.resource_grants > 0 {

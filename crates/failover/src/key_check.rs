@@ -346,7 +346,9 @@ impl<'s> KeyCheck<'s> {
         let grant_count = resource_grants::count_on(&self.lost);
         let survivor = self.survivors.iter().min_by_key(|it| it.obstacle.is_some()).filter(|_| grant_count > 0)?;
         let mut failing = Vec::from_iter(attempts.extract_if(.., |attempt| {
-            attempt.uses_resource_grant() && !self.survivors.iter().any(|survivor| attempt.is_served_by(survivor))
+            // A new grant would not override a Deny.
+            attempt.uses_resource_grant()
+                && !self.survivors.iter().any(|it| attempt.is_served_by(it) || attempt.is_explicitly_denied_by(it))
         }));
         // A service names a key by its ARN.
         failing.retain(|attempt| attempt.alias.is_none());

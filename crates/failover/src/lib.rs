@@ -108,12 +108,14 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let mut detached = Vec::new();
     let mut copies = Vec::new();
     let mut possible_gaps = BTreeSet::new();
+    let mut caveat = None;
     for note in &loader_notes {
         match note {
             Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
             Note::DetachedPolicy(policy) => detached.push(policy.clone()),
             Note::DataCopy(copy) => copies.push(copy),
             Note::PossibleGap { name } => _ = possible_gaps.insert(name),
+            Note::PredictedPolicies => caveat = Some(footnotes::PREDICTED_POLICIES.to_owned()),
             Note::Origin(_) | Note::InventedKeyId { .. } | Note::UndefinedKey(_) | Note::GuessedAccount(_) => {}
         }
     }
@@ -181,6 +183,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     }
 
     // Build the report. `conclude` replaces the placeholders in `result` and `text`.
+    notes.sentences.extend(caveat);
     notes.sentences.extend(cluster.calls.gap.clone());
     let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));
     let mut report = Report {

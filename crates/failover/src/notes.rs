@@ -49,6 +49,8 @@ pub enum Note {
     },
     /// A service copies data to another Region.
     DataCopy(DataCopy),
+    /// A plan's policies may differ after its apply, in a way that the plan cannot show. This is no gap.
+    PredictedPolicies,
 }
 
 /// A replica of a secret, or a bucket's replication rule. The service encrypts the copy again, under a key of its own.

@@ -26,8 +26,8 @@ pub(crate) fn count_on(key: &RegionalKey<'_>) -> usize {
     key.rules.iter().filter(|rule| is_resource_grant(key, rule)).count()
 }
 
-/// Returns whether a request is one that a principal makes under a resource grant: it names the resource, or no other rule
-/// names the principal for that operation.
+/// Returns whether a request is one that a principal makes under a resource grant. A declared role or user must name the
+/// resource. For other principals, it suffices that no other rule names them for that operation.
 pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
     let naming = || {
         side.rules_for(usage.operations.first())
@@ -36,6 +36,9 @@ pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
     };
     let is_resource_grant = |rule: &Rule| is_resource_grant(side.regional, rule);
     let names_resource = RESOURCE_IDS.iter().any(|name| usage.probe.encryption_context.contains_key(*name));
+    if !names_resource && side.actor.needs_identity_policy() && !is_of_aws(&side.actor.name) {
+        return false;
+    }
     is_only_holder(side) || (naming().any(is_resource_grant) && (names_resource || naming().all(is_resource_grant)))
 }
 
@@ -60,10 +63,12 @@ fn is_resource_grant(key: &RegionalKey<'_>, rule: &Rule) -> bool {
     }
 
     // No service renews a grant that somebody has given to one of their own roles.
-    let is_of_aws =
-        |name: String| !name.starts_with("arn:") || name.contains("/aws:") || name.contains("/AWSServiceRole");
     matches!(terms.retiring, Some(GrantPrincipal::Service(_)))
-        || key.grantee_name(&terms.grantee).is_some_and(is_of_aws)
+        || key.grantee_name(&terms.grantee).is_some_and(|name| is_of_aws(&name))
+}
+
+fn is_of_aws(principal: &str) -> bool {
+    !principal.starts_with("arn:") || principal.contains("/aws:") || principal.contains("/AWSServiceRole")
 }
 
 /// Describes all resource grants for which `region` may be unable to create new ones.

@@ -143,6 +143,12 @@ pub(crate) fn list_with_more(names: impl IntoIterator<Item = impl ToString>, unl
         let more = names.split_off(LISTED_MAX - 1).len() + unlisted;
         names.push(format!("{more} more"));
     }
+    full_list(names)
+}
+
+/// Joins names as in `a, b and c`, however many there are.
+pub(crate) fn full_list(names: impl IntoIterator<Item = impl Into<String>>) -> String {
+    let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
     match names.pop() {
         Some(last) if !names.is_empty() => format!("{} and {last}", names.join(", ")),
         last => last.unwrap_or_default(),

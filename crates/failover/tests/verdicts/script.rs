@@ -8,7 +8,7 @@
 //! | `import KEY` | | Imports material |
 //! | `set KEY` | `alias`, `tags`, `enabled` | Changes a key's settings |
 //! | `policy KEY PRINCIPAL STATEMENT` | | Adds to a key policy |
-//! | `grant KEY PRINCIPAL OPERATIONS` | `subset`, `equals`, `source` | Creates a grant |
+//! | `grant KEY PRINCIPAL OPERATIONS` | `subset`, `equals`, `source`, `retiring` | Creates a grant |
 //! | `role NAME` | `attach` | Creates a role, with AWS managed policies |
 //! | `inline NAME STATEMENT`, `boundary NAME STATEMENT` | | Adds to a role's policy or permissions boundary |
 //! | `call KEY PRINCIPAL OPERATION` | `context`, `session-policy` | Records a successful call |
@@ -293,7 +293,9 @@ fn create_grant(state: &mut State, line: &mut Line<'_>) {
             name if is_service(name) => GrantPrincipal::Service(regional_service_name(state.region(), name)),
             name => GrantPrincipal::Aws(expand(name)),
         },
-        retiring: None,
+        retiring: line
+            .option("retiring")
+            .map(|name| GrantPrincipal::Service(regional_service_name(state.region(), name))),
         operations: line.word().split(',').map(|name| GrantOperation::from_name(name).expect(name)).collect(),
         constraints: GrantConstraints {
             context_equals: line.pairs("equals"),
