@@ -187,7 +187,7 @@ pub(crate) fn translate(
     inventory.accounts.extend(exports.iter().map(|(_, export)| export.account));
 
     let (mut plans, applied): (Vec<_>, Vec<_>) = readings.into_iter().partition(Reading::is_plan);
-    let resolved = Vec::from_iter(plans.iter().map(|plan| plan.resolve_links(&inventory)));
+    let resolved = Vec::from_iter(plans.iter().map(|plan| plan.resolve_links(&inventory, defaults)));
     plans.iter_mut().zip(&resolved).for_each(|(plan, resolved)| plan.use_resolved(resolved));
 
     // Only a second inventory, without the states, shows where they contradict an export.

@@ -46,11 +46,13 @@ fn invalid_text(at: &Position, mut problem: String) -> SeedFileError {
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    match File::open(path) {
-        // Standard input has no path to open if it is a socket, as under Node.js.
-        Err(_) if path == Path::new("/dev/stdin") => Ok(io::stdin().as_fd().try_clone_to_owned()?.into()),
-        opened => opened,
+    // Standard input cannot be opened again if it is a socket, as under Node.js, or a named pipe whose writer is done.
+    let is_stdin = path == Path::new("/dev/stdin");
+    let duplicate = || io::stdin().as_fd().try_clone_to_owned().map(File::from);
+    if is_stdin && !path.is_file() {
+        return duplicate();
     }
+    File::open(path).or_else(|error| if is_stdin { duplicate() } else { Err(error) })
 }
 
 /// Returns the text of a file, which may be a pipe.
@@ -124,7 +126,10 @@ pub(crate) fn read(
             templates.push(TemplateSource { source, text: Some(text) });
         } else {
             add_key_list(&mut description, source, &text, defaults)?;
-            if text.trim().is_empty() && sources.len() > 1 {
+            // The only file of a cluster that has never had stacks is just an empty list of keys.
+            if text.trim().is_empty()
+                && (sources.len() > 1 || defaults.policy.data.as_deref().is_some_and(StackFiles::exist_in))
+            {
                 note_empty_file(&mut description, &source.path, defaults);
             }
         }

@@ -150,6 +150,11 @@ impl StackFile {
 }
 
 impl StackFiles {
+    /// Returns whether an earlier start has loaded stacks into a data directory.
+    pub(crate) fn exist_in(data: &Path) -> bool {
+        data.join(STACK_FILES).exists()
+    }
+
     /// Reads the record of a data directory, which may not exist yet.
     pub(crate) fn read(data_dir: Option<&Path>) -> Result<Self, SeedFileError> {
         let mut stacks = Vec::new();

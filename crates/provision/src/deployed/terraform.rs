@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_control::failover::GapKind;
+use keyrum_control::failover::{GapKind, Note};
 use keyrum_types::{AccountId, Region};
 
 use self::context::Context;
@@ -21,6 +21,7 @@ use self::instance::{Instance, Kind};
 use super::inventory::Inventory;
 use super::repair::policy_concerns_kms;
 use super::report::Definition;
+use crate::defaults::SeedDefaults;
 use crate::target::Target;
 
 mod configuration;
@@ -66,8 +67,8 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns a copy of a plan, with the values that its references show. The inventory must have all files' accounts.
-    pub(super) fn resolve_links(&self, inventory: &Inventory) -> State {
-        self.0.resolve_links(inventory)
+    pub(super) fn resolve_links(&self, inventory: &Inventory, defaults: &SeedDefaults<'_>) -> State {
+        self.0.resolve_links(inventory, defaults)
     }
 
     /// Reads that copy from now on.
@@ -163,7 +164,7 @@ impl<'a> Reading<'a> {
     fn note_late_values(&self, inventory: &mut Inventory) {
         let Self(context) = self;
         for (address, document) in &context.state.late_documents {
-            if document.has_hidden_use && document.concerns_kms() {
+            if document.has_hidden_use && document.concerns_kms() && context.state.changes_role() {
                 let definition = Definition { stack: context.stack, address: address.clone() };
                 let reason = "the plan does not show who gets this policy; use it directly in a resource such as \
                               aws_iam_role_policy, and not through a dynamic block, local or variable";
@@ -174,6 +175,9 @@ impl<'a> Reading<'a> {
         for instance in context.state.instances.iter().filter(|instance| instance.is_new || !instance.links.is_empty())
         {
             inventory.report.possible_gap(&context.definition(instance));
+        }
+        if context.state.may_hide_statements() {
+            inventory.report.note(&context.whole_file(), Note::PredictedPolicies);
         }
         if !context.outlook.new_keys.is_empty() {
             inventory.report.possible_gap(&context.whole_file());

@@ -8,6 +8,7 @@ use crate::{SeedDefaults, SeedFile};
 const ID: &str = "mrk-1234abcd12ab34cd56ef1234567890ab";
 const ROLE: &str = "arn:aws:iam::111122223333:role/app";
 const SECRET: &str = "hunter2";
+const ANY_REGION: FirstUsePolicy = FirstUsePolicy { data: None, is_enabled: true, configured_region: None, nodes: 1 };
 
 fn key_arn(region: &str) -> String {
     format!("arn:aws:kms:{region}:111122223333:key/{ID}")
@@ -28,6 +29,10 @@ fn trust() -> Value {
 
 /// Reads files with these texts, and returns everything that they describe, or else the error.
 fn read(texts: &[String]) -> String {
+    read_under(&ANY_REGION, texts)
+}
+
+fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut sources = Vec::new();
     for (index, text) in texts.iter().enumerate() {
@@ -37,8 +42,8 @@ fn read(texts: &[String]) -> String {
     }
     let defaults = SeedDefaults {
         region: &"us-east-1".parse().unwrap(),
-        regions: &[],
-        policy: &FirstUsePolicy { data: None, is_enabled: true, configured_region: None, nodes: 1 },
+        regions: &["us-east-1".parse().unwrap()],
+        policy,
         account: "000000000000".parse().unwrap(),
         parameters: &[],
     };
@@ -296,6 +301,79 @@ fn a_plan_leaves_unknown_values_unchecked() {
 
     let delete = json!({ "actions": ["delete"], "before": { "role": "app", "name": "own" }, "after_unknown": false });
     check(&[plan(&keys(), ("aws_iam_role_policy", "own"), delete, &[])], &["policies: {}", "!gap"]);
+}
+
+/// An instance's address, its known values, and an unknown attribute with its reference. Null values mean `count = 0`.
+type Planned<'a> = (&'a str, &'a Value, Option<(&'a str, &'a str)>);
+
+/// Returns a plan that creates resources, and reads data sources late.
+fn first_plan(instances: &[Planned<'_>]) -> String {
+    let mut changes = Vec::new();
+    let mut resources = Vec::new();
+    for &(address, after, link) in instances {
+        let expressions = link.map(|(name, target)| json!({ name: { "references": [target] } }));
+        resources.push(json!({ "address": address.split('[').next(), "expressions": expressions }));
+
+        let (mode, action) = if address.starts_with("data.") { ("data", "read") } else { ("managed", "create") };
+        let kind = address.trim_start_matches("data.").split('.').next();
+        let marks = link.map(|(name, _)| json!({ name: true }));
+        let change = json!({ "actions": [action], "after": after, "after_unknown": marks });
+        if !after.is_null() {
+            changes.push(json!({ "address": address, "mode": mode, "type": kind, "change": change }));
+        }
+    }
+
+    let configuration = json!({ "root_module": { "resources": resources } });
+    json!({ "format_version": "1.2", "resource_changes": changes, "configuration": configuration }).to_string()
+}
+
+/// Catches a late document whose gap an unrelated reference cancels, a gap although no role can hide the document, and a
+/// predicted policy without a note.
+#[test]
+fn a_plan_reports_the_policies_that_it_may_hide() {
+    let statements = json!({ "statement": [{ "actions": ["kms:Decrypt"], "resources": ["*"] }] });
+    let values = json!({ "name": "app", "region": "us-east-1", "assume_role_policy": trust().to_string() });
+    let document = ("data.aws_iam_policy_document.d[0]", &statements, None);
+    let role = ("aws_iam_role.app", &values, None);
+    let key = ("aws_kms_key.k", &values, None);
+    let this = Some(("policy", "data.aws_iam_policy_document.d[0].json"));
+    let other = Some(("policy", "data.aws_iam_policy_document.d[1].json"));
+
+    let gap = ["who gets this policy"];
+    check(&[first_plan(&[document, role, ("aws_sns_topic.t", &Value::Null, this)])], &gap);
+    check(&[first_plan(&[document, role, ("aws_sns_topic.t", &values, other)])], &gap);
+
+    let nothing = ["possible-gap", "!{gap", "!predicted-policies"];
+    check(&[first_plan(&[document, role, ("aws_sns_topic.t", &values, this)])], &nothing);
+    check(&[first_plan(&[key])], &nothing);
+
+    let note = ["predicted-policies", "!{gap"];
+    check(&[first_plan(&[document, ("aws_iam_policy.p", &values, this)])], &note);
+    check(&[first_plan(&[document, key])], &note);
+    check(&[first_plan(&[key, role])], &note);
+}
+
+/// Catches a start that fails because a plan's new key has a replica outside `--regions`.
+#[test]
+fn a_linked_replica_in_an_excluded_region_is_a_gap() {
+    let link = Some(("primary_key_arn", "aws_kms_key.k.arn"));
+    let plan = first_plan(&[
+        ("aws_kms_key.k", &json!({ "region": "us-east-1", "multi_region": true }), None),
+        ("aws_kms_replica_key.k", &json!({ "region": "ap-south-1" }), link),
+    ]);
+    let text = read_under(&FirstUsePolicy { is_enabled: false, ..ANY_REGION }, &[plan]);
+    assert!(text.contains("unknown: aws_kms_replica_key.k: it is not loaded, because ap-south-1"), "{text}");
+}
+
+/// Catches earlier stacks that pass the check after a restart with only an empty file.
+#[test]
+fn a_sole_empty_file_is_a_gap_once_the_cluster_has_had_stacks() {
+    let data = tempfile::tempdir().unwrap();
+    let policy = FirstUsePolicy { data: Some(data.path().to_owned()), ..ANY_REGION };
+    assert!(!read_under(&policy, &[String::new()]).contains("empty-file"));
+
+    std::fs::write(data.path().join("stack-files.json"), "[]").unwrap();
+    assert!(read_under(&policy, &[String::new()]).contains("empty-file"));
 }
 
 /// Catches a state or an export that restores what a plan changes or deletes, with which a breaking plan would pass.

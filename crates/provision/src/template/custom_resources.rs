@@ -41,6 +41,10 @@ const CALLS: [(GapKind, &str, &str); 3] = [
     ),
 ];
 
+/// Further calls that change a key. Other services share some of these names, so they count only as stated actions.
+const STATED_CALLS: &str = "schedulekeydeletion cancelkeydeletion tagresource deletealias retiregrant \
+                            deleteimportedkeymaterial updateprimaryregion disconnectcustomkeystore";
+
 /// Adds a gap to the report for each custom resource that could matter. The keys must have been translated.
 pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     let loaded = report.resources.values().flat_map(|resources| resources.values());
@@ -66,6 +70,9 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
             stated.as_ref().unwrap_or(&text).to_ascii_lowercase().replace(['_', '-'], "").replace("keypair", " ");
         let named = CALLS.iter().filter(|(.., calls)| calls.split_whitespace().any(|call| words.contains(call)));
         let mut effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
+        if effects.is_empty() && stated.is_some() && STATED_CALLS.split_whitespace().any(|call| words.contains(call)) {
+            effects.push((GapKind::KeySettings, "change or delete a key"));
+        }
 
         // CDK's `Custom::AWS` makes only the calls that it names. Other code can do anything with a key that it gets.
         if effects.is_empty() && !keys.is_empty() && stated.is_none() && kind != "Custom::AWS" {

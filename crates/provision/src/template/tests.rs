@@ -526,6 +526,12 @@ fn custom_resources_leave_a_gap_where_they_can_matter() {
         ("{Type: Custom::AWS, Properties: {Create: !Sub 'describeKey ${Key}'}}", None),
         ("{Type: Custom::Thing, Properties: {Key: !GetAtt Key.Arn}}", Some("kind:key-settings,keys:[mrk-")),
         ("{Type: Custom::Thing, Properties: {ServiceToken: !GetAtt Fn.Arn}}", Some("kind:key,keys:[]")),
+        (
+            "{Type: Custom::Own, Properties: {Create: {service: KMS, action: scheduleKeyDeletion}}}",
+            Some("kind:key-settings"),
+        ),
+        ("{Type: Custom::Own, Properties: {Create: {service: KMS, action: untagResource}}}", Some("kind:key-settings")),
+        ("{Type: Custom::Own, Properties: {Create: {service: Lambda, action: tagResource}}}", None),
         ("{Type: Custom::LogRetention, Properties: {Days: 1}}", None),
         ("{Type: Custom::CDKBucketDeployment, Properties: {Key: !Ref Key}}", None),
         ("{Type: Custom::AWS, Properties: {Create: {service: EC2, action: createKeyPair}}}", None),

@@ -55,15 +55,11 @@ impl From<Value> for Variable {
 struct Module {
     resources: Option<Vec<Resource>>,
     module_calls: Option<BTreeMap<String, ModuleCall>>,
-    #[serde(default)]
-    outputs: References,
 }
 
 #[derive(Deserialize)]
 struct ModuleCall {
     module: Option<Module>,
-    #[serde(default)]
-    expressions: References,
 }
 
 #[derive(Deserialize)]
@@ -94,7 +90,7 @@ impl References {
         let mut previous = "";
         for reference in listed {
             // Each reference is followed by the objects that contain it.
-            if !previous.strip_prefix(reference).is_some_and(|rest| rest.starts_with(['.', '['])) {
+            if !is_part_of(previous, reference) {
                 references.push(reference.to_owned());
             }
             previous = reference;
@@ -119,12 +115,6 @@ impl References {
     /// Returns whether the configuration has a path's block, but leaves the attribute to its default.
     fn omits(&self, path: &str) -> bool {
         !self.0.contains_key(path) && path.rsplit_once('.').is_none_or(|(block, _)| self.0.contains_key(block))
-    }
-
-    /// Returns the addresses, without indexes, of the data sources that are referred to. `module` precedes each.
-    fn data_sources(&self, module: &str) -> impl Iterator<Item = String> {
-        let references = self.0.values().flatten().filter(|reference| reference.starts_with("data."));
-        references.map(move |it| format!("{module}{}", Vec::from_iter(it.split(['.', '[']).take(3)).join(".")))
     }
 }
 
@@ -160,21 +150,16 @@ impl Configuration {
 #[derive(Default)]
 pub(super) struct Index<'c> {
     resources: BTreeMap<String, &'c Resource>,
-    /// The data sources to which a resource refers.
+    /// The references of planned instances to data sources, with their modules and literal indexes.
     used: BTreeSet<String>,
-    /// The data sources in a module's inputs or outputs.
-    passed_on: BTreeSet<String>,
 }
 
 impl<'c> Index<'c> {
     fn add(&mut self, module: &'c Module, prefix: &str) {
-        self.passed_on.extend(module.outputs.data_sources(prefix));
         for resource in module.resources.iter().flatten() {
-            self.used.extend(resource.expressions.data_sources(prefix));
             self.resources.insert(format!("{prefix}{}", resource.address), resource);
         }
         for (name, call) in module.module_calls.iter().flatten() {
-            self.passed_on.extend(call.expressions.data_sources(prefix));
             if let Some(child) = &call.module {
                 self.add(child, &format!("{prefix}module.{name}."));
             }
@@ -185,11 +170,19 @@ impl<'c> Index<'c> {
         self.resources.get(&without_indexes(address))?.provider_config_key.clone()
     }
 
-    /// Returns whether a `dynamic` block may be what uses a data source. One that is passed to another module can end in
-    /// such a block too, which goes unnoticed only in a new role.
-    pub(super) fn hides_use_of(&self, address: &str, creates_role: bool) -> bool {
-        let address = without_indexes(address);
-        !self.used.contains(&address) && (creates_role || !self.passed_on.contains(&address))
+    /// Notes which data sources a planned instance refers to.
+    pub(super) fn note_uses_by(&mut self, address: &str) {
+        if let Some(resource) = self.resources.get(&without_indexes(address))
+            && let Some(module) = module_of(address, &resource.address)
+        {
+            let references = resource.expressions.0.values().flatten().filter(|it| it.starts_with("data."));
+            self.used.extend(references.map(|reference| format!("{module}{reference}")));
+        }
+    }
+
+    /// Returns whether a planned instance refers to an instance of a data source. A computed index may mean any instance.
+    pub(super) fn shows_use_of(&self, address: &str) -> bool {
+        self.used.iter().any(|used| used == address || is_part_of(used, address) || is_part_of(address, used))
     }
 
     /// Sets an instance's `unknown` and `links` from the marks in its `after_unknown`.
@@ -229,6 +222,11 @@ impl<'c> Index<'c> {
             instance.unknown.insert(path);
         }
     }
+}
+
+/// Returns whether a reference names an attribute or an instance of `whole`.
+fn is_part_of(reference: &str, whole: &str) -> bool {
+    reference.strip_prefix(whole).is_some_and(|rest| rest.starts_with(['.', '[']))
 }
 
 fn nested_path(block: &str, name: &str) -> String {

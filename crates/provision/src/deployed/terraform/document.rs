@@ -102,6 +102,8 @@ pub(in crate::deployed) struct State {
     pub(super) consumers: Vec<Instance>,
     /// The policy documents that a plan evaluates only when it is applied, by address.
     pub(super) late_documents: BTreeMap<String, LateDocument>,
+    /// The reason for each new key that is not loaded because the cluster cannot have its Region, by address.
+    pub(super) excluded_keys: BTreeMap<String, String>,
     /// The number of managed resources of other types.
     pub(super) skipped: usize,
     /// Whether planning failed, so that changes may be missing.
@@ -198,6 +200,11 @@ struct Change {
 /// A resource in any part of a document.
 trait Typed {
     fn mode_and_type(&self) -> (&str, &str);
+
+    /// Returns the address of a change after which the instance exists.
+    fn planned_address(&self) -> Option<&str> {
+        None
+    }
 }
 
 macro_rules! typed {
@@ -210,12 +217,22 @@ macro_rules! typed {
     };
 }
 
-typed!(RawResource, ShownResource, ResourceChange);
+typed!(RawResource, ShownResource);
 
-/// A resource, or only its mode if Keyrum does not read its type.
+impl Typed for ResourceChange {
+    fn mode_and_type(&self) -> (&str, &str) {
+        (&self.mode, &self.r#type)
+    }
+
+    fn planned_address(&self) -> Option<&str> {
+        (self.change.actions != ["delete"]).then_some(self.address.as_str())
+    }
+}
+
+/// A resource, or only its mode and address if Keyrum does not read its type.
 enum Kept<T> {
     Relevant(Kind, Box<T>),
-    Other { is_data: bool },
+    Other { is_data: bool, planned_address: Option<String> },
 }
 
 impl<'de, T: Deserialize<'de> + Typed> Deserialize<'de> for Kept<T> {
@@ -225,7 +242,7 @@ impl<'de, T: Deserialize<'de> + Typed> Deserialize<'de> for Kept<T> {
         let is_data = mode == "data";
         Ok(match Kind::of(name, is_data) {
             Some(kind) => Self::Relevant(kind, Box::new(resource)),
-            None => Self::Other { is_data },
+            None => Self::Other { is_data, planned_address: resource.planned_address().map(str::to_owned) },
         })
     }
 }
@@ -317,6 +334,35 @@ impl State {
         })
     }
 
+    /// Returns whether a plan changes a role. If not, its apply ignores an unknown `dynamic` block, and the next plan shows it.
+    pub(super) fn changes_role(&self) -> bool {
+        let mut changed = self.instances.iter().filter(|instance| instance.is_new).chain(&self.previous);
+        changed.any(|instance| instance.kind == Kind::Holder(HolderKind::Role))
+    }
+
+    /// Returns whether the configuration may have statements that the resolved plan does not show. A function may extend a
+    /// late document. A `dynamic` block may use one, or let a new role without policies use a new key.
+    pub(super) fn may_hide_statements(&self) -> bool {
+        let has_late_document = |instance: &Instance| {
+            instance
+                .links
+                .iter()
+                .any(|link| self.late_documents.contains_key(&link.target) && !instance.is_unknown(&link.path))
+        };
+        let holders =
+            BTreeSet::from_iter(self.instances.iter().flat_map(|it| it.texts("roles").chain(it.text("role"))));
+        let is_bare_role = |instance: &Instance| {
+            instance.kind == Kind::Holder(HolderKind::Role)
+                && instance.items("inline_policy").is_empty()
+                && instance.text("name").is_none_or(|name| !holders.contains(name))
+        };
+
+        let created = || self.instances.iter().filter(|instance| instance.is_new);
+        self.instances.iter().any(has_late_document)
+            || self.late_documents.values().any(|document| document.has_hidden_use && document.concerns_kms())
+            || (created().any(|it| matches!(it.kind, Kind::Key { .. })) && created().any(is_bare_role))
+    }
+
     /// Returns whether two files describe one deployment of a root module, because both have the same object at the same
     /// address. The address alone is not enough, because one module can be deployed several times.
     fn overlaps(&self, other: &Self) -> bool {
@@ -381,7 +427,7 @@ impl State {
                 self.skipped += usize::from(kind.is_consumer());
                 Some((kind, *resource))
             }
-            Kept::Other { is_data } => {
+            Kept::Other { is_data, .. } => {
                 self.skipped += usize::from(!is_data);
                 None
             }
@@ -390,12 +436,18 @@ impl State {
 
     /// Replaces the instances with those that exist after a plan's changes.
     fn apply_changes(&mut self, changes: Vec<Kept<ResourceChange>>, configuration: &Configuration) {
-        let configured = configuration.index();
+        let mut configured = configuration.index();
+        let planned = changes.iter().filter_map(|change| match change {
+            Kept::Relevant(_, change) => change.planned_address(),
+            Kept::Other { planned_address, .. } => planned_address.as_deref(),
+        });
+        planned.for_each(|address| configured.note_uses_by(address));
+
         let mut instances = BTreeMap::from_iter(self.instances.drain(..).map(|it| (it.address.clone(), it)));
         for change in changes {
             // A data source has a change only if it is read late.
             let Kept::Relevant(kind, change) = change else {
-                self.has_late_reads |= matches!(change, Kept::Other { is_data: true });
+                self.has_late_reads |= matches!(change, Kept::Other { is_data: true, .. });
                 continue;
             };
             let ResourceChange { address, deposed, change: Change { actions, before, after, after_unknown }, .. } =
@@ -430,9 +482,8 @@ impl State {
             instance.provider = configured.provider_of(&instance.address);
         }
 
-        let creates_role = self.instances.iter().any(|it| it.is_new && it.kind == Kind::Holder(HolderKind::Role));
         for (address, document) in &mut self.late_documents {
-            document.has_hidden_use = configured.hides_use_of(address, creates_role);
+            document.has_hidden_use = !configured.shows_use_of(address);
         }
     }
 }

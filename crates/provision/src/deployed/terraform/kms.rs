@@ -74,6 +74,11 @@ impl Context<'_> {
             return self.note_unknown_key(instance, GapKind::Key, inventory);
         }
 
+        if let Some(reason) = self.state.excluded_keys.get(&instance.address) {
+            let keys = Vec::from_iter(primary.map(|primary| primary.key.id));
+            return inventory.report.key_gap(&definition, GapKind::Key, &keys, self.region(instance).as_ref(), reason);
+        }
+
         let found = self.key_place(instance, primary.as_ref(), inventory);
         let (place, kind) = match found.and_then(|place| Ok((place, spec_and_usage(instance, is_replica)?))) {
             Ok(found) => found,

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::context::Context;
 use super::document::State;
 use super::instance::{Instance, Kind, Link};
+use crate::defaults::SeedDefaults;
 use crate::deployed::inventory::{Inventory, KeyPlace};
 
 /// The longest chain of links: from an alias to a replica to its key, or from an attachment to a policy to its document.
@@ -15,9 +16,11 @@ const CHAIN_LENGTH_MAX: usize = 2;
 
 impl Context<'_> {
     /// Returns a copy of the plan with the values of its links.
-    pub(super) fn resolve_links(&self, inventory: &Inventory) -> State {
+    pub(super) fn resolve_links(&self, inventory: &Inventory, defaults: &SeedDefaults<'_>) -> State {
         let mut plan = self.state.clone();
         plan.instances.iter_mut().for_each(|instance| self.generate_name(instance));
+        plan.excluded_keys =
+            plan.instances.iter().filter_map(|it| Some((it.address.clone(), self.exclusion(it, defaults)?))).collect();
 
         for _ in 0..CHAIN_LENGTH_MAX {
             let values_of = |instance: &Instance| {
@@ -30,6 +33,21 @@ impl Context<'_> {
             }
         }
         plan
+    }
+
+    /// Returns why the cluster cannot have a new key whose primary key or Region is only inferred. An inference must not
+    /// stop a start.
+    fn exclusion(&self, key: &Instance, defaults: &SeedDefaults<'_>) -> Option<String> {
+        let configured = key.provider.as_ref().and_then(|provider| self.state.provider_regions.get(provider));
+        let has_variable_region = key.text("region").is_none() && configured.is_some_and(|it| !it.is_constant);
+        let is_inferred = has_variable_region || key.is_unknown("primary_key_arn");
+        if !(key.is_new && is_inferred && matches!(key.kind, Kind::Key { .. })) {
+            return None;
+        }
+
+        let region = self.region(key)?;
+        let reason = defaults.admit(region.as_str()).err()?;
+        Some(format!("it is not loaded, because {region} {reason}"))
     }
 
     /// Names a new role or managed policy that has no `name`, in the provider's form: its prefix and 26 digits.
@@ -51,7 +69,8 @@ impl Context<'_> {
         }
 
         // If the plan knows the target's attribute, then a function such as `uuid` makes the value unknown.
-        let target = plan.planned(&link.target).filter(|target| target.is_new)?;
+        let target =
+            plan.planned(&link.target).filter(|it| it.is_new && !plan.excluded_keys.contains_key(&it.address))?;
         if self.state.planned(&link.target)?.text(attribute).is_some() {
             return None;
         }
