@@ -2,8 +2,11 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 
-use keyrum_tests::{combined_output, keyrum};
+use keyrum_tests::{combined_output, keyrum, wait};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -94,4 +97,22 @@ async fn a_command_in_ci_fails_only_for_a_reason() {
     }
     expect(&empty, 2, "there are no keys").await;
     expect(&format!("{plan} --accept-gap aws_iam_role_policy_attachment.mail"), 0, "survives").await;
+}
+
+/// Catches a Ctrl-C that has no effect while the command waits for its input.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signal_ends_the_wait_for_input() {
+    let mut child = Command::new(keyrum()).args(["failover", "check", "-"]).stdin(Stdio::piped()).spawn().unwrap();
+    let _open_input = child.stdin.take();
+    let pid = child.id().unwrap();
+    let timeout = Duration::from_secs(30);
+
+    wait::until_true("the signal handlers are installed", timeout, async || {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+        u64::from_str_radix(caught.trim(), 16).unwrap() & (1 << (Signal::TERM.as_raw() - 1)) != 0
+    })
+    .await;
+    kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::INT).unwrap();
+    assert_eq!(tokio::time::timeout(timeout, child.wait()).await.unwrap().unwrap().code(), Some(130));
 }

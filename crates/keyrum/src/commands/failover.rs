@@ -15,6 +15,8 @@ use keyrum_provision::{Position, SeedFile};
 use keyrum_runtime::Tasks;
 use keyrum_terminal::output;
 use serde_json::json;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use crate::cli::FailoverCheck;
 use crate::exit_status::DistinctFailure;
@@ -76,6 +78,11 @@ async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure>
     }
 
     let mut signals = Signals::catch()?;
+    tokio::select! {
+        () = wait_for_standard_input(&args.deployment.seed_files) => {}
+        () = signals.next() => return Err(DistinctFailure::Interrupted.into()),
+    }
+
     let outcome = with_private_cluster(args.deployment, tasks, async |cluster, contents| {
         let mut report = Controller::Local(cluster).check_failover(request).await?;
         if let Some(seeds) = contents.seeds() {
@@ -89,6 +96,17 @@ async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure>
         return Err(DistinctFailure::Interrupted.into());
     }
     outcome?
+}
+
+/// Waits until standard input has data or ends, if it is a source. A regular file cannot be polled, and needs no wait.
+#[expect(deprecated, reason = "`with_interest` is sound for standard input, which is never closed or replaced")]
+async fn wait_for_standard_input(sources: &[SeedSource]) {
+    if sources.iter().any(|source| source.path.as_os_str() == "/dev/stdin")
+        && let Ok(input) = AsyncFd::with_interest(std::io::stdin(), Interest::READABLE)
+    {
+        // The read that follows reports any error.
+        let _ = input.readable().await;
+    }
 }
 
 /// Replaces the file name `-` with that of standard input.
