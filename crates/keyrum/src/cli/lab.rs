@@ -341,7 +341,7 @@ pub(crate) struct LabSim {
     #[arg(long, hide = true, requires = "history", value_name = "MECHANISM")]
     pub(crate) space_time: Option<Mechanism>,
     /// Print the result in the form that the parent process of a series or a sweep reads.
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, help_heading = OUTPUT)]
     pub(crate) for_parent: bool,
     /// Write the simulation's trace to this file, or to standard output with `-`
     #[arg(long, value_name = "FILE|-", help_heading = OUTPUT)]
