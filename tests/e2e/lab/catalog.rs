@@ -23,6 +23,7 @@ fn every_command_takes_a_name() {
         ("sweep fresh-read --vary nodes=3 --seeds 1", 0, "nodes"),
         ("compare fresh-read --without read-index", 0, "fails without it"),
         ("run lost-update", 0, "Description=a-c"),
+        ("list", 0, "(run: --power-loss)"),
         ("list bridge", 0, "split into two pairs"),
         ("report bridge", 1, "lab sim bridge --output"),
         ("sim brigde", 1, "such as bridge"),

@@ -62,7 +62,9 @@ fn list_catalog() -> Result<ExitCode, Failure> {
             let name = entry.name;
             let question = entry.question();
             let commands = commands(entry.text, Some(entry));
+            let with_power_loss = ExecutionMode::Processes { power_loss: true };
             let restriction = match commands[..] {
+                ["sim"] if is_supported(entry.text, with_power_loss) => " (run: --power-loss)".to_owned(),
                 [only] => format!(" ({only} only)"),
                 _ => String::new(),
             };
@@ -78,7 +80,11 @@ fn list_catalog() -> Result<ExitCode, Failure> {
 
 /// Returns the lab commands that run a scenario's text without further flags. `entry` is its place in the catalog.
 fn commands(source: &str, entry: Option<&Entry>) -> Vec<&'static str> {
-    let supported = MODES.into_iter().filter(|(_, mode)| Scenario::parse(Path::new(""), source, *mode).is_ok());
+    let supported = MODES.into_iter().filter(|(_, mode)| is_supported(source, *mode));
     let sweep = entry.is_some_and(|entry| !entry.axes.is_empty()).then_some("sweep");
     supported.map(|(command, _)| command).chain(sweep).collect()
+}
+
+fn is_supported(source: &str, mode: ExecutionMode) -> bool {
+    Scenario::parse(Path::new(""), source, mode).is_ok()
 }
