@@ -421,6 +421,7 @@ impl RunSetup<'_> {
                 let shared_machines = shared_machines.clone();
                 Rc::new(move |region| find_leader(&shared_machines.borrow(), region).map(|location| location.node))
             },
+            is_upgrade: self.scenario.is_some_and(|scenario| scenario.limits().feature_level.is_some()),
             has_wrong_wall_clocks: self
                 .changes_a_clock(cluster, plan, |change| !matches!(change, ClockChange::Rate(_))),
         };

@@ -36,6 +36,9 @@ const DENIALS: [&str; 3] = ["AccessDeniedException", "ExpiredTokenException", "U
 /// The errors with which IAM may reject a valid write.
 const TRANSIENT_ERRORS: [&str; 2] = ["ConcurrentModification", "Throttling"];
 
+/// Part of the error with which IAM rejects a write that a Region might not understand before its upgrade.
+const LEVEL_UNCONFIRMED: &str = "has not confirmed that level";
+
 /// A caller, and the decision that the acknowledged writes require for it.
 struct Expectation {
     /// The caller, for messages.
@@ -145,6 +148,11 @@ impl IdentityClient<'_> {
                 progress.identity_writes.set(progress.identity_writes.get() + 1);
                 let revoked = principal.record(&write, response.as_str().unwrap_or_default());
                 self.revoked.extend(revoked.map(|credentials| Expectation::of_revoked(principal, credentials)));
+                true
+            }
+            Outcome::Refused { message, .. }
+                if self.worker.context.is_upgrade && message.contains(LEVEL_UNCONFIRMED) =>
+            {
                 true
             }
             Outcome::Refused { error, message } if !TRANSIENT_ERRORS.contains(&&*error) => {
