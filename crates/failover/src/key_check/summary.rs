@@ -1,0 +1,85 @@
+//! Words the verdict of a key that has no findings, such as `ok in eu-west-1, for 2 roles and 1 user`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_authz::PrincipalKind;
+use keyrum_service::check_state;
+use keyrum_types::Region;
+
+use super::KeyCheck;
+use crate::attempt::PrincipalUses;
+use crate::compare::Comparison;
+use crate::footnotes::Flag;
+use crate::report::Status;
+use crate::resource_grants;
+use crate::text::{count, list};
+
+/// A kind of principal, in the order of a key's summary.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Category {
+    Role,
+    User,
+    Service,
+    OtherAccount,
+    Placeholder,
+}
+
+impl Category {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Role => "role",
+            Self::User => "user",
+            Self::Service => "service",
+            Self::OtherAccount => "other account",
+            Self::Placeholder => "placeholder",
+        }
+    }
+}
+
+impl KeyCheck<'_> {
+    /// Returns the status and the summary of a key without findings. Each of `serving_regions` serves every attempt.
+    pub(super) fn verdict_without_findings(
+        &self,
+        principals: &[PrincipalUses<'_>],
+        serving_regions: &[Region],
+        accepted_by: &BTreeSet<Flag>,
+    ) -> (Status, String) {
+        let state = self.lost.site.state;
+        let key = self.lost.key;
+        let users = || self.describe(principals);
+        if check_state(state, key).is_err() {
+            (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))
+        } else if !accepted_by.is_empty() {
+            (Status::Accepted, format!("accepted with {}", list(accepted_by.iter().map(|flag| flag.name()))))
+        } else if principals.is_empty() {
+            (Status::Unused, "not in use: none of the checked principals may use it".to_owned())
+        } else if serving_regions.is_empty() {
+            (Status::Ok, format!("ok for {}, but no single Region serves all uses; see --to", users()))
+        } else {
+            (Status::Ok, format!("ok in {}, for {}", list(serving_regions), users()))
+        }
+    }
+
+    /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is
+    /// alone.
+    fn describe(&self, principals: &[PrincipalUses<'_>]) -> String {
+        let has_resource_grants = resource_grants::count_on(&self.lost) > 0;
+        let mut counts = BTreeMap::<Category, usize>::new();
+        for PrincipalUses { comparison: Comparison { lost, .. }, peers, .. } in principals {
+            let is_unused = self.outage.placeholders.remark(&lost.actor.name).is_some_and(|remark| remark.is_doubt);
+            let category = match lost.actor.kind {
+                _ if has_resource_grants && resource_grants::is_only_holder(lost) => continue,
+                _ if is_unused => Category::Placeholder,
+                PrincipalKind::Root if !lost.is_cross_account() => continue,
+                PrincipalKind::Root => Category::OtherAccount,
+                PrincipalKind::AssumedRole => Category::Role,
+                PrincipalKind::Service => Category::Service,
+                PrincipalKind::User | PrincipalKind::FederatedUser | PrincipalKind::WebIdentity => Category::User,
+            };
+            *counts.entry(category).or_default() += 1 + peers.len();
+        }
+
+        let text = list(counts.into_iter().map(|(category, number)| count(number, category.noun())));
+        if text.is_empty() { "the root user".to_owned() } else { text }
+    }
+}
