@@ -379,3 +379,18 @@ fn a_fault_can_wait_for_an_event_in_another_region() {
     let (verdict, _) = run("");
     assert!(verdict.to_string().contains("occurred only in eu-west-1"), "{verdict}");
 }
+
+/// Catches a `restarts_before_upgrade` that has no effect, or that prevents the upgrade.
+#[test]
+fn a_node_keeps_its_old_release_for_the_given_restarts() {
+    let restart = "fault kill us-east-1/1 --for 100ms\nwait 3s\nus-east-1 CreateKey";
+    let text = format!(
+        "title = 't'\nscript = '''\n{restart}\ninspect old\n{restart}\ninspect upgraded\n'''\n\
+         [topology]\nregions = 1\nnodes = 1\n[limits]\nfeature_level = 15\nrestarts_before_upgrade = 1"
+    );
+
+    SimOptions::scenario(1, &text)
+        .inspect("old", |nodes| assert_eq!(nodes.leader("us-east-1").state.feature_level(), 15))
+        .inspect("upgraded", |nodes| assert!(nodes.leader("us-east-1").state.feature_level() > 15))
+        .pass();
+}
