@@ -512,8 +512,8 @@ pub(crate) enum KeyVersions {
     /// Create a new domain key version, and re-encrypt all of the Region's secrets under it
     ///
     /// The new version becomes active once every node has stored it on disk. Existing secrets are then re-encrypted in
-    /// the background. The old version is kept until you destroy it, so that tokens that callers received earlier stay
-    /// valid.
+    /// the background. The old version is kept until you destroy it, so that the import tokens that
+    /// GetParametersForImport has already returned stay valid.
     Rotate {
         #[command(flatten)]
         selector: DomainKeySelector,

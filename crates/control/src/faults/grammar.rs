@@ -298,8 +298,9 @@ struct CorruptFile {
     /// Killed node, such as us-east-1/2
     #[arg(value_name = "REGION/ID")]
     node: OrLeader<NodeName>,
-    /// File to corrupt: journal, mark, rows, snapshot, history, or a path in the node's store directory. `keyrum fault
-    /// heal` does not repair it [default: journal]
+    /// File to corrupt: journal (the newest part of the Raft log), rows (its oldest part), mark (its acknowledged
+    /// length), snapshot, history, or a path in the node's store directory. `keyrum fault heal` does not repair it
+    /// [default: journal]
     #[arg(value_name = "FILE")]
     file: Option<String>,
 }

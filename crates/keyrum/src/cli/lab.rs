@@ -49,9 +49,12 @@ pub(crate) enum Lab {
     Explore(Box<super::LabExplore>),
     /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
     ///
-    /// If you name no scenario, the seed generates a random small cluster, workloads and faults (swarm testing). If you
-    /// load your own keys and roles, or pass --region-count, --nodes, --minutes, --disaster or --measure, a
-    /// general-purpose test runs instead: nodes and links fail at random while clients use multi-Region keys.
+    /// Name a built-in experiment or a scenario file to simulate it. Without one, Keyrum makes up a small cluster, its
+    /// clients and its faults from the seed, so every seed is a different test.
+    ///
+    /// To choose the cluster yourself without a scenario, pass --region-count, --nodes, --minutes, --disaster or
+    /// --measure, or load your own keys. Keyrum then simulates its standard test, the mixed run, in which nodes and
+    /// links fail at random while clients use multi-Region keys.
     ///
     /// With --json, each seed's verdict is one line, and --seeds adds a summary line.
     #[command(after_help = "Examples:
@@ -308,7 +311,7 @@ pub(crate) struct LabSim {
     #[arg(long, requires = "seeds")]
     pub(crate) require_reached: bool,
     /// Always run the random scenario that --seed generates. By default, if that scenario never uses a safety mechanism
-    /// that you switch off with --without, Keyrum runs a general-purpose test of node and link failures instead
+    /// that you switch off with --without, Keyrum simulates the mixed run instead
     #[arg(long)]
     pub(crate) swarm: bool,
     /// Print SCENARIO, or else the scenario that the seed draws, instead of running it

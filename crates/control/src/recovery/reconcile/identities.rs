@@ -176,7 +176,7 @@ impl Reconciler {
 
         let mut by_region = BTreeMap::<Region, Vec<String>>::new();
         for (region, identity) in found {
-            let name = identity.map_or_else(|| "their home Region".to_owned(), |(_, name)| name.to_string());
+            let name = identity.map_or_else(|| "their first Region".to_owned(), |(_, name)| name.to_string());
             by_region.entry(region).or_default().push(name);
         }
         let describe = |(region, names): (Region, Vec<String>)| {
