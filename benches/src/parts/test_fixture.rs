@@ -36,7 +36,8 @@ const SEEDED_KEYS: usize = 10_000;
 const THREE_NODES: &str = "2 x 3 nodes in one process, ephemeral";
 
 /// The imports of the explored pytest test, for a fast and a slow start of Python.
-const PYTEST_IMPORTS: [(&str, &str); 2] = [
+const PYTEST_IMPORTS: [(&str, &str); 3] = [
+    ("One test that imports boto3", "boto3"),
     ("One test that imports boto3 and moto", "boto3, moto"),
     ("One test that also imports moto's S3 and DynamoDB", "boto3, moto.dynamodb.models, moto.s3.models"),
 ];

@@ -4,11 +4,15 @@ use super::Results;
 use crate::report::StoredRow;
 
 /// The label of each selected row, and its description in the README.
-pub(super) const SELECTED: [(&str, &str); 6] = [
+pub(super) const SELECTED: [(&str, &str); 7] = [
     ("Encrypt 1 KiB, 16 clients: `keyrum dev` vs. moto", "Encrypt under `keyrum dev`, 16 clients"),
     ("CreateKey, 16 clients: `keyrum dev` vs. MiniStack", "CreateKey under `keyrum dev`, 16 clients"),
     ("CreateKey, 64 clients over 3 nodes", "CreateKey or etcd put, 64 clients"),
     ("Leader killed: time to the next write", "Next write after the leader is killed, median"),
+    (
+        "Leader killed: time to the next write, election timeout 250 ms",
+        "The same, with an election timeout of 250 ms for both",
+    ),
     ("Encrypt 1 KiB, 64 clients, linearizable reads", "Encrypt on the leader's port, 64 clients"),
     (
         "Encrypt through the endpoint, linearizable reads",
