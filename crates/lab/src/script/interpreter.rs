@@ -358,12 +358,12 @@ fn check_metric(
 ) -> Result<(), LineError> {
     let mismatch = |what: String| Err(LineError::Mismatch(format!("{name} is {what}"), Vec::new()));
     let value = measured.values.get(name).copied();
-    let is_lower_bound = measured.lower_bounds.contains(name);
     // The clean-up adds elections instead of shortening them.
     let whole_value = whole.values.get(name).copied().filter(|_| name != "leader_changes");
+    let is_cut_short = measured.lower_bounds.contains(name) && value != whole_value;
 
     match (value, whole_value) {
-        (Some(value), _) if !is_lower_bound && !holds(value) => mismatch(format_rounded(value)),
+        (Some(value), _) if !is_cut_short && !holds(value) => mismatch(format_rounded(value)),
         (_, Some(whole)) if !holds(whole) => mismatch(format!(
             "{} if the time until the lab had cleared the remaining faults is included",
             format_rounded(whole)
