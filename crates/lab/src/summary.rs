@@ -167,7 +167,7 @@ fn describe_faults(experiment: &Experiment) -> String {
         }
         many => {
             let kinds = BTreeSet::from_iter(faults.iter().map(|fault| &fault.kind));
-            format!("Faults: {many} of {}.", count(kinds.len(), "kind", "kinds"))
+            format!("Faults: {many} in all, of {}.", count(kinds.len(), "kind", "kinds"))
         }
     }
 }
