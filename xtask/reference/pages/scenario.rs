@@ -50,12 +50,35 @@ fn name_as_code(cell: &Expr) -> String {
 /// Returns the effect of a kind of fault, followed by its settings.
 fn describe_kind(source: &SourceTree, kind: FaultKind) -> String {
     // Several crates have types of the same name, so each lookup also names one member of the type.
-    let kinds = source.type_having("FaultKind", "Blackout");
-    let variant = format!("{kind:?}");
-    let effect = variant_doc(kinds, variant.split('(').next().unwrap());
+    let effect = match kind {
+        FaultKind::Store(fault) => variant_doc(source.type_having("StoreFault", "LocksOut"), &format!("{fault:?}")),
+        _ => variant_doc(source.type_having("FaultKind", "Blackout"), &format!("{kind:?}")),
+    };
 
     let settings = Vec::from_iter(kind.settings().iter().map(|setting| code(setting.to_string())));
     if settings.is_empty() { effect } else { format!("{effect} Settings: {}.", settings.join(", ")) }
+}
+
+/// Returns how a further example of a kind differs from its first one.
+fn describe_variant(words: &str) -> &'static str {
+    match words {
+        "kill us-east-1/follower --unsynced lost" => "The killed node also loses its unsynced writes.",
+        "disk-full us-east-1/follower --after 1" => "The disk is full after one more write.",
+        "flip us-east-1/follower journal" => "The flipped bit is in the named file.",
+        "delay 50ms us-east-1 --clients --direction out" => "The Region's responses to clients are delayed.",
+        "cut eu-west-1" => "The Region is partitioned from all other Regions.",
+        "cut us-east-1/leader eu-west-1/leader" => "Only the link between these two nodes is cut.",
+        "answer silence CreateKey" => "The request gets no response.",
+        "answer slow=100ms CreateKey" => "The normal response is delayed.",
+        "answer reset CreateKey" => "The client's connection is reset.",
+        "answer truncate CreateKey" => "The client gets half of the response.",
+        "outage us-east-1 --mode refused" => "An outage that resets connections.",
+        "outage us-east-1 --mode hanging" => "An outage in which requests get no response.",
+        "outage us-east-1 --kms-only" => "An outage in which STS and IAM stay up.",
+        "store-refuses ThrottlingException --only proxy" => "Only the XKS proxy rejects requests, with this error.",
+        "hold --pending-rotations" => "A key without replicas also keeps its old material after RotateKeyOnDemand.",
+        _ => panic!("the fault `{words}` has no description: add one to `describe_variant`"),
+    }
 }
 
 /// Returns the table of faults by mode, followed by the numbered reasons for its gaps.
@@ -76,7 +99,7 @@ fn faults_by_mode(source: &SourceTree) -> String {
         let on_processes = [true, false].map(|power_loss| row.lab_error(ExecutionMode::Processes { power_loss }));
         rows.push(vec![
             code(row.words),
-            if is_variant { "A variant of the above.".to_owned() } else { describe_kind(source, row.kind) },
+            if is_variant { describe_variant(row.words).to_owned() } else { describe_kind(source, row.kind) },
             code(row.kind.name()),
             cell(row.cluster_error.clone()),
             cell(row.lab_error(ExecutionMode::Simulation)),

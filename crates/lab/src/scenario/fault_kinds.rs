@@ -107,8 +107,8 @@ pub enum FaultKind {
     /// One bit is flipped in the node's files while the node is down. The lab replaces the node if it cannot start.
     /// Needs 3 nodes.
     BitFlip,
-    /// Kills a node, removes the last bytes of its journal, and restarts it. A node that then fails to start is
-    /// replaced. Needs 3 nodes.
+    /// The last bytes of the node's journal are destroyed while the node is down. The lab replaces the node if it cannot
+    /// start. Needs 3 nodes.
     Tear,
     /// The node's disk is copied when the fault begins, and restored from that copy when the fault ends. Needs 3 nodes.
     OldDisk,
@@ -168,7 +168,7 @@ pub enum FaultKind {
     /// The Region's domain key, which encrypts all stored key material, is rotated, or an old version of it is
     /// destroyed.
     DomainKeyTurns,
-    /// A percentage of KMS requests receives an error, a late response or no response. `[random]` never draws it.
+    /// A percentage of API requests receives an error, a late response or no response. `[random]` never draws it.
     Answer,
     /// The node's clock gradually drifts ahead until it is off by `by`, and the next node's clock drifts behind. Needs
     /// 2 nodes. `[random]` never draws it.

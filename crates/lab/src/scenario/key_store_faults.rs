@@ -22,9 +22,9 @@ pub enum StoreFault {
     Forgets,
     /// The mock XKS proxy replaces the material of its keys, so earlier ciphertexts cannot be decrypted.
     Rotates,
-    /// The mock HSM locks out its crypto user.
+    /// The mock HSM rejects new logins of its crypto user. Existing sessions keep working.
     LocksOut,
-    /// The mock key stores crash in the middle of every request.
+    /// The mock key stores execute each request, and close the connection before the response.
     Dies,
 }
 
