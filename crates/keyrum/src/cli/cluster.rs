@@ -108,8 +108,8 @@ pub(crate) enum Cluster {
     /// Create an encrypted file with everything another machine needs to run nodes of the cluster
     ///
     /// Use this command to set up a cluster on several machines. The first run also creates the cluster's keys and
-    /// certificates. The command prints a code, which is required to decrypt the bundle. After that, the bundled nodes
-    /// belong to the other machine.
+    /// certificates. Copy the resulting file, the bundle, to the machine that will run its nodes, and decrypt it there
+    /// with `keyrum cluster unpack` and the code that this command prints. A node must run on only one machine.
     #[command(after_help = "Examples:
   # Bundle node 2 of each Region for a second machine
   keyrum cluster bundle us-east-1/2 eu-west-1/2 --output host2.bundle \\

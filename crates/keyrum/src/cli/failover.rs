@@ -60,8 +60,8 @@ pub(crate) struct FailoverCheck {
     /// Accept that this principal's uses break, or cannot be checked
     #[arg(long, value_name = "NAME")]
     pub(crate) accept_principal: Vec<String>,
-    /// Accept that this part of the deployment is unknown, such as a custom resource. The report gives its name, and
-    /// the failures that are accepted with it
+    /// Let the check pass although Keyrum cannot evaluate this resource, such as a custom resource. Copy NAME from the
+    /// report. Failures that the resource might repair, such as a missing replica, are accepted too, and listed
     #[arg(long, value_name = "NAME")]
     pub(crate) accept_gap: Vec<String>,
     /// Make a role's requests as another role after the failover. May be repeated
