@@ -143,7 +143,10 @@ impl IdentityClient<'_> {
         let parameters = Vec::from_iter(write.parameters.iter().map(|(name, value)| (*name, &**value)));
 
         let through_endpoint = None;
-        match self.client.api.call_iam(through_endpoint, &write.action, &parameters).await {
+        let outcome = self.client.api.call_iam(through_endpoint, &write.action, &parameters).await;
+        tracing::info!("{} for {} {outcome}", write.action, principal.name);
+
+        match outcome {
             Outcome::Done(response) => {
                 progress.identity_writes.set(progress.identity_writes.get() + 1);
                 let revoked = principal.record(&write, response.as_str().unwrap_or_default());
