@@ -225,8 +225,7 @@ impl FaultTable {
         let is_required = |setting: &&Setting| match (setting, kind) {
             // A script can clear its faults with `heal`, so it needs `for` only if the effect depends on the duration.
             (Setting::For, _) => is_older_table || matches!(kind, FaultKind::ClockDrift | FaultKind::Away),
-            (Setting::Percent, FaultKind::Answer) | (Setting::By, FaultKind::TimePasses) => false,
-            (Setting::Days, FaultKind::TimePasses) => self.by.is_none(),
+            (Setting::Percent, FaultKind::Answer) | (Setting::By | Setting::Days, FaultKind::TimePasses) => false,
             _ => [
                 Setting::Latency,
                 Setting::Rate,
@@ -272,7 +271,9 @@ impl FaultTable {
             FaultKind::Sever | FaultKind::Distant | FaultKind::CutCourier if self.peer.is_some() => {
                 "`to` must name a Region"
             }
-            FaultKind::TimePasses if self.days.is_some() && self.by.is_some() => "set only one of `days` and `by`",
+            FaultKind::TimePasses if self.days.is_some() == self.by.is_some() => {
+                "this fault requires exactly one of `by` and `days`"
+            }
             FaultKind::TimePasses if self.by.is_some_and(|by| by.0 < 0) => "a Region's clock cannot go back",
             FaultKind::TimePasses | FaultKind::Away if self.advance_ms() > 36_500 * UnixMillis::DAY_MS => {
                 "a clock can advance by at most 100 years"

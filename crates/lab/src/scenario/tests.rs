@@ -192,7 +192,8 @@ fn invalid_faults_are_rejected() {
         ("kind = \"cut-courier\"\nfor = \"2s\"", "this fault requires `to`, the destination Region"),
         ("kind = \"sever\"\nfor = \"2s\"\nto = \"us-east-1\"", "us-east-1 cannot be partitioned from itself"),
         ("kind = \"member-added\"\nfor = \"2s\"", "this fault does not accept `for`"),
-        ("kind = \"time-passes\"", "this fault requires `days`"),
+        ("kind = \"time-passes\"", "exactly one of `by` and `days`"),
+        ("kind = \"time-passes\"\nby = \"1h\"\ndays = 1", "exactly one of `by` and `days`"),
     ] {
         let error_text = parse_fault(settings).unwrap_err();
         assert!(error_text.contains("s.toml, line "), "{settings}: {error_text}");
