@@ -46,12 +46,6 @@ fn extended_a_rebuilt_region_may_start_cut_off() {
     assert!(traces.any(|trace| !trace.find("starts cut off from").is_empty()));
 }
 
-/// Catches a false alarm about an IAM write that is rightly rejected, because a Region is cut off during its upgrade.
-#[test]
-fn extended_a_write_may_need_the_upgrade_of_another_region() {
-    all_pass(&[Run::swarm(27_010_535)]);
-}
-
 /// Catches bugs that most seeds find, and checks that fail on correct code.
 #[test]
 fn extended_a_few_swarm_seeds_pass() {

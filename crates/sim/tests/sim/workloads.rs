@@ -150,6 +150,19 @@ fn imports_identities_and_signatures_are_reproducible() {
     assert!(run().0 == run().0, "the traces differ");
 }
 
+/// Catches a false alarm about an IAM write that is rightly rejected, because only the first Region is upgraded.
+#[test]
+fn a_write_may_need_the_upgrade_of_another_region() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "title = 't'\nminutes = 0.2\ntopology = { regions = 2, nodes = 1 }\nlimits.feature_level = 14\n\
+                workload = [{ kind = 'identities', clients = 8, objects = 4, region = 'us-east-1' }]\n\
+                fault = [{ at = '2s', inject = 'kill us-east-1/1 --for 100ms' }]";
+    std::fs::write(&file, text).unwrap();
+
+    let (_, trace) = Run::from_scenario(1, file.path()).pass();
+    assert!(!trace.find("has not confirmed that level").is_empty());
+}
+
 /// Catches certificates that never expire if a Region has two such faults, and a trace that depends on TLS's randomness.
 #[test]
 fn certificates_expire_repeatedly_and_reproducibly() {
