@@ -70,6 +70,7 @@ pub enum WorkloadKind {
     /// Clients import, delete and rotate the key material of shared keys, and use those keys. They all call one Region.
     Imports,
     /// Each client creates, changes and deletes its own users and roles, as many as `objects`, and calls KMS as them.
+    /// The first client starts with a role.
     Identities,
     /// Clients race on the state, aliases, grants, policy and rotation of shared keys, and replace the deleted ones.
     KeyRaces,

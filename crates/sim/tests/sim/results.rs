@@ -93,6 +93,16 @@ fn changes_to_identities_count_as_load() {
     scenario("topology = { regions = 1, nodes = 1 }\nworkload = [{ kind = 'identities' }]").pass();
 }
 
+/// Catches a short run that is inconclusive because every client is still waiting for its user's access key.
+#[test]
+fn identities_call_kms_early() {
+    let text = "title = 't'\nminutes = 0.05\ntopology = { regions = 1, nodes = 1 }\n\
+                workload = [{ kind = 'identities', clients = 1, objects = 1, pause = '1s' }, { kind = 'counters', pause = '1s' }]";
+    for seed in 39..=49 {
+        SimOptions::scenario(seed, text).pass();
+    }
+}
+
 /// Catches a slow disk that becomes fast when another, shorter fault on it ends.
 #[test]
 fn a_slow_disk_outlasts_an_overlapping_fault() {

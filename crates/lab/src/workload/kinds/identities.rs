@@ -102,7 +102,10 @@ impl IdentityClient<'_> {
     async fn step(&mut self) {
         while self.principals.len() < self.worker.workload.key_count {
             let name = format!("{}-{}-{}", self.worker.name, self.worker.index, self.drawn);
-            self.principals.push(Principal::draw(&mut self.client.rng, name));
+            // A role can call KMS after one write, but a user may wait the whole run for its access key.
+            let must_be_role = self.worker.index == 0 && self.principals.is_empty();
+            let is_user = self.client.rng.percent(50) && !must_be_role;
+            self.principals.push(Principal::draw(&mut self.client.rng, name, is_user));
             self.drawn += 1;
         }
 

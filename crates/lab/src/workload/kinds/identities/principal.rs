@@ -112,9 +112,8 @@ fn user_layers(rng: &mut SeededRng, name: &str) -> Vec<Layer> {
 }
 
 impl Principal {
-    /// Draws a user or role that does not exist yet.
-    pub(super) fn draw(rng: &mut SeededRng, name: String) -> Self {
-        let is_user = rng.percent(40);
+    /// Draws the layers of a user or role that does not exist yet.
+    pub(super) fn draw(rng: &mut SeededRng, name: String, is_user: bool) -> Self {
         let layers = if is_user { user_layers(rng, &name) } else { role_layers(rng, &name) };
         Self { name, is_user, layers, depth: 0, is_rising: true, is_deleted_role: false, credentials: None }
     }
