@@ -97,9 +97,11 @@ fn changes_to_identities_count_as_load() {
 #[test]
 fn identities_call_kms_early() {
     let text = "title = 't'\nminutes = 0.05\ntopology = { regions = 1, nodes = 1 }\n\
-                workload = [{ kind = 'identities', clients = 1, objects = 1, pause = '1s' }, { kind = 'counters', pause = '1s' }]";
-    for seed in 39..=49 {
-        SimOptions::scenario(seed, text).pass();
+                workload = [{ kind = 'identities', clients = 1, pause = '1s' }, { kind = 'counters', pause = '1s' }]";
+    for seed in 1..=15 {
+        let experiment = SimOptions::scenario(seed, text).pass();
+        let first = experiment.calls.iter().find(|call| experiment.clients[call.client].starts_with("identities"));
+        assert!(first.is_some_and(|call| call.role.is_some()), "seed {seed}: {first:?}");
     }
 }
 

@@ -82,11 +82,21 @@ struct IdentityClient<'w> {
     drawn: usize,
     /// The deleted access keys, and the sessions of deleted roles. They stay invalid even if the name is used again.
     revoked: Vec<Expectation>,
+    /// Whether the client keeps to a single role, because KMS has not yet decided one of its calls. A role can call after
+    /// one write, but a user may wait the whole run for its access key.
+    awaits_decision: bool,
 }
 
 /// Runs one client from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
-    let mut identities = IdentityClient { worker, client, principals: Vec::new(), drawn: 0, revoked: Vec::new() };
+    let mut identities = IdentityClient {
+        worker,
+        client,
+        principals: Vec::new(),
+        drawn: 0,
+        revoked: Vec::new(),
+        awaits_decision: worker.index == 0,
+    };
     while identities.client.is_working() {
         identities.step().await;
         worker.pause(&mut identities.client).await;
@@ -100,11 +110,10 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
 impl IdentityClient<'_> {
     /// Usually changes a principal. Then calls as that principal, or with revoked credentials.
     async fn step(&mut self) {
-        while self.principals.len() < self.worker.workload.key_count {
+        let count = if self.awaits_decision { 1 } else { self.worker.workload.key_count };
+        while self.principals.len() < count {
             let name = format!("{}-{}-{}", self.worker.name, self.worker.index, self.drawn);
-            // A role can call KMS after one write, but a user may wait the whole run for its access key.
-            let must_be_role = self.worker.index == 0 && self.principals.is_empty();
-            let is_user = self.client.rng.percent(50) && !must_be_role;
+            let is_user = self.client.rng.percent(50) && !self.awaits_decision;
             self.principals.push(Principal::draw(&mut self.client.rng, name, is_user));
             self.drawn += 1;
         }
@@ -125,6 +134,7 @@ impl IdentityClient<'_> {
             }
             (_, Some(expectation)) => {
                 let decision = call_as(worker, client, &expectation, region).await;
+                self.awaits_decision &= decision.is_err();
                 if !principal.is_user {
                     principal.credentials = client.api.last_session.take().or(principal.credentials.take());
                 }
