@@ -261,6 +261,7 @@ impl Service {
         }
 
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
+        let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let source = DecryptionSource {
             key_id: input.key_id.as_deref(),
             access: KeyAccessRequest {
@@ -275,7 +276,6 @@ impl Service {
             blob: blob.map(|bytes| self.parse_ciphertext(ctx, bytes)),
         };
 
-        let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
         let mut checked = source.check(&state, &ctx.caller);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
@@ -317,10 +317,10 @@ impl Service {
         }
 
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
+        let mut state = self.read_for_encryption(ctx, &input.grant_tokens, &input.destination_key_id).await?;
         let source = input.source(blob.map(|bytes| self.parse_ciphertext(ctx, bytes)));
         let destination = input.destination();
 
-        let mut state = self.read_for_encryption(ctx, &input.grant_tokens, &input.destination_key_id).await?;
         let mut checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
@@ -463,7 +463,8 @@ impl Service {
         self.recipients().secret_output(random, recipient.as_ref())
     }
 
-    /// Parses a ciphertext in Keyrum's format or in that of local-kms, another KMS emulator.
+    /// Parses a ciphertext in Keyrum's format or in that of local-kms, another KMS emulator. Call it after the request's
+    /// read, by which a lagging node has caught up.
     fn parse_ciphertext<'b>(&self, ctx: &RequestContext, bytes: &'b [u8]) -> RawCiphertext<'b> {
         let has_key = |key| self.inner.group.state().key(key).is_some();
         RawCiphertext::new(bytes).or_local_kms(ctx.caller.account, has_key)
