@@ -85,6 +85,20 @@ impl LogClient {
         }
     }
 
+    /// Returns the latest state, whatever the request's read mode is.
+    pub(crate) async fn read_latest(&self) -> Result<Arc<State>, ServiceError> {
+        Ok(self.group.read_for_client(ReadMode::Linearizable).await?)
+    }
+
+    /// Returns a state in which to look up something that never changes, such as a key's spec: this node's own state if
+    /// `contains` accepts it, and otherwise the latest one.
+    pub(crate) async fn read_containing(&self, contains: impl Fn(&State) -> bool) -> Result<Arc<State>, ServiceError> {
+        match Some(self.group.state()).filter(|state| contains(state)) {
+            Some(state) => Ok(state),
+            None => self.read_latest().await,
+        }
+    }
+
     /// Returns a view of the state for a request that may include grant tokens.
     ///
     /// A grant token refers to a grant that this node may not have applied yet, so any token makes the read

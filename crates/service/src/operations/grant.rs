@@ -11,7 +11,6 @@
 use std::sync::Arc;
 
 use keyrum_authz::DeniedResource;
-use keyrum_consensus::ReadMode;
 use keyrum_crypto::TokenKey;
 use keyrum_state::{
     Command, Event, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
@@ -139,7 +138,7 @@ impl Service {
         let dry_run = input.dry_run;
         let terms = validate_terms(self.region(), input)?;
         let key = self.resolve_key_id(ctx, &key_id, AccountScope::Any)?;
-        let state = self.read_latest().await?;
+        let state = self.log().read_latest().await?;
 
         let named_id = |terms: &_| named_grant_id(key, ctx.caller.account, terms);
         // A grant to a deleted principal of the same name may still have the ID. The unique IDs then give another one.
@@ -166,7 +165,7 @@ impl Service {
             let id = match created {
                 Some(id) => Some(id),
                 None => {
-                    let state = self.read_latest().await?;
+                    let state = self.log().read_latest().await?;
                     state.identical_grant(key, ctx.caller.account, &terms).map(|grant| grant.id)
                 }
             };
@@ -295,7 +294,7 @@ impl Service {
 
     async fn remove_grant(&self, ctx: &RequestContext, command: Command, dry_run: bool) -> Result<(), ServiceError> {
         if dry_run {
-            let state = self.read_latest().await?;
+            let state = self.log().read_latest().await?;
             return Err(self.dry_run_command(ctx, &state, &command));
         }
         self.log().propose(ctx, command).await.map(drop)
@@ -308,10 +307,6 @@ impl Service {
             Ok(_) => ServiceError::DryRun,
             Err(refusal) => refusal.into(),
         }
-    }
-
-    async fn read_latest(&self) -> Result<Arc<State>, ServiceError> {
-        Ok(self.inner.group.read_for_client(ReadMode::Linearizable).await?)
     }
 }
 

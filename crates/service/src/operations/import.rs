@@ -6,8 +6,8 @@
 
 use keyrum_crypto::{ImportKeyPair, KeyName, MaterialSecret, import_material};
 use keyrum_state::{
-    Command, Event, ImportTerms, Key, KeyRef, check_external_origin, check_import, check_import_parameters, command,
-    permit_key,
+    Command, Event, ImportTerms, Key, KeyRef, State, check_external_origin, check_import, check_import_parameters,
+    command, decide, permit_key,
 };
 use keyrum_types::{
     ExpirationModel, ImportType, KeySpec, MaterialId, UnixMillis, WrappingAlgorithm, WrappingKeySpec, key_arn,
@@ -19,6 +19,9 @@ use crate::{RequestContext, Service, ServiceError};
 /// How long an import token is valid, in days.
 /// Source: AWS KMS API Reference, GetParametersForImport, `ParametersValidTo`.
 const TOKEN_DAYS: u64 = 1;
+
+/// How many times DeleteImportedKeyMaterial tries, if the material keeps being deleted and imported concurrently.
+const DELETE_ATTEMPTS_MAX: u32 = 8;
 
 /// The parameters of GetParametersForImport.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,24 +201,42 @@ impl Service {
         input: DeleteImportedKeyMaterialInput,
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let material = input.material;
-        let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material });
-        let events = self.log().propose(ctx, command).await?;
-        self.secrets().materials().evict_key(key);
+        let named = input.material;
+        let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material: named });
 
-        // Report the deleted version. If it was already deleted, report the requested one, or else the current one.
-        let deleted = events.iter().find_map(|event| match event {
-            Event::KeyMaterialDeleted { material, .. } => Some(*material),
-            _ => None,
-        });
-        let state = self.inner.group.state();
-        let target = state.key(key);
-        let symmetric = target.is_some_and(|key| key.spec == KeySpec::SymmetricDefault);
-        let current = || target?.current_material().map(|current| current.id);
-        Ok(ImportedKeyMaterialOutput {
+        for _ in 0..DELETE_ATTEMPTS_MAX {
+            let events = self.log().propose(ctx, command.clone()).await?;
+            self.secrets().materials().evict_key(key);
+            let deleted = events.iter().find_map(|event| match event {
+                Event::KeyMaterialDeleted { material, .. } => Some(*material),
+                _ => None,
+            });
+
+            if let Some(version) = deleted.or(named) {
+                // The deletion is committed, so a failed read must not report that it had no effect.
+                let state = self.log().read_containing(|state| state.key(key).is_some()).await;
+                let state = state.map_err(|_| ServiceError::OutcomeUnknown)?;
+                return Ok(self.describe_deletion(&state, key, Some(version)));
+            }
+
+            // The current version was already deleted, and this node may have missed the rotation to it. If the latest
+            // state has something to delete again, try again.
+            let state = self.log().read_latest().await?;
+            let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
+            if decide(&state, Some(&caller), now, &command).is_ok_and(|events| events.is_empty()) {
+                let current = state.key(key).and_then(|key| key.current_material());
+                return Ok(self.describe_deletion(&state, key, current.map(|current| current.id)));
+            }
+        }
+        Err(ServiceError::Internal)
+    }
+
+    fn describe_deletion(&self, state: &State, key: KeyRef, version: Option<MaterialId>) -> ImportedKeyMaterialOutput {
+        let is_symmetric = state.key(key).is_some_and(|key| key.spec == KeySpec::SymmetricDefault);
+        ImportedKeyMaterialOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
-            material: deleted.or(material).or_else(current).filter(|_| symmetric),
-        })
+            material: version.filter(|_| is_symmetric),
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Implements the operations that create, describe and list keys, and that change their state or description.
 
-use keyrum_consensus::ReadMode;
 use keyrum_state::{
     Caller, Command, Event, KeyRef, NoConditions, Refusal, State, command, decide, permit_account, permit_key,
 };
@@ -231,7 +230,7 @@ impl Service {
             return Ok(());
         }
         // This node may be behind, so confirm the rejection on the latest state.
-        let state = group.read_for_client(ReadMode::Linearizable).await?;
+        let state = self.log().read_latest().await?;
         match decide(&state, Some(&caller), now, command) {
             Ok(_) | Err(Refusal::KeyExists { .. } | Refusal::DomainKeyRetired { .. }) => Ok(()),
             Err(refusal) => Err(ServiceError::Refused(refusal)),

@@ -13,7 +13,6 @@
 use std::sync::Arc;
 
 use keyrum_authz::{VIA_SERVICE, managed_key_policy};
-use keyrum_consensus::ReadMode;
 use keyrum_state::{Alias, Caller, CallerDetails, Command, KeyRef, Refusal, State, command};
 use keyrum_types::{AccountId, AliasName, KeyId, ManagedService, Region, via_service};
 
@@ -75,7 +74,7 @@ impl Service {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
                 // Another node may have created the key, and this node may not have applied that yet.
-                Ok(_) => return Ok(self.inner.group.read_for_client(ReadMode::Linearizable).await?),
+                Ok(_) => return self.log().read_latest().await,
             }
         }
     }

@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use keyrum_consensus::ReadMode;
 use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State, Transition, command, decide};
 use keyrum_types::{KeyState, LogIndex, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
@@ -250,7 +249,7 @@ impl Service {
 
     /// Runs the checks that this Region makes as the new primary Region of UpdatePrimaryRegion, without any effect.
     pub async fn preview_as_new_primary(&self, ctx: &RequestContext, key: KeyRef) -> Result<(), ServiceError> {
-        let state = self.inner.group.read_for_client(ReadMode::Linearizable).await?;
+        let state = self.log().read_latest().await?;
         let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
         Ok(state.preview_move_request(&caller, key, now)?)
     }
@@ -311,7 +310,7 @@ impl Service {
         if let Some(stale) = self.faults().stale_state(ctx.mode) {
             self.faults().check_visible(&stale, &caller, &command).await?;
         }
-        let state = self.inner.group.read_for_client(ReadMode::Linearizable).await?;
+        let state = self.log().read_latest().await?;
         let now = self.inner.world.clock.now();
         Ok(decide(&state, Some(&caller), now, &command)?)
     }

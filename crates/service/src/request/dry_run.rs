@@ -7,7 +7,6 @@ use std::future::poll_fn;
 use std::pin::pin;
 
 use keyrum_authz::{Evidence, collect_evidence};
-use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, Command, IdentityName, State, decide};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
@@ -29,9 +28,9 @@ impl LogClient {
     /// Returns the result of a dry run of a command on the latest state: its refusal, or [`ServiceError::DryRun`] if it
     /// would succeed.
     pub(crate) async fn dry_run_on_latest(&self, ctx: &RequestContext, command: &Command) -> ServiceError {
-        let state = match self.group.read_for_client(ReadMode::Linearizable).await {
+        let state = match self.read_latest().await {
             Ok(state) => state,
-            Err(error) => return error.into(),
+            Err(error) => return error,
         };
         let (caller, now) = (self.caller_for_log(ctx), self.world.clock.now());
         match decide(&state, Some(&caller), now, command) {

@@ -8,6 +8,7 @@ mod final_audit;
 mod first_start;
 mod generated;
 mod independent_checker;
+mod key_stores;
 mod mechanisms;
 mod networks;
 mod planted;

@@ -13,7 +13,7 @@ mod failure_log;
 mod keys;
 mod preflight;
 
-use keyrum_consensus::{Group, ReadMode};
+use keyrum_consensus::Group;
 use keyrum_runtime::World;
 use keyrum_state::{
     CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, NoConditions, Refusal,
@@ -170,7 +170,7 @@ impl Service {
             Ok(_) => Ok(id),
             // A caller who retries after a lost response receives the same response.
             Err(ServiceError::Refused(Refusal::KeyStoreNameInUse { name })) => {
-                let state = self.inner.group.read_for_client(ReadMode::Linearizable).await?;
+                let state = self.log().read_latest().await?;
                 let existing = state.key_stores_in_account(store.account, None).find(|store| store.name == name);
                 match existing.filter(|existing| self.matches_request(existing, &input)) {
                     Some(existing) => Ok(existing.id),
@@ -228,8 +228,10 @@ impl Service {
     pub async fn connect_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
         let store = self.resolve_store_id(ctx, id, "ConnectCustomKeyStore").await?;
         // As in AWS KMS, connecting a CloudHSM store changes the crypto user's password.
-        let existing = self.inner.group.state().key_store(store).cloned();
-        let next_password = match existing.map(|existing| existing.kind()) {
+        let state = self.log().read_containing(|state| state.key_store(store).is_some()).await?;
+        let kind = state.key_store(store).map(|existing| existing.kind());
+        drop(state);
+        let next_password = match kind {
             Some(KeyStoreType::Cloudhsm) => {
                 let password = keyrum_xks::generate_password(&*self.inner.world.entropy);
                 Some(self.seal_secret(store, &*password))
@@ -320,10 +322,10 @@ impl Service {
         if ctx.dry_run {
             return Err(self.log().dry_run_on_latest(ctx, command).await);
         }
-        let (group, caller) = (&self.inner.group, self.log().caller_for_log(ctx));
+        let caller = self.log().caller_for_log(ctx);
         // Wait until all nodes are known to support the newest commands, because an older binary could not decode them.
         self.scheduler().wait_for_latest_feature_level().await;
-        let state = group.read_for_client(ReadMode::Linearizable).await?;
+        let state = self.log().read_latest().await?;
         let now = self.inner.world.clock.now();
         match decide(&state, Some(&caller), now, command) {
             // The secrets were encrypted under a domain key version that has just been retired. This is not an error,

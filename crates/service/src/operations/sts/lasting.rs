@@ -9,15 +9,14 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, State};
 use keyrum_types::{AccountId, Region, UnixMillis, record};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::{Applicant, AssumeRoleInput, RoleRequest, trust};
+use crate::Service;
 use crate::identities::{CredentialError, Session, SessionOptions, caller_of_session, undeclared};
-use crate::{Service, ServiceError};
 
 const PREFIX: &str = "Lasting";
 
@@ -118,8 +117,7 @@ impl Service {
         let role_arn = match known {
             Some(arn) => arn,
             None => {
-                let latest =
-                    self.inner.group.read_for_client(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+                let latest = self.log().read_latest().await?;
                 arn_in(&latest).ok_or(CredentialError::Unknown)?
             }
         };
@@ -154,7 +152,7 @@ impl Service {
         }
 
         // The test may have just created the role again.
-        let latest = self.inner.group.read_for_client(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+        let latest = self.log().read_latest().await?;
         token.caller(&request, &latest, client).ok_or(CredentialError::Unknown)
     }
 }
