@@ -11,8 +11,7 @@ use std::sync::{Mutex, Once};
 use keyrum_node::data::DataDir;
 use keyrum_runtime::lock;
 use keyrum_terminal::output;
-use uzers::switch::{set_effective_gid, set_effective_uid};
-use uzers::{get_current_gid, get_current_uid, get_effective_gid, get_effective_uid};
+use nix::unistd::{getegid, geteuid, getgid, getuid, setegid, seteuid};
 
 const ROOT: u32 = 0;
 
@@ -28,23 +27,23 @@ struct Ids {
 
 impl Ids {
     fn of_caller() -> Self {
-        Self { user: get_current_uid(), group: get_current_gid() }
+        Self { user: getuid().as_raw(), group: getgid().as_raw() }
     }
 
     fn effective() -> Self {
-        Self { user: get_effective_uid(), group: get_effective_gid() }
+        Self { user: geteuid().as_raw(), group: getegid().as_raw() }
     }
 
     /// Applies the IDs to all threads. Does nothing unless the caller is root.
     fn assume(self) -> io::Result<()> {
-        if get_current_uid() != ROOT || self == Self::effective() {
+        if !getuid().is_root() || self == Self::effective() {
             return Ok(());
         }
 
         // Only root may change the group.
-        set_effective_uid(ROOT)?;
-        set_effective_gid(self.group)?;
-        set_effective_uid(self.user)
+        seteuid(ROOT.into())?;
+        setegid(self.group.into())?;
+        Ok(seteuid(self.user.into())?)
     }
 
     fn restore(self) {
@@ -64,6 +63,10 @@ pub fn act_as_owner(directory: PathBuf) -> PathBuf {
     let Some((user, group)) = DataDir::owner(&directory).filter(|(user, _)| *user != ROOT) else {
         return directory;
     };
+
+    // The owner's links must not reach what only root's groups can. A user namespace may forbid this call.
+    #[cfg(target_os = "linux")]
+    let _ = nix::unistd::setgroups(&[]);
 
     let reached = directory.canonicalize().and_then(|resolved| {
         Ids { user, group }.assume()?;
@@ -95,7 +98,7 @@ fn warn_about_staying_root(directory: &Path, user: u32, cause: &io::Error) {
 pub fn warn_about_takeover(directory: &Path) {
     if let Some((user, group)) = DataDir::owner(directory)
         && user != ROOT
-        && get_current_uid() == ROOT
+        && getuid().is_root()
     {
         output::print_stderr(&format!(
             "keyrum: warning: the cluster in {} belongs to user {user}, who cannot start it after root has. To hand it \

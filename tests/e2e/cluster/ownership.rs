@@ -36,7 +36,9 @@ impl Host {
     }
 
     fn run(&self, line: &str) -> Output {
-        let mut command = Command::new(keyrum());
+        // After a login, root's group is also a supplementary one.
+        let mut command = Command::new("setpriv");
+        command.args(["--groups", "0"]).arg(keyrum());
         command.args(line.split(' ')).env("KEYRUM_DATA", "data").current_dir(&self.home).output().unwrap()
     }
 
@@ -113,14 +115,15 @@ async fn root_is_warned_when_it_starts_the_cluster_of_another_user() {
     assert!(output.contains("chown -R 65534:65533"), "{output}");
 }
 
-/// Catches a write that follows a link to where only root may write, an error without its path, and an empty
-/// directory of root that survives a restart.
+/// Catches a write that follows a link to where only root and its group may write, an error without its path, and an
+/// empty directory of root that survives a restart.
 #[tokio::test]
 async fn a_directory_of_root_is_named_but_not_written() {
     let Some(host) = Host::new() else { return };
     let faults = host.data.path().join("faults");
     let dev = host.start_as(SERVICE).await;
 
+    fs::set_permissions(&host.home, Permissions::from_mode(0o770)).unwrap();
     symlink(&host.home, &faults).unwrap();
     let output = host.run("fault outage us-east-1");
     assert!(!output.status.success() && combined_output(&output).contains(faults.to_str().unwrap()), "{output:?}");
