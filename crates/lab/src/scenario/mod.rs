@@ -40,6 +40,7 @@ mod limits;
 mod overrides;
 mod planner;
 mod question;
+mod random;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -66,7 +67,6 @@ use crate::script::{Script, expand_constants, uses_constant};
 pub use crate::node_choice::NodeChoice;
 pub use disaster::Disaster;
 pub use events::{ANY_REGION, Event};
-use fault_kinds::RandomUse;
 pub use fault_kinds::{Component, FaultKind, Setting};
 pub(crate) use fault_plan::Action;
 pub use fault_plan::{FaultPlan, Origin};
@@ -79,15 +79,13 @@ pub use limits::NodeLimits;
 pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use question::Question;
+pub use random::Random;
 pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
 use without::Without;
 pub use workloads::{ReadersTable, WorkloadTable};
 
 /// The allowed duration of a run, in minutes.
 const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=1_440.0;
-
-/// The maximum rate of random faults, per minute and Region.
-const PER_MINUTE_MAX: f64 = 600.0;
 
 /// A scenario describes one experiment: the cluster, the clients, the faults and the expected results.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -179,47 +177,6 @@ enum ScriptValue {
     Text(String),
     Number(f64),
     Flag(bool),
-}
-
-/// Faults whose kinds, targets and times are drawn from the run's random seed.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Random {
-    /// The fault kinds to draw from. `"all"` selects every kind that the topology and the command support, except
-    /// `old-disk`, `lost-disk`, the `store-*` kinds and the kinds that `[random]` never draws.
-    kinds: Spanned<RandomKinds>,
-    /// The mean number of faults per minute in each Region. It must be above 0 and at most 600.
-    per_minute: Spanned<f64>,
-    /// The events that trigger additional random faults. The lab also injects the crashes, partitions and membership
-    /// changes that cause Raft events. `keyrum lab run` ignores `"all"` and rejects a list. `"all"` omits
-    /// `vote-cast` and `node-restarted`.
-    #[serde(default)]
-    events: Option<Spanned<RandomEvents>>,
-    /// The mean number of event-triggered faults per minute in each Region, above 0 and at most 600. This field
-    /// requires `events`. Default: the value of `per_minute`.
-    #[serde(default)]
-    events_per_minute: Option<Spanned<f64>>,
-}
-
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(untagged, expecting = "`events` must be \"all\" or a list of events, such as [\"vote-won\"]")]
-enum RandomEvents {
-    All(AllKinds),
-    Some(Vec<Event>),
-}
-
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(untagged, expecting = "`kinds` must be \"all\" or a list of fault kinds")]
-enum RandomKinds {
-    All(AllKinds),
-    Some(Vec<FaultKind>),
-}
-
-/// The literal string `"all"`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum AllKinds {
-    All,
 }
 
 /// The verdict that a checker is expected to return. The run fails if the checker returns the opposite verdict, and is
@@ -513,10 +470,8 @@ impl Scenario {
     /// Returns the fault kinds that the `[[fault]]` tables and the `[random]` table name explicitly.
     fn fault_kinds(&self) -> Vec<FaultKind> {
         let mut kinds: Vec<_> = self.faults().map(|fault| fault.kind).collect();
-        if let Some(Random { kinds: random, .. }) = &self.random
-            && let RandomKinds::Some(random) = random.get_ref()
-        {
-            kinds.extend(random);
+        if let Some(random) = &self.random {
+            kinds.extend(random.named_kinds());
         }
         kinds
     }
@@ -580,105 +535,6 @@ impl Scenario {
             None => Ok(()),
             Some(name) => Err(format!("there is no Region {name}; the topology has {}", regions.join(", "))),
         }
-    }
-}
-
-impl Random {
-    /// Returns the kinds to draw random faults from, with `"all"` expanded for this execution mode and topology.
-    pub fn kinds(&self, execution_mode: ExecutionMode, topology: &Topology) -> Vec<FaultKind> {
-        match self.kinds.get_ref() {
-            RandomKinds::All(AllKinds::All) => {
-                let is_included = |kind: &FaultKind| {
-                    kind.random_use() == RandomUse::Always && kind.check(execution_mode, topology).is_ok()
-                };
-                FaultKind::ALL.into_iter().filter(is_included).collect()
-            }
-            RandomKinds::Some(kinds) => kinds.clone(),
-        }
-    }
-
-    /// Returns the mean number of random faults per minute and Region.
-    pub fn per_minute(&self) -> f64 {
-        *self.per_minute.get_ref()
-    }
-
-    /// Returns the events that trigger random faults in a simulation of this topology.
-    pub fn events(&self, topology: &Topology) -> Vec<Event> {
-        match self.events.as_ref().map(Spanned::get_ref) {
-            None => Vec::new(),
-            Some(RandomEvents::Some(events)) => events.clone(),
-            Some(RandomEvents::All(AllKinds::All)) => Event::all()
-                .filter(|event| !matches!(event, Event::VoteCast | Event::NodeRestarted))
-                .filter(|event| event.check(ExecutionMode::Simulation, topology).is_ok())
-                .collect(),
-        }
-    }
-
-    /// Returns the mean number of event-triggered faults per minute and Region.
-    pub fn events_per_minute(&self) -> f64 {
-        *self.events_per_minute.as_ref().unwrap_or(&self.per_minute).get_ref()
-    }
-
-    /// Validates `events` and `events_per_minute`.
-    fn check_events(&self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), ValidationError> {
-        let Some(events) = &self.events else {
-            return match &self.events_per_minute {
-                Some(rate) => Err((rate.span().start, "`events_per_minute` requires `events`".to_owned())),
-                None => Ok(()),
-            };
-        };
-
-        let offset = events.span().start;
-        if let RandomEvents::Some(events) = events.get_ref() {
-            if events.is_empty() {
-                return Err((offset, "`events` must list at least one event".to_owned()));
-            }
-            for event in events {
-                event.check(execution_mode, topology).map_err(|message| (offset, message))?;
-            }
-        }
-
-        if !self.kinds(execution_mode, topology).into_iter().any(FaultKind::has_duration) {
-            let message = "`events` can trigger only faults that have a duration, and `kinds` lists no \
-                 such fault";
-            return Err((offset, message.to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Validates the whole table.
-    fn check(&self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), ValidationError> {
-        let offset = self.kinds.span().start;
-        if let RandomKinds::Some(kinds) = self.kinds.get_ref() {
-            if kinds.is_empty() {
-                let message = "`kinds` must list at least one fault kind; to disable random faults, remove \
-                     [random]";
-                return Err((offset, message.to_owned()));
-            }
-            for kind in kinds {
-                if kind.random_use() == RandomUse::Never {
-                    let message = format!(
-                        "fault {kind}: this fault cannot be injected at random; schedule it in a \
-                         [[fault]] table"
-                    );
-                    return Err((offset, message));
-                }
-                kind.check(execution_mode, topology).map_err(|message| (offset, format!("fault {kind}: {message}")))?;
-            }
-        }
-
-        for (name, rate) in
-            [("per_minute", Some(&self.per_minute)), ("events_per_minute", self.events_per_minute.as_ref())]
-        {
-            if let Some(rate) = rate
-                && !(*rate.get_ref() > 0.0 && *rate.get_ref() <= PER_MINUTE_MAX)
-            {
-                let message = format!("`{name}` must be greater than 0 and at most {PER_MINUTE_MAX}");
-                return Err((rate.span().start, message));
-            }
-        }
-
-        self.check_events(execution_mode, topology)
     }
 }
 
