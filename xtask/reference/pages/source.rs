@@ -1,6 +1,7 @@
 //! Finds items in Keyrum's source files by name, so that moving a file does not break a page.
 
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use keyrum_reference::root;
@@ -31,10 +32,22 @@ pub(crate) struct SourceFile {
     pub(crate) path: String,
     /// The file's content.
     pub(crate) text: String,
+    /// The names of the top-level structs, enums, constants and functions, found without parsing the file.
+    item_names: BTreeSet<String>,
     syntax: OnceCell<syn::File>,
 }
 
 impl SourceFile {
+    fn new(path: String, text: String) -> Self {
+        let name_in = |line: &str| {
+            let is_keyword = |word: &&str| ["struct", "enum", "const", "fn"].contains(word);
+            let words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+            words.skip_while(|word| !is_keyword(word)).find(|word| !is_keyword(word)).map(str::to_owned)
+        };
+        let unindented = text.lines().filter(|line| line.starts_with(char::is_alphabetic));
+        Self { item_names: unindented.filter_map(name_in).collect(), path, text, syntax: OnceCell::new() }
+    }
+
     /// Returns the file's top-level items.
     pub(crate) fn items(&self) -> &[Item] {
         let parse = || syn::parse_file(&self.text).unwrap_or_else(|error| panic!("{}: {error}", self.path));
@@ -70,16 +83,14 @@ impl SourceTree {
         let is_source = |path: &str| path.contains("/src/") && path.ends_with(".rs") && !path.contains("tests");
         let files = text_files("crates").into_iter();
         let files = files.filter(|(path, _)| is_source(path));
-        let file = |(path, text)| SourceFile { path, text, syntax: OnceCell::new() };
-        Self { files: files.map(file).collect() }
+        Self { files: files.map(|(path, text)| SourceFile::new(path, text)).collect() }
     }
 
     /// Returns every struct, enum, constant and function with this name.
     fn definitions_of(&self, name: &str) -> Vec<Definition<'_>> {
-        let starts = ["struct", "enum", "const", "fn"].map(|keyword| format!("{keyword} {name}"));
         let mut definitions = Vec::new();
         for file in &self.files {
-            if starts.iter().any(|start| file.text.contains(start)) {
+            if file.item_names.contains(name) {
                 let items = file.items().iter();
                 let items = items.filter(|item| name_of(item).is_some_and(|own| own == name));
                 definitions.extend(items.map(|item| Definition { file, item }));
