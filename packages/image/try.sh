@@ -4,8 +4,8 @@
 # Usage: packages/image/try.sh IMAGE.tar [TEST]...
 #
 # A TEST is the name of one of the test_* functions below, without that prefix. By default, all tests run.
-# Needs curl, and Docker or podman. Exits with status 77 (skipped) if this machine cannot start any container.
-# The Compose tests need `docker compose`, which also works with a podman socket in DOCKER_HOST.
+# Needs curl, and Docker or podman. The Compose tests need `docker compose`, which also works with a podman socket in
+# DOCKER_HOST. Exits with status 77 (skipped) if this machine cannot run all selected tests.
 set -euo pipefail
 shopt -s inherit_errexit
 
@@ -447,9 +447,7 @@ test_startup_errors() {
 }
 
 has_compose() {
-  [[ ${engine[0]} == docker ]] && docker compose version >/dev/null 2>&1 && return
-  echo 'try.sh: skipping this test, because it needs Docker Compose' >&2
-  return 1
+  [[ ${engine[0]} == docker ]] && docker compose version >/dev/null 2>&1
 }
 
 # Starts an edited copy of a Compose file, with this image and a free port. Arguments: FILE [SED_SCRIPT]
@@ -466,7 +464,6 @@ succeeds() {
 
 test_compose_with_one_container() {
   local key
-  has_compose || return 0
   compose_up one-container/compose.yaml
   wait_for 'the container' is_ready keyrum-1
   key=$(create_key keyrum-1)
@@ -483,7 +480,6 @@ test_compose_with_one_container() {
 }
 
 test_compose_with_six_nodes() {
-  has_compose || return 0
   compose_up compose.yaml
   wait_for "the cluster's status in a node's container" succeeds eu-west-1-2-1 cluster status --check
 
@@ -520,10 +516,20 @@ image=$(engine image inspect --format '{{.Id}}' "$tag")
 variant=default
 [[ $tag != *slim ]] || variant=slim
 
+skipped=()
 for name in "${tests[@]}"; do
+  if [[ $name == compose_* ]] && ! has_compose; then
+    skipped+=("$name")
+    continue
+  fi
   printf '== %s image: %s (after %d s)\n' "$variant" "$name" "$SECONDS"
   "test_$name"
   remove_containers
   rm -f "$work/log"
 done
+
+if ((${#skipped[@]})); then
+  echo "try.sh: skipped ${skipped[*]}, because Docker Compose is missing; no other test failed" >&2
+  exit 77
+fi
 echo "try.sh: the $variant image passed all tests in $SECONDS s"
