@@ -134,6 +134,8 @@ def main() -> None:
     parser.add_argument("version")
     parser.add_argument("binary", type=Path)
     arguments = parser.parse_args()
+    if (DATA / f"{arguments.version}.json").exists():
+        parser.error(f"{arguments.version} is already recorded, and later versions must open that data")
 
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)

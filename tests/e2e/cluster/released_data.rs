@@ -59,5 +59,7 @@ async fn repeat_recorded_calls(release: &str) {
 /// cannot decrypt its ciphertexts.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keys_of_every_release_still_work() {
+    let files = std::fs::read_dir(DATA).unwrap().count();
+    assert_eq!(files, 2 * RELEASES.len(), "RELEASES must list every release in {DATA}");
     join_all(RELEASES.iter().copied().map(repeat_recorded_calls)).await;
 }
