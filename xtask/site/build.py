@@ -29,7 +29,7 @@ MERMAID_VERSION = "12.4.0"
 IMAGES = {".gif", ".jpg", ".png", ".svg"}
 # Matches a code block, a code span, or a relative link's path. Code comes first, because it contains no links.
 MARKUP = re.compile(
-    r"^(?P<indent> *)```(?P<language>\w*)[^\n]*\n(?P<code>.*?)^ *```$|`[^`]+`|(?<=\]\()(?P<path>[^:#()\s]+)(?=[#)])",
+    r"^(?P<indent> *)```(?P<language>\w*)[^\n]*\n(?P<code>.*?)^ *```$|`[^`]+`|(?<=\]\()(?P<path>[^:#()\s]+)(?=[#) ])",
     re.MULTILINE | re.DOTALL,
 )
 # A search result's page highlights the search terms, and Mermaid would draw the tags of those highlights as text.
@@ -209,4 +209,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except KeyboardInterrupt:
+        sys.exit(130)
