@@ -140,7 +140,7 @@ def npm(release: Release) -> None:
 
 
 def images(release: Release) -> None:
-    """Push the container images. A rerun replaces them."""
+    """Push the container images that the registry lacks."""
     registry = os.environ.get("IMAGE_REGISTRY", "ghcr.io")
     user, token = variable("GITHUB_ACTOR"), variable("GH_TOKEN")
     release.send("podman", "login", registry, "--username", user, "--password-stdin", secret=token)

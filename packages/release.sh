@@ -79,7 +79,11 @@ reserve_npm() {
   for name in "${names[@]}"; do
     printf '{"name": "%s", "version": "0.0.0", "description": "Awaits the first release of Keyrum"}\n' "$name" \
       >"$work/package.json"
-    npm view "$name" name >/dev/null 2>&1 || npm publish "$work" --access=public --loglevel=warn
+    if npm view "$name" name >/dev/null 2>&1; then
+      echo "$name was published before. Continue only if 'npm owner ls $name' lists you."
+    else
+      npm publish "$work" --access=public --loglevel=warn
+    fi
   done
 
   echo 'The packages exist. Run these commands less than two days before you push the first tag:'

@@ -24,7 +24,13 @@ done
 # Pushes one variant. Arguments: ARCHIVE_KIND VERSION_TAG MOVING_TAG
 publish() {
   local archive tag tags=("$2")
-  [[ $version == *-* ]] || tags+=("$3")
+  # The version's tag is pushed last, so it marks a finished variant. A rerun may have fewer architectures.
+  [[ $version == *-* ]] || tags=("$3" "$2")
+  if podman manifest inspect "$repository:$2" >/dev/null 2>&1; then
+    echo "publish.sh: $repository:$2 is already published"
+    return
+  fi
+
   podman manifest create "$list" >/dev/null
   for archive in "$directory/keyrum-$version-$1"-linux-{x86_64,aarch64}.tar; do
     [[ -f $archive ]] || { echo "publish.sh: $archive is missing, so its architecture is left out" >&2; continue; }

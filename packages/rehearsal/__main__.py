@@ -87,6 +87,7 @@ def set_up() -> None:
     servers.start(WORK, TOOLS / "wheels")
     release("reserve-npm", "example", "Example/Keyrum")
     expect(len(NPM.writes), 5)
+    assert "npm owner ls keyrum" in release("reserve-npm", "example", "Example/Keyrum")
 
 
 def publish_nothing() -> None:
@@ -146,15 +147,15 @@ def finish_interrupted_prerelease() -> None:
 
     release("publish", "images", NEXT)
     tags = [path.partition("/manifests/")[2] for path in IMAGES.writes if "/manifests/" in path and ":" not in path]
-    expect(tags, [NEXT_VERSION, f"{NEXT_VERSION}-slim"])
+    expect(tags, [f"{NEXT_VERSION}-slim"])
 
     release("publish", "github", NEXT)
     states = [(found["draft"], found["prerelease"], len(found["assets"])) for found in GITHUB.releases.values()]
     expect(states, [(False, False, len(list(TESTED.iterdir()))), (False, True, len(list(NEXT.iterdir())))])
 
-    for name in ("pypi", "npm", "github"):
+    for name, destination in DESTINATIONS.items():
         release("publish", name, NEXT)
-        expect(DESTINATIONS[name].writes, [])
+        expect(destination.writes, [])
 
 
 def install_by_name() -> None:
