@@ -112,7 +112,9 @@ class Handler(BaseHTTPRequestHandler):
                 self.rfile.readline()
             self.rfile.readline()
 
-        status, headers, body = self.server.respond(self.command, self.path, dict(self.headers), b"".join(chunks))
+        # podman sends one Accept header for each format of a manifest.
+        received = {name: ", ".join(self.headers.get_all(name, [])) for name in self.headers}
+        status, headers, body = self.server.respond(self.command, self.path, received, b"".join(chunks))
         headers.pop("Transfer-Encoding", None)
         self.send_response_only(status)
         for name, value in {"Content-Length": str(len(body)), **headers, "Connection": "close"}.items():
