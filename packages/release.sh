@@ -108,7 +108,7 @@ rehearse() {
 
   # `make test-long` runs the images' other tests.
   make_work_directory
-  "$packages/release.sh" test "$work/tested" regions
+  "$packages/release.sh" test "$work/tested" size regions
 
   # Without a network or the caller's settings, nothing can reach a real registry. No process outlives the namespaces.
   env -i PATH="$PATH" HOME="$work" TMPDIR="$work" CARGO_TARGET_DIR="$target" PYTHONPATH="$packages" \

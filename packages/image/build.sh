@@ -163,8 +163,8 @@ if [[ $variant == default ]]; then
   ln -sf /etc/ssl/certs/ca-certificates.crt "$root/usr/lib/ssl/cert.pem"
 else
   tags="\"keyrum:$version-slim\", \"keyrum:slim\""
-  # No program of this image loads glibc's vector math library, which has 1 MB.
-  rm -f "$libraries"/libmvec.so.*
+  # No program of this image loads these parts of glibc and ncurses, which have 1.3 MB.
+  rm -f "$libraries"/lib{mvec,nsl,nss_compat,nss_hesiod,c_malloc_debug,thread_db,tic}.so.*
 fi
 
 ln -s nc.openbsd "$root/usr/bin/nc"

@@ -184,7 +184,7 @@ test_size() {
   local size most_mb=200
   [[ $variant == default ]] || most_mb=50
   size=$(engine image inspect --format '{{.Size}}' "$image")
-  ((size <= most_mb * 1000000)) || fail "the image is too large: $((size / 1000000)) MB"
+  ((size <= most_mb * 1000000)) || fail "the image has $size bytes, but its limit is $most_mb MB"
 }
 
 test_localstack_endpoints() {
