@@ -11,7 +11,8 @@ name: keyrum
 
 configs:
   # `docker compose up` applies an edit. If it fails, `docker compose logs` says why. The first start fixes the
-  # Regions and node IDs, and each node needs a service and a volume below.
+  # Regions and node IDs, and each node needs a service and a volume below. If you change the port 4599 or 4601, change
+  # it everywhere in this file, or the health checks fail.
   topology:
     content: &topology |
       bind = "0.0.0.0"
@@ -73,7 +74,7 @@ services:
         # Prints the nodes of a topology file, each as REGION/ID.
         nodes() {
           sed 's/#.*//' $$1 | tr -d " \t\"'" | tr '{,}' '\n' |
-            awk -F= '$$1 == "name" { region = $$2 } $$1 == "id" { print region "/" $$2 }' | xargs
+            awk -F= '$$1 == "name" { region = $$2 } $$1 == "id" { print region "/" $$2 }' | sort | xargs
         }
         # Bundles a node into a file. This also validates the topology, and saves it for the endpoint.
         bundle() {
