@@ -32,6 +32,10 @@ use crate::raft::types::{Membership, Peer, TypeConfig};
 /// How long a change may take, including the time for a new node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a node first waits for the leader's response to a change, before it repeats the change. A partition may
+/// have broken the connection. The wait doubles after each timeout, because the leader may only be slow.
+const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(4);
+
 /// The pause before a change is sent to the leader again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -116,6 +120,12 @@ impl Group {
     async fn change_membership(&self, change: MembershipChange) -> Result<(), MembershipError> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut leaders = self.inner.leadership.watch_leader();
+        let mut response_wait = match change {
+            MembershipChange::AddLearner { .. } | MembershipChange::Remove { .. } => FIRST_RESPONSE_WAIT,
+            // The leader responds only once the node has caught up.
+            MembershipChange::Promote { .. } => CHANGE_TIMEOUT,
+        };
+
         while Instant::now() < deadline {
             if let Some(reason) = self.inner.shutdown.reason() {
                 let node = self.node();
@@ -134,9 +144,13 @@ impl Group {
                     return tokio::time::timeout_at(deadline, local).await.unwrap_or(MembershipResponse::Retry);
                 }
                 let peer = self.inner.directory.request_client(leader);
-                peer.call(RpcKind::ChangeMembership, &change, deadline - Instant::now())
-                    .await
-                    .unwrap_or(MembershipResponse::Retry)
+                let limit = response_wait.min(deadline - Instant::now());
+                peer.call(RpcKind::ChangeMembership, &change, limit).await.unwrap_or_else(|error| {
+                    if error.timed_out_after().is_some() {
+                        response_wait *= 2;
+                    }
+                    MembershipResponse::Retry
+                })
             };
 
             match until_new_leader(&mut leaders, attempt).await {

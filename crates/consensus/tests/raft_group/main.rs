@@ -18,6 +18,7 @@ use keyrum_types::{AccountId, KeyId, KeySpec, KeyUsage, MaterialId, NodeId, Orig
 use tokio::time::{Instant, sleep, timeout};
 
 mod bootstrap;
+mod broken_connections;
 mod data_loss;
 mod failover;
 mod readiness;

@@ -1,0 +1,57 @@
+//! Tests of connections that stay open but deliver nothing, as after a partition.
+
+use std::future::pending;
+use std::io;
+
+use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, spawn};
+use tokio::io::{copy_bidirectional, duplex};
+use tokio::sync::Notify;
+
+use super::*;
+
+/// A host's network. Notifying `breaks` silences the connections that the host has opened so far.
+struct BreakableNetwork {
+    network: Arc<dyn Network>,
+    breaks: Arc<Notify>,
+}
+
+impl Network for BreakableNetwork {
+    fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        self.network.listen(addr)
+    }
+
+    fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async move {
+            let (mut peer, breaks) = (self.network.connect(addr).await?, self.breaks.clone());
+            let (stream, mut relay) = duplex(64 << 10);
+            spawn(async move {
+                tokio::select! {
+                    _ = copy_bidirectional(&mut relay, &mut peer) => {}
+                    () = breaks.notified() => pending().await,
+                }
+            });
+            Ok(Box::new(stream) as BoxStream)
+        })
+    }
+}
+
+/// Catches a forwarded change that waits on a broken connection until it times out, or until the next election repeats
+/// it, possibly after the operator has undone it.
+#[tokio::test(start_paused = true)]
+async fn a_membership_change_is_repeated_on_a_new_connection() {
+    let mut cluster = Cluster::with_nodes(3);
+    let breaks = [(); 3].map(|()| Arc::new(Notify::new()));
+    for (host, breaks) in cluster.hosts.values_mut().zip(&breaks) {
+        host.world.network = Arc::new(BreakableNetwork { network: host.world.network.clone(), breaks: breaks.clone() });
+    }
+    let groups = cluster.start_all().await;
+    create_key(&groups[0], 1).await.unwrap();
+    let follower = (leader(&groups) + 1) % 3;
+    create_key(&groups[follower], 2).await.unwrap();
+
+    breaks[follower].notify_waiters();
+    sleep(Duration::from_millis(1)).await;
+    let began = Instant::now();
+    groups[follower].add_learner(ABSENT_NODE, addr_of(ABSENT_NODE)).await.unwrap();
+    assert!((1..10).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}
