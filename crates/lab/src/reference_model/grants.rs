@@ -206,7 +206,8 @@ impl Model {
         }
         self.require(live.all(|grant| grant.id != id), "the new grant has the ID of another")?;
 
-        self.grants.retain(|grant| grant.id != id);
+        // The members of a multi-Region key give the same ID to the same named grant.
+        self.grants.retain(|grant| grant.key != key || grant.id != id);
         let token = response["GrantToken"].clone();
         self.grants.push(Grant { key, terms, is_removed: false, token, id, issuer, created: self.now() });
         Ok(())
@@ -238,7 +239,8 @@ impl Model {
         };
 
         if self.send_or_dry_run(request).await?.is_some() {
-            self.grants.iter_mut().filter(|other| other.id == grant.id).for_each(|other| other.is_removed = true);
+            let same = self.grants.iter_mut().filter(|other| other.key == grant.key && other.id == grant.id);
+            same.for_each(|other| other.is_removed = true);
         }
         Ok(())
     }
