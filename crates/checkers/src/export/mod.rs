@@ -5,8 +5,6 @@ mod edn;
 mod json_lines;
 mod registers;
 mod spontaneous;
-#[cfg(test)]
-mod tests;
 
 use std::io::{self, Read, Write};
 use std::path::Path;

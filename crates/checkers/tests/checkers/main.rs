@@ -3,7 +3,7 @@
 
 mod accounts;
 mod authorization_order;
-mod exhaustive_search;
+mod export;
 mod generated;
 mod key_uses;
 mod linearizability;
@@ -13,15 +13,14 @@ mod other_checkers;
 mod responses;
 mod session_guarantees;
 
+use keyrum_checkers::checker_by_name;
+use keyrum_checkers::experiment::{Call, CheckResult, CheckVerdict, Experiment, Outcome, RegionMembers};
 use serde_json::{Value, json};
 
-use super::checker_by_name;
-use crate::experiment::{Call, CheckResult, CheckVerdict, Experiment, Outcome, RegionMembers};
-
-pub(super) const REGION: &str = "us-east-1";
+const REGION: &str = "us-east-1";
 
 /// Returns an experiment with these calls, three clients and one Region.
-pub(super) fn experiment(calls: Vec<Call>) -> Experiment {
+fn experiment(calls: Vec<Call>) -> Experiment {
     Experiment {
         simulated: true,
         regions: vec![RegionMembers { name: REGION.to_owned(), nodes: vec![1, 2, 3] }],
@@ -33,7 +32,7 @@ pub(super) fn experiment(calls: Vec<Call>) -> Experiment {
 }
 
 /// Returns a successful linearizable call by the first client.
-pub(super) fn succeeded(span: (u64, u64), operation: &str, input: Value, response: Value) -> Call {
+fn succeeded(span: (u64, u64), operation: &str, input: Value, response: Value) -> Call {
     Call {
         client: 0,
         start_us: span.0,
@@ -51,71 +50,71 @@ pub(super) fn succeeded(span: (u64, u64), operation: &str, input: Value, respons
     }
 }
 
-pub(super) fn rejected(call: Call, error: &str, message: &str) -> Call {
+fn rejected(call: Call, error: &str, message: &str) -> Call {
     let (error, message) = (error.to_owned(), message.to_owned());
     Call { outcome: Outcome::Refused { error, message }, ..call }
 }
 
-pub(super) fn unknown(call: Call) -> Call {
+fn unknown(call: Call) -> Call {
     Call { outcome: Outcome::Unknown("no response in time".to_owned()), ..call }
 }
 
 /// Returns the call as one by another client.
-pub(super) fn by_client(client: usize, call: Call) -> Call {
+fn by_client(client: usize, call: Call) -> Call {
     Call { client, ..call }
 }
 
 /// Returns the call as a `local` read from a node.
-pub(super) fn local_read(node: u64, call: Call) -> Call {
+fn local_read(node: u64, call: Call) -> Call {
     Call { node: Some(node), reads: Some("local".into()), ..call }
 }
 
-pub(super) fn arn(key: &str) -> String {
+fn arn(key: &str) -> String {
     format!("arn:aws:kms:{REGION}:000000000000:key/{key}")
 }
 
-pub(super) fn create_key(span: (u64, u64), key: &str) -> Call {
+fn create_key(span: (u64, u64), key: &str) -> Call {
     let metadata = json!({ "KeyId": key, "Arn": arn(key), "KeyState": "Enabled", "Description": key });
     succeeded(span, "CreateKey", json!({ "Description": key }), json!({ "KeyMetadata": metadata }))
 }
 
 /// Returns a ListKeys call whose only page has these keys.
-pub(super) fn list_keys(span: (u64, u64), keys: &[&str]) -> Call {
+fn list_keys(span: (u64, u64), keys: &[&str]) -> Call {
     let keys: Vec<Value> = keys.iter().map(|key| json!({ "KeyId": key })).collect();
     succeeded(span, "ListKeys", json!({}), json!({ "Keys": keys, "Truncated": false }))
 }
 
 /// Returns a DescribeKey call whose response has this state, and the description that [`create_key`] sets.
-pub(super) fn describe_key(span: (u64, u64), key: &str, state: &str) -> Call {
+fn describe_key(span: (u64, u64), key: &str, state: &str) -> Call {
     let metadata = json!({ "KeyId": key, "Arn": arn(key), "KeyState": state, "Description": key });
     succeeded(span, "DescribeKey", json!({ "KeyId": key }), json!({ "KeyMetadata": metadata }))
 }
 
 /// Returns a successful call on a key, with an empty response.
-pub(super) fn key_call(span: (u64, u64), operation: &str, key: &str) -> Call {
+fn key_call(span: (u64, u64), operation: &str, key: &str) -> Call {
     succeeded(span, operation, json!({ "KeyId": key }), Value::Null)
 }
 
 /// Returns a TagResource call that sets the tag `lab`.
-pub(super) fn tag_key(span: (u64, u64), key: &str, value: &str) -> Call {
+fn tag_key(span: (u64, u64), key: &str, value: &str) -> Call {
     let tags = json!([{ "TagKey": "lab", "TagValue": value }]);
     succeeded(span, "TagResource", json!({ "KeyId": key, "Tags": tags }), Value::Null)
 }
 
 /// Returns a ListResourceTags call whose response has this value for the tag `lab`, or no tags.
-pub(super) fn list_tags(span: (u64, u64), key: &str, value: Option<&str>) -> Call {
+fn list_tags(span: (u64, u64), key: &str, value: Option<&str>) -> Call {
     let tags: Vec<_> = value.iter().map(|value| json!({ "TagKey": "lab", "TagValue": value })).collect();
     let response = json!({ "Tags": tags, "Truncated": false });
     succeeded(span, "ListResourceTags", json!({ "KeyId": key }), response)
 }
 
 /// Runs the named checker on these calls.
-pub(super) fn run_checker(checker: &str, calls: Vec<Call>) -> CheckResult {
+fn run_checker(checker: &str, calls: Vec<Call>) -> CheckResult {
     checker_by_name(checker).expect("the test names an existing checker").check(&experiment(calls))
 }
 
 #[track_caller]
-pub(super) fn assert_holds(checker: &str, calls: Vec<Call>) {
+fn assert_holds(checker: &str, calls: Vec<Call>) {
     let result = run_checker(checker, calls);
     assert_eq!(result.verdict, CheckVerdict::True, "{result:#?}");
 }
@@ -123,11 +122,11 @@ pub(super) fn assert_holds(checker: &str, calls: Vec<Call>) {
 /// Asserts that the checker reports exactly one violation, whose self-contained counterexample consists of the calls in
 /// `evidence`.
 #[track_caller]
-pub(super) fn assert_fails(checker: &str, calls: Vec<Call>, evidence: &[usize]) {
+fn assert_fails(checker: &str, calls: Vec<Call>, evidence: &[usize]) {
     let experiment = experiment(calls);
     let result = checker_by_name(checker).unwrap().check(&experiment);
     for violation in &result.findings {
-        assert!(super::is_self_contained(&experiment, violation), "{violation:#?}");
+        assert!(keyrum_checkers::is_self_contained(&experiment, violation), "{violation:#?}");
     }
     assert_eq!(result.verdict, CheckVerdict::False, "{result:#?}");
     let actual: Vec<_> = result.findings.iter().map(|violation| violation.calls.as_slice()).collect();
@@ -137,7 +136,7 @@ pub(super) fn assert_fails(checker: &str, calls: Vec<Call>, evidence: &[usize]) 
 /// Catches a checker that cannot be found by its name, and two checkers with the same name.
 #[test]
 fn checkers_are_found_by_name() {
-    for checker in &super::CHECKERS {
+    for checker in &keyrum_checkers::CHECKERS {
         let found = checker_by_name(checker.name).unwrap();
         assert_eq!(found.description, checker.description);
         let result = checker.check(&Experiment::default());
@@ -145,13 +144,13 @@ fn checkers_are_found_by_name() {
         assert_eq!(result.verdict, CheckVerdict::Unknown, "an empty history must have an unknown verdict: {result:?}");
     }
     assert!(checker_by_name("linear").is_none());
-    assert!(super::check_guarantees(&Experiment::default()).is_empty());
+    assert!(keyrum_checkers::check_guarantees(&Experiment::default()).is_empty());
 }
 
 /// Catches findings of a live check that are lost when they are converted to a check result.
 #[test]
 fn findings_become_a_check_result() {
-    let finding = crate::finding::Finding::new("replicas", "two digests");
+    let finding = keyrum_checkers::Finding::new("replicas", "two digests");
     let result = CheckResult::from_findings("digests", vec![finding.clone()]);
     assert_eq!((result.verdict, &result.findings[0].finding), (CheckVerdict::False, &finding));
     assert_eq!(CheckResult::from_findings("digests", Vec::new()).verdict, CheckVerdict::True);

@@ -1,9 +1,9 @@
 //! Tests of how the checkers use what a node reports about a call.
 
+use keyrum_checkers::experiment::NodeDecision;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::experiment::NodeDecision;
 
 const KEY: &str = "k1";
 const ROOT: &str = "arn:aws:iam::000000000000:root";

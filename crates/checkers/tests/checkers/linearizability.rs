@@ -235,9 +235,9 @@ fn unchecked_responses_are_counted() {
         rejected(key_call((11, 12), "RotateKeyOnDemand", KEY), "NewException", ""),
         key_call((13, 14), "Encrypt", "alias/app"),
     ]);
-    crate::run_checkers(&crate::CHECKERS, &mut experiment, Default::default());
+    keyrum_checkers::run_checkers(&keyrum_checkers::CHECKERS, &mut experiment, Default::default());
     assert_eq!(
-        crate::experiment::describe_unchecked(&experiment.unchecked).unwrap(),
+        keyrum_checkers::experiment::describe_unchecked(&experiment.unchecked).unwrap(),
         "1 Encrypt (KeyId); 1 GenerateRandom (Luck); 2 RotateKeyOnDemand (ConflictException, NewException); \
          1 Teleport (an unknown operation)"
     );
@@ -249,7 +249,7 @@ fn a_violation_begins_with_a_plain_sentence() {
     let stale = Call { node: Some(1), ..key_call((4_100_000, 4_200_000), "Decrypt", KEY) };
     let disable = key_call((3_800_000, 3_900_000), "DisableKey", KEY);
     let mut experiment = experiment(vec![create_key((1, 2), KEY), disable, stale]);
-    experiment.faults.push(crate::experiment::FaultWindow {
+    experiment.faults.push(keyrum_checkers::experiment::FaultWindow {
         kind: "isolate".into(),
         nodes: vec![1],
         from_us: 3_000_000,

@@ -5,8 +5,9 @@
 //! client's number and a node's ID. The last argument of `assert_fails` lists the calls of the expected counterexample,
 //! by their position in the history.
 
+use keyrum_checkers::experiment::FaultWindow;
+
 use super::*;
-use crate::experiment::FaultWindow;
 
 const KEY: &str = "k1";
 

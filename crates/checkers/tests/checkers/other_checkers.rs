@@ -4,11 +4,11 @@
 //! The `span` of a call, such as `(1, 2)`, is its start and end time. The last argument of `assert_fails` lists the
 //! calls of the expected counterexample, by their position in the history.
 
+use keyrum_checkers::INSPECTOR_CLIENT;
+use keyrum_checkers::experiment::{LogEvent, LogStep, MemberObservation, RegionLog};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::INSPECTOR_CLIENT;
-use crate::experiment::{LogEvent, LogStep, MemberObservation, RegionLog};
 
 const KEY: &str = "k1";
 

@@ -1,19 +1,19 @@
 //! Compares the checkers' optimized search for a valid order of operations with an exhaustive search, on many small
 //! random histories.
 
-use super::super::search::{STEPS_MAX, SearchEntry, SearchResult, search};
-use super::super::shrink::minimal_counterexample;
-use super::super::spec::{EMPTY, Effect, ObjectState, Precondition, Spec, UNOBSERVED};
+use crate::search::{STEPS_MAX, SearchEntry, SearchResult, search};
+use crate::shrink::minimal_counterexample;
+use crate::spec::{EMPTY, Effect, ObjectState, Precondition, Spec, UNOBSERVED};
 
 /// A seeded random number generator, so that each test run is the same.
-pub(super) struct TestRng(fastrand::Rng);
+struct TestRng(fastrand::Rng);
 
 impl TestRng {
-    pub(super) fn new(seed: u64) -> Self {
+    fn new(seed: u64) -> Self {
         Self(fastrand::Rng::with_seed(seed))
     }
 
-    pub(super) fn below(&mut self, limit: u64) -> u64 {
+    fn below(&mut self, limit: u64) -> u64 {
         self.0.u64(..limit)
     }
 }

@@ -1,11 +1,11 @@
 //! Tests of the checkers of multi-Region keys and rotations, on handwritten histories. A *move* changes a key's primary
 //! Region. A pair such as `(1, 2)` is the start and end time of a call.
 
+use keyrum_checkers::checker_by_name;
+use keyrum_checkers::experiment::{Call, CheckVerdict, Experiment, LogEvent, LogStep, MemberObservation, RegionLog};
 use serde_json::{Value, json};
 
 use super::{REGION, assert_fails, assert_holds, create_key, experiment, key_call, succeeded, unknown};
-use crate::checker_by_name;
-use crate::experiment::{Call, CheckVerdict, Experiment, LogEvent, LogStep, MemberObservation, RegionLog};
 
 const OTHER_REGION: &str = "eu-west-1";
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::exhaustive_search::TestRng;
 use super::*;
 
 /// The delay of a call that never takes effect. It leaves room to add a time without overflow.
@@ -26,7 +25,7 @@ struct PlannedCall {
 }
 
 /// Returns the calls of [`calls_in_effect_order`], ordered by start time.
-pub(super) fn history(seed: u64, call_count: usize, key_count: usize, unknown_percent: u64) -> Vec<Call> {
+fn history(seed: u64, call_count: usize, key_count: usize, unknown_percent: u64) -> Vec<Call> {
     let mut calls = calls_in_effect_order(seed, call_count, key_count, unknown_percent);
     calls.sort_by_key(|call| call.start_us);
     calls
@@ -36,7 +35,7 @@ pub(super) fn history(seed: u64, call_count: usize, key_count: usize, unknown_pe
 /// `unknown_percent` of them have an unknown outcome, and take effect immediately, late or never.
 fn calls_in_effect_order(seed: u64, call_count: usize, key_count: usize, unknown_percent: u64) -> Vec<Call> {
     const CLIENTS: usize = 8;
-    let mut rng = TestRng::new(seed);
+    let mut rng = fastrand::Rng::with_seed(seed);
     let mut idle_from = [0_u64; CLIENTS];
     // Create the keys first, one after another.
     let mut calls: Vec<Call> =
@@ -47,18 +46,18 @@ fn calls_in_effect_order(seed: u64, call_count: usize, key_count: usize, unknown
     let mut at = keys_created_at;
     // Plan calls that take effect in roughly ascending order. Each starts after its client's previous call has ended.
     for number in 0..call_count {
-        at += 1 + rng.below(20);
-        let client = usize::try_from(rng.below(CLIENTS as u64)).unwrap();
+        at += 1 + rng.u64(..20);
+        let client = usize::try_from(rng.u64(..CLIENTS as u64)).unwrap();
         let earliest_start = idle_from[client] + 1;
         let latest_start = at.max(earliest_start);
-        let start = (earliest_start + rng.below(30)).min(latest_start);
+        let start = (earliest_start + rng.u64(..30)).min(latest_start);
         let effect_at = at.max(start);
-        let end = effect_at + rng.below(120);
+        let end = effect_at + rng.u64(..120);
         idle_from[client] = end;
-        let key = format!("k{}", rng.below(key_count as u64));
+        let key = format!("k{}", rng.u64(..key_count as u64));
         let value = format!("v{number}");
         let span = (start, end);
-        let call = match rng.below(10) {
+        let call = match rng.u64(..10) {
             0 => key_call(span, "DisableKey", &key),
             1 => key_call(span, "EnableKey", &key),
             2 | 3 => tag_key(span, &key, &value),
@@ -72,11 +71,11 @@ fn calls_in_effect_order(seed: u64, call_count: usize, key_count: usize, unknown
         };
         let mut call = by_client(client, call);
         let mut delay = 0;
-        if rng.below(100) < unknown_percent {
+        if rng.u64(..100) < unknown_percent {
             call = super::unknown(call);
             // The call takes effect on time, late or never.
-            let delays = [0, rng.below(2_000), NEVER];
-            delay = delays[usize::try_from(rng.below(3)).unwrap()];
+            let delays = [0, rng.u64(..2_000), NEVER];
+            delay = delays[usize::try_from(rng.u64(..3)).unwrap()];
         }
         planned.push(PlannedCall { call, at: effect_at + delay });
     }
@@ -171,7 +170,7 @@ fn the_counterexample_includes_the_wrong_read() {
             let result = checker_by_name(checker).unwrap().check(&experiment);
             for violation in &result.findings {
                 assert!(violation.calls.contains(&corrupted), "seed {seed}: {violation:#?}");
-                assert!(super::super::is_self_contained(&experiment, violation), "{violation:#?}");
+                assert!(keyrum_checkers::is_self_contained(&experiment, violation), "{violation:#?}");
                 assert!(violation.calls.len() < 9, "{violation:#?}");
                 violation_count += 1;
             }

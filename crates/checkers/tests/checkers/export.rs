@@ -1,10 +1,15 @@
 //! Tests that the exports have the formats that the external tools expect.
 
-use super::super::tests::{
+use std::io;
+use std::path::Path;
+
+use keyrum_checkers::experiment::Experiment;
+use keyrum_checkers::experiment::Outcome;
+use keyrum_checkers::export::*;
+
+use super::{
     by_client, create_key, describe_key, experiment, list_tags, local_read, rejected, succeeded, tag_key, unknown,
 };
-use super::*;
-use crate::experiment::Outcome;
 
 // The values of the exports' `include_weak` parameter.
 const WITH_WEAK_READS: bool = true;
@@ -82,7 +87,7 @@ fn json_round_trips() {
 /// Compares an export with a golden file. `KEYRUM_UPDATE_GOLDEN=1` regenerates the file.
 #[track_caller]
 fn assert_golden(name: &str, history: &str) {
-    let path = format!("{}/src/export/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/tests/checkers/{name}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("KEYRUM_UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, history).unwrap();
     }

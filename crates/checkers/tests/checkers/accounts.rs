@@ -3,10 +3,10 @@
 //! The `span` of a call, such as `(1, 2)`, is its start and end time. Calls are numbered by their position in the
 //! history, from 0.
 
+use keyrum_checkers::INSPECTOR_CLIENT;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::INSPECTOR_CLIENT;
 
 const OTHER_ACCOUNT: &str = "222222222222";
 
@@ -92,7 +92,7 @@ fn only_permitted_changes_are_exported_without_a_call() {
     // Returns the values of the exported writes that no call made.
     let spontaneous = |calls: Vec<Call>| {
         let mut lines = Vec::new();
-        crate::export::porcupine(&experiment(calls), &mut lines).unwrap();
+        keyrum_checkers::export::porcupine(&experiment(calls), &mut lines).unwrap();
         let lines = serde_json::Deserializer::from_slice(&lines).into_iter::<Value>().map(Result::unwrap);
         Vec::from_iter(lines.filter(|line| line["spontaneous"] == true).map(|line| line["value"].clone()))
     };

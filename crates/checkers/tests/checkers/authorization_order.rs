@@ -143,7 +143,8 @@ fn a_denied_role_is_reported_by_the_checker_of_its_read_mode() {
     };
     assert_eq!([violations("app", "lease"), violations("other", "lease"), violations("app", "local")], [1, 0, 0]);
     // A local read counts as stale instead. Its age is the time from the end of PutKeyPolicy (20) to its start (50).
-    let ages = |role, mode| Vec::from_iter(crate::stale_read_ages(&history(role, mode)).unwrap().into_values());
+    let ages =
+        |role, mode| Vec::from_iter(keyrum_checkers::stale_read_ages(&history(role, mode)).unwrap().into_values());
     // The metrics count it in every read mode.
     for mode in ["local", "lease", "linearizable"] {
         assert_eq!([ages("app", mode), ages("other", mode)], [vec![30], vec![]], "{mode}");
