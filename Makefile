@@ -134,7 +134,7 @@ fix: tools
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-# Runs the benchmarks, and regenerates benches/RESULTS.md and the figures in README.md. See benches/README.md.
+# Runs the benchmarks, and regenerates benches/RESULTS.md. See benches/README.md.
 # keyrum-benches builds the measured binary as `make run` does.
 bench: tools
 	$(CARGO) build --profile dist --package keyrum-benches

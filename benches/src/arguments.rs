@@ -32,13 +32,15 @@ Parts (all of them, unless some are named):
 
 Options:
 
-  --write         update benches/RESULTS.md, its data and plot, and the figures in README.md;
+  --write         update benches/RESULTS.md, its data and its plot;
                   with only some parts, the existing results must be of the same build
   --seconds S     length of a time slice [default: 1.5]
   --keys N        number of keys for `keys` and `backup` [default: 1000000]
   --data DIR      directory for the clusters' data [default: the temporary directory]
   --keyrum FILE   the binary to measure [default: build it as `make run` does]
-  --commit REV    the commit that the binary in --keyrum was built from [default: unknown]
+  --packaged FILE measure the comparisons in README.md, also with this binary of the packages;
+                  --write then updates those instead
+  --commit REV    the commit that --keyrum and --packaged were built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
   --released FILE the released keyrum binary for `endpoint`, `rotations`, `check` and `sim`
 
@@ -90,6 +92,10 @@ impl Part {
         Self::LargeAccount,
         Self::Sim,
     ];
+
+    /// The parts that measure the README's comparisons.
+    pub(crate) const COMPARED: [Self; 5] =
+        [Self::Create, Self::Encrypt, Self::Endpoint, Self::Failover, Self::OtherEmulators];
 }
 
 impl fmt::Display for Part {
@@ -126,6 +132,7 @@ pub(crate) struct Arguments {
     pub(crate) keys: usize,
     pub(crate) data: PathBuf,
     pub(crate) keyrum: Option<PathBuf>,
+    pub(crate) packaged: Option<PathBuf>,
     pub(crate) commit: Option<String>,
     pub(crate) etcds: Vec<PathBuf>,
     pub(crate) released: Option<PathBuf>,
@@ -141,6 +148,7 @@ impl Arguments {
             keys: 1_000_000,
             data: std::env::temp_dir(),
             keyrum: None,
+            packaged: None,
             commit: None,
             etcds: Vec::new(),
             released: None,
@@ -153,6 +161,7 @@ impl Arguments {
                 "--write" => arguments.write = true,
                 "--data" => arguments.data = value()?.into(),
                 "--keyrum" => arguments.keyrum = Some(value()?.into()),
+                "--packaged" => arguments.packaged = Some(value()?.into()),
                 "--commit" => arguments.commit = Some(value()?.clone()),
                 "--released" => arguments.released = Some(value()?.into()),
                 "--etcd" => arguments.etcds.push(value()?.into()),
@@ -172,11 +181,17 @@ impl Arguments {
                 },
             }
         }
-        if arguments.commit.is_some() && arguments.keyrum.is_none() {
-            return Err("--commit describes the binary in --keyrum; give both or neither".to_owned());
+
+        if arguments.commit.is_some() && arguments.keyrum.is_none() && arguments.packaged.is_none() {
+            return Err("--commit describes the binaries in --keyrum and --packaged; name one, or omit it".to_owned());
         }
-        if arguments.parts.is_empty() {
-            arguments.parts.extend(Part::ALL);
+        match (&arguments.packaged, arguments.parts.is_empty()) {
+            (None, true) => arguments.parts.extend(Part::ALL),
+            (None, false) => {}
+            (Some(_), true) => arguments.parts.extend(Part::COMPARED),
+            (Some(_), false) => {
+                return Err("--packaged selects its own parts; to measure others, name the binary with --keyrum".into());
+            }
         }
         Ok(Some(arguments))
     }
@@ -205,6 +220,8 @@ mod tests {
         assert!(parse("--seconds -1").is_err() && parse("--keys 0").is_err());
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
         assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
+        assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::COMPARED);
+        assert!(parse("create --packaged k").is_err());
         assert_eq!(parse("--help").unwrap(), None);
     }
 }

@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
-use crate::results::files::GENERATED;
+use crate::results::files::{OF_COMPARISONS, OF_RESULTS};
 use crate::versions::output;
 
 /// Returns the root of the repository that this program was built from.
@@ -162,7 +162,7 @@ fn resolve_commit(root: &Path, revision: &str) -> Option<String> {
 
 /// Returns the state of the working tree. The files that a run writes do not count as modifications.
 fn working_tree(root: &Path) -> BinarySource {
-    let excluded = GENERATED.map(|file| format!(":(exclude){file}"));
+    let excluded = OF_RESULTS.iter().chain(&OF_COMPARISONS).map(|file| format!(":(exclude){file}"));
     let changes = output(git(root).args(["status", "--porcelain", "--", "."]).args(excluded));
     match (resolve_commit(root, "HEAD"), changes) {
         (Some(commit), Some(changes)) => BinarySource::Built { commit, is_modified: !changes.is_empty() },

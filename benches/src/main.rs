@@ -36,7 +36,7 @@ use arguments::{Arguments, Part};
 use binary::Binary;
 use machine::Machine;
 use report::Report;
-use results::{Build, Ending, PartResult, Results, Run, files, markdown};
+use results::{Build, Comparisons, Ending, PartResult, Results, Run, files, markdown};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The allocator of `keyrum`, so that the bare server does not pay for a slower one.
@@ -108,17 +108,43 @@ fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
     }
 }
 
-/// Measures the requested parts, prints the results and, with `--write`, saves them. Fails if a part did not complete.
+/// Measures the requested parts and prints the results. With `--packaged`, does so for both binaries.
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let temp_dir = tempfile::Builder::new().prefix("keyrum-benches-").tempdir_in(&arguments.data)?;
-    // Find or build the binaries, and identify them and the machine.
-    let etcds = etcd::EtcdBinary::find(&arguments.etcds)?;
-    let (keyrum, binary) = match &arguments.keyrum {
-        Some(path) => Binary::from_path(path, arguments.commit.as_deref())?,
-        None => Binary::build()?,
+    let root = binary::repository();
+    if arguments.write && arguments.packaged.is_some() {
+        files::check_readme(root)?;
+    }
+
+    let named = |path: &PathBuf| Binary::from_path(path, arguments.commit.as_deref());
+    let packaged = arguments.packaged.as_ref().map(named).transpose()?;
+    let from_source = arguments.keyrum.as_ref().map_or_else(Binary::build, named)?;
+    let Some(packaged) = packaged else {
+        return measure_binary(arguments, from_source, arguments.write).map(drop);
     };
+
+    let is_saved = false;
+    let comparisons = Comparisons {
+        from_source: measure_binary(arguments, from_source, is_saved)?,
+        packaged: measure_binary(arguments, packaged, is_saved)?,
+    };
+    let _ = write!(std::io::stdout(), "\n{}", markdown::comparison_table(&comparisons)?);
+    if arguments.write {
+        files::save_comparisons(root, &comparisons)?;
+        eprintln!("Wrote {}", files::OF_COMPARISONS.join(", "));
+    }
+    Ok(())
+}
+
+/// Measures the requested parts with one binary, and prints the results. If `is_saved`, adds them to the stored ones.
+/// Fails if a part did not complete.
+fn measure_binary(
+    arguments: &Arguments,
+    (keyrum, binary): (PathBuf, Binary),
+    is_saved: bool,
+) -> Result<Results, Failure> {
+    let temp_dir = tempfile::Builder::new().prefix("keyrum-benches-").tempdir_in(&arguments.data)?;
     let settings = RunSettings {
-        etcds,
+        etcds: etcd::EtcdBinary::find(&arguments.etcds)?,
         released: arguments.released.clone(),
         launcher: Vec::new(),
         keyrum,
@@ -128,13 +154,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let machine = Machine::inspect(temp_dir.path())?;
     let build = Build { keyrum: binary.clone(), benches_profile: binary::own_profile()?, machine: machine.identity() };
-    // With `--write`, this run's results are merged into those that earlier runs saved.
+
     let (root, parts) = (binary::repository(), &arguments.parts);
-    let mut saved = None;
-    if arguments.write {
-        files::check_readme(root)?;
-        saved = Some(Results::resume(files::load(root), build.clone(), parts)?);
-    }
+    let mut saved = is_saved.then(|| Results::resume(files::load(root), build.clone(), parts)).transpose()?;
     if build.benches_profile != "dist" {
         eprintln!(
             "keyrum-benches was not built with the `dist` profile: the load generator and the baselines are slower"
@@ -162,14 +184,18 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     // Ignore a closed pipe, as with `| head`, so that the temporary directory is still removed.
     let _ = std::io::stdout().write_all(markdown::terminal_output(&printed, parts).as_bytes());
     outcome?;
-    if arguments.write {
-        eprintln!("Wrote {}", files::GENERATED.join(", "));
+    if is_saved {
+        eprintln!("Wrote {}", files::OF_RESULTS.join(", "));
     }
+
     let unfinished: Vec<_> = printed.unfinished(parts).iter().map(Part::to_string).collect();
     if unfinished.is_empty() {
-        return Ok(());
+        return Ok(printed);
     }
     let parts = unfinished.join(" ");
+    if arguments.packaged.is_some() {
+        return Err(format!("these parts did not complete: {parts}; run again").into());
+    }
     Err(format!("not every part completed; run again with the same options and these parts: {parts}").into())
 }
 

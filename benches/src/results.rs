@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::comparisons::Comparisons;
 use crate::arguments::Part;
 use crate::binary::{Binary, BinarySource};
 use crate::report::{Report, StoredRow, Target};

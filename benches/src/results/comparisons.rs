@@ -1,10 +1,12 @@
 //! Selects the comparisons that the project's README shows. They have no targets, and include some that Keyrum loses.
 
+use serde::{Deserialize, Serialize};
+
 use super::Results;
 use crate::report::StoredRow;
 
 /// The label of each selected row, and its description in the README.
-pub(super) const SELECTED: [(&str, &str); 7] = [
+const SELECTED: [(&str, &str); 7] = [
     ("Encrypt 1 KiB, 16 clients: `keyrum dev` vs. moto", "Encrypt under `keyrum dev`, 16 clients"),
     ("CreateKey, 16 clients: `keyrum dev` vs. MiniStack", "CreateKey under `keyrum dev`, 16 clients"),
     ("CreateKey, 64 clients over 3 nodes", "CreateKey or etcd put, 64 clients"),
@@ -20,23 +22,39 @@ pub(super) const SELECTED: [(&str, &str); 7] = [
     ),
 ];
 
-/// Returns the cells of each selected row that was measured with its baseline: the description, Keyrum's figure, the
-/// baseline's name and figure, and the outcome.
-pub(super) fn rows(results: &Results) -> Vec<[String; 4]> {
-    let row = |(label, description)| {
-        let mut rows = results.in_order().flat_map(|(_, part)| &part.report.rows);
-        cells(description, rows.find(|row| row.label == label)?)
-    };
-    SELECTED.into_iter().filter_map(row).collect()
+/// The results of one run with both binaries that users get.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Comparisons {
+    pub(crate) packaged: Results,
+    pub(crate) from_source: Results,
 }
 
-/// Splits a result such as `7184/s; etcd 3.4.16: 5225/s`. The outcome is the row's own ratio, as in `RESULTS.md`.
-fn cells(description: &str, row: &StoredRow) -> Option<[String; 4]> {
+impl Comparisons {
+    /// Returns the cells of each selected row: the description, the baseline's name, and the outcomes with the packaged
+    /// binary and with the other one. Fails if a row was not measured with its baseline.
+    pub(super) fn rows(&self) -> Result<Vec<[String; 4]>, String> {
+        let cells = |(label, description): (&str, &str)| {
+            let outcome_of = |results: &Results| {
+                let mut rows = results.in_order().flat_map(|(_, part)| &part.report.rows);
+                let outcome = rows.find(|row| row.label == label).and_then(outcome);
+                outcome
+                    .ok_or_else(|| format!("{label:?} lacks its baseline; install it as benches/README.md describes"))
+            };
+            let ((baseline, packaged), (_, from_source)) =
+                (outcome_of(&self.packaged)?, outcome_of(&self.from_source)?);
+            Ok([description.to_owned(), baseline, packaged, from_source])
+        };
+        SELECTED.into_iter().map(cells).collect()
+    }
+}
+
+/// Splits a result such as `7184/s; etcd 3.4.16: 5225/s` into the baseline's name, and the row's ratio with its figures.
+fn outcome(row: &StoredRow) -> Option<(String, String)> {
     let (ours, baseline) = row.result.split_once("; ")?;
     let (name, theirs) = baseline.split_once(": ")?;
     let ((ours, our_speed), (theirs, their_speed)) = (first_figure(ours)?, first_figure(theirs)?);
     let direction = if our_speed >= their_speed { "faster" } else { "**slower**" };
-    Some([description.to_owned(), ours.to_owned(), format!("{name}: {theirs}"), format!("{} ({direction})", row.ratio)])
+    Some((name.to_owned(), format!("{}, {direction} ({ours} vs. {theirs})", row.ratio)))
 }
 
 /// Returns the first rate or duration in the text, and its speed: the rate, or the reciprocal of the duration.

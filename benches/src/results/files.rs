@@ -1,20 +1,28 @@
-//! The files that `--write` maintains. `results.json` holds the results, and the others are generated from it.
+//! The files that `--write` maintains. Two JSON files hold the measurements, and the others are generated from them.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use serde::Serialize;
+
 use super::markdown::{self, BEGIN, END};
-use super::{Results, plot};
+use super::{Comparisons, Results, plot};
 use crate::Failure;
 
 const DATA: &str = "benches/results.json";
 const PAGE: &str = "benches/RESULTS.md";
 const PLOT: &str = "benches/results.svg";
+pub(super) const COMPARISONS: &str = "benches/comparisons.json";
 const README: &str = "README.md";
 
-/// Every file that a run writes, relative to the repository's root.
-pub(crate) const GENERATED: [&str; 4] = [DATA, PAGE, PLOT, README];
+/// The files that a run with one binary writes, relative to the repository's root.
+pub(crate) const OF_RESULTS: [&str; 3] = [DATA, PAGE, PLOT];
+/// The files that a run with `--packaged` writes.
+pub(crate) const OF_COMPARISONS: [&str; 2] = [COMPARISONS, README];
+
+/// The name and the text of a file.
+type Rendered = (&'static str, String);
 
 /// Reads the stored results. The error explains why there are none.
 pub(crate) fn load(root: &Path) -> Result<Results, String> {
@@ -22,40 +30,48 @@ pub(crate) fn load(root: &Path) -> Result<Results, String> {
     serde_json::from_slice(&text).map_err(|error| format!("{DATA} is invalid ({error})"))
 }
 
-/// Fails if the README lacks the markers for the headline results. Call it before measuring.
+/// Fails if the README lacks the markers for the comparisons. Call it before measuring.
 pub(crate) fn check_readme(root: &Path) -> Result<(), Failure> {
     readme_with(root, "").map(drop)
 }
 
-/// Writes all files. Each is replaced atomically, and `results.json` is written first, so that no row is lost.
 pub(crate) fn save(root: &Path, results: &Results) -> Result<(), Failure> {
-    let write = |name: &str, text: String| {
-        replace_atomically(&root.join(name), &text).map_err(|error| format!("cannot write {name}: {error}"))
-    };
-    write(DATA, serde_json::to_string_pretty(results)? + "\n")?;
-    for (name, text) in rendered(root, results)? {
-        write(name, text)?;
+    write_all(root, &render_results(results)?)
+}
+
+pub(crate) fn save_comparisons(root: &Path, comparisons: &Comparisons) -> Result<(), Failure> {
+    write_all(root, &render_comparisons(root, comparisons)?)
+}
+
+/// The JSON file comes first, so that an interrupted write loses no row.
+pub(super) fn render_results(results: &Results) -> Result<[Rendered; 3], Failure> {
+    Ok([(DATA, json(results)?), (PLOT, plot::svg(&results.headlines())), (PAGE, markdown::page(results))])
+}
+
+pub(super) fn render_comparisons(root: &Path, comparisons: &Comparisons) -> Result<[Rendered; 2], Failure> {
+    let table = markdown::comparison_table(comparisons)?;
+    Ok([(COMPARISONS, json(comparisons)?), (README, readme_with(root, &table)?)])
+}
+
+fn json(value: &impl Serialize) -> Result<String, Failure> {
+    Ok(serde_json::to_string_pretty(value)? + "\n")
+}
+
+fn write_all(root: &Path, files: &[Rendered]) -> Result<(), Failure> {
+    for (name, text) in files {
+        replace_atomically(&root.join(name), text).map_err(|error| format!("cannot write {name}: {error}"))?;
     }
     Ok(())
 }
 
-/// Returns the name and text of each file that is generated from `results.json`.
-pub(super) fn rendered(root: &Path, results: &Results) -> Result<[(&'static str, String); 3], Failure> {
-    Ok([
-        (PLOT, plot::svg(&results.headlines())),
-        (PAGE, markdown::page(results)),
-        (README, readme_with(root, &markdown::readme_block(results))?),
-    ])
-}
-
-/// Returns the README's text, with `block` replacing the markers and everything between them.
+/// Returns the README's text, with `block` between its markers.
 fn readme_with(root: &Path, block: &str) -> Result<String, Failure> {
     let text = std::fs::read_to_string(root.join(README)).map_err(|error| format!("cannot read {README}: {error}"))?;
     let around = text.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
     let (before, after) = around.ok_or_else(|| {
         format!("{README} has no markers for the headline figures; add the lines `{BEGIN}` and `{END}` to it")
     })?;
-    Ok(format!("{before}{block}{after}"))
+    Ok(format!("{before}{BEGIN}\n\n{block}\n{END}{after}"))
 }
 
 fn replace_atomically(path: &Path, text: &str) -> io::Result<()> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Ending, Results, Run, comparisons};
+use super::{Comparisons, Ending, Results, Run};
 use crate::arguments::Part;
 
 /// The markers around the README's figures.
@@ -50,23 +50,21 @@ pub(crate) fn terminal_output(results: &Results, requested: &[Part]) -> String {
     text
 }
 
-/// Returns the README's comparisons with their markers.
-pub(super) fn readme_block(results: &Results) -> String {
-    let build = &results.build;
+/// Returns the README's comparisons with the build that they describe.
+pub(crate) fn comparison_table(comparisons: &Comparisons) -> Result<String, String> {
+    let mut table = header(&["Measurement", "Compared with", "Packaged binary", "Binary of `make run`"]);
+    for cells in comparisons.rows()? {
+        table += &table_row(&cells.each_ref().map(String::as_str));
+    }
+
+    let build = &comparisons.packaged.build;
+    let [packaged, from_source] = [&build.keyrum, &comparisons.from_source.build.keyrum]
+        .map(|binary| format!("`{}` at {}", binary.profile, binary.origin()));
     let caveat = match build.benches_profile.as_str() {
         "dist" => "",
         _ => "\n**The load generator and the bare server lacked the `dist` profile, which distorts the ratios.**",
     };
-    let mut table = header(&["Measurement", "Keyrum", "Compared with", "Ratio"]);
-    for cells in comparisons::rows(results) {
-        table += &table_row(&cells.each_ref().map(String::as_str));
-    }
-    format!(
-        "{BEGIN}\n\n{table}\nMeasured at {}, with the `{}` profile.\nMachine: {}.{caveat}\n\n{END}",
-        build.keyrum.origin(),
-        build.keyrum.profile,
-        build.machine,
-    )
+    Ok(format!("{table}\nBuilds: {packaged}, and {from_source}.\nMachine: {}.{caveat}\n", build.machine))
 }
 
 fn headline_table(results: &Results) -> String {

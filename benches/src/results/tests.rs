@@ -141,58 +141,77 @@ fn bars_start_at_the_target() {
     }
 }
 
-/// Catches results that change when they are read back, a corrupted README, and leftover temporary files.
+/// Catches results that change when they are read back, and leftover temporary files.
 #[test]
 fn saved_results_are_read_back() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     std::fs::create_dir(root.join("benches")).unwrap();
-    std::fs::write(root.join("README.md"), format!("before\n{BEGIN}\n")).unwrap();
-    // The README lacks its end marker, and nothing has been saved yet.
-    assert!(files::check_readme(root).is_err() && files::load(root).is_err());
-    std::fs::write(root.join("README.md"), format!("before\n{BEGIN}\nold\n{END}\nafter\n")).unwrap();
+    assert!(files::load(root).is_err());
+
     for _ in 0..2 {
         files::save(root, &stored()).unwrap();
     }
     assert_eq!(files::load(root), Ok(stored()));
-    let read = |name| std::fs::read_to_string(root.join(name)).unwrap();
-    let block = markdown::readme_block(&stored());
-    assert_eq!(read("README.md"), format!("before\n{block}\nafter\n"));
-    assert_eq!(read("benches/RESULTS.md"), markdown::page(&stored()));
+    assert_eq!(std::fs::read_to_string(root.join("benches/RESULTS.md")).unwrap(), markdown::page(&stored()));
     // Only results.json, RESULTS.md and results.svg remain.
     assert_eq!(std::fs::read_dir(root.join("benches")).unwrap().count(), 3);
 }
 
-/// Catches a comparison whose ratio differs from that in `RESULTS.md`, and a shorter time that counts as slower.
+fn published_comparisons() -> Comparisons {
+    serde_json::from_slice(&std::fs::read(crate::binary::repository().join(files::COMPARISONS)).unwrap()).unwrap()
+}
+
+/// Catches a README that is corrupted, or that loses a comparison because its baseline was not installed.
+#[test]
+fn only_complete_comparisons_replace_those_of_the_readme() {
+    let directory = tempfile::tempdir().unwrap();
+    let (root, readme) = (directory.path(), directory.path().join("README.md"));
+    std::fs::create_dir(root.join("benches")).unwrap();
+    std::fs::write(&readme, format!("before\n{BEGIN}\n")).unwrap();
+    assert!(files::check_readme(root).is_err());
+
+    std::fs::write(&readme, format!("before\n{BEGIN}\nold\n{END}\nafter\n")).unwrap();
+    let complete = published_comparisons();
+    files::save_comparisons(root, &complete).unwrap();
+    let incomplete = Comparisons { from_source: stored(), ..complete.clone() };
+    assert!(files::save_comparisons(root, &incomplete).is_err());
+
+    let table = markdown::comparison_table(&complete).unwrap();
+    assert_eq!(std::fs::read_to_string(readme).unwrap(), format!("before\n{BEGIN}\n\n{table}\n{END}\nafter\n"));
+}
+
+/// Catches a figure in the other binary's column, a ratio that is not the row's own, and a shorter time that counts as
+/// slower.
 #[test]
 fn comparisons_show_the_ratios_of_their_rows() {
-    let mut result = part_result(
-        Ending::Completed,
-        &[("CreateKey, 64 clients over 3 nodes", None), ("Leader killed: time to the next write", None)],
-    );
-    result.report.rows[0].result = "100/s; etcd 3.4: 250/s".to_owned();
-    result.report.rows[1].result = "median 50 ms, max 900 ms; etcd 3.4: median 1000 ms".to_owned();
-    result.report.rows[0].ratio = "0.43x".to_owned();
-    result.report.rows[1].ratio = "0.05x".to_owned();
-    let mut results = Results::new(build());
-    results.record(Part::Create, result);
-    let block = markdown::readme_block(&results);
-    for row in ["| 100/s | etcd 3.4: 250/s | 0.43x (**slower**) |", "| 50 ms | etcd 3.4: 1000 ms | 0.05x (faster) |"] {
-        assert!(block.contains(row), "{row}\n{block}");
+    let mut comparisons = published_comparisons();
+    let set_first_row = |results: &mut Results, part: Part, result: &str, ratio: &str| {
+        let row = &mut results.parts.get_mut(&part.to_string()).unwrap().report.rows[0];
+        (row.result, row.ratio) = (result.to_owned(), ratio.to_owned());
+    };
+    set_first_row(&mut comparisons.packaged, Part::Create, "100/s; etcd 3.4: 250/s", "0.43x");
+    set_first_row(&mut comparisons.from_source, Part::Failover, "median 50 ms, max 900 ms; etcd: median 99 ms", "0.5x");
+
+    let table = markdown::comparison_table(&comparisons).unwrap();
+    for cells in ["| etcd 3.4 | 0.43x, **slower** (100/s vs. 250/s) |", "| 0.5x, faster (50 ms vs. 99 ms) |\n"] {
+        assert!(table.contains(cells), "{cells}\n{table}");
     }
 }
 
-/// Catches published figures that were edited manually or come from another run than `results.json`, and a renamed row
+/// Catches published figures that were edited manually or come from another run than their JSON file, and a renamed row
 /// that drops out of the README.
 #[test]
 fn the_published_figures_match_the_stored_results() {
     let root = crate::binary::repository();
-    let results = files::load(root).unwrap();
-    assert_eq!(comparisons::rows(&results).len(), comparisons::SELECTED.len());
+    let (results, comparisons) = (files::load(root).unwrap(), published_comparisons());
     if std::env::var_os("KEYRUM_UPDATE_GOLDEN").is_some() {
         files::save(root, &results).unwrap();
+        files::save_comparisons(root, &comparisons).unwrap();
     }
-    for (name, text) in files::rendered(root, &results).unwrap() {
+
+    let rendered = files::render_results(&results).unwrap().into_iter();
+    for (name, text) in rendered.chain(files::render_comparisons(root, &comparisons).unwrap()) {
         let is_current = std::fs::read_to_string(root.join(name)).unwrap() == text;
         assert!(is_current, "{name} is stale; rerun this test with KEYRUM_UPDATE_GOLDEN=1");
     }
