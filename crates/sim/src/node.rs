@@ -394,7 +394,7 @@ impl Machine {
 }
 
 /// An upper bound on the number of domain key versions that a run can create.
-pub(crate) const DOMAIN_KEY_VERSIONS_MAX: u32 = 1_000;
+const DOMAIN_KEY_VERSIONS_MAX: u32 = 1_000;
 
 /// Returns the entropy from which one of a Region's secrets is generated. The seed, the secret's name and the Region
 /// determine it. `region` is an index, and only Regions after the first add their name to the entropy's label.

@@ -43,6 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use keyrum_crypto::MemoryDomainKeyStore;
 use keyrum_lab::scenario::{FaultPlan, Scenario};
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::state_checks::Finding;
@@ -178,6 +179,8 @@ pub(crate) struct Run {
     pub(crate) certificates: Option<Rc<Certificates>>,
     /// Each Region's pending membership changes.
     pub(crate) membership_changes: Vec<ChangeQueue>,
+    /// For each Region, the domain key files of its removed nodes.
+    pub(crate) removed_key_files: Vec<Vec<Arc<MemoryDomainKeyStore>>>,
     /// The changes of primary Region and the rotations that were in progress when a partition between Regions began,
     /// each with the partition's fault number.
     pub(crate) interrupted: Vec<(usize, PendingOperation)>,

@@ -1,10 +1,11 @@
-//! Checks that every rotation and destruction of a domain key has completed on every node.
+//! Checks that every rotation and destruction of a domain key has completed on every node, and restores a version that
+//! has left the Region with a removed node.
 //!
 //! A version is `Announced` until all nodes have stored it, then `Active`, and `Retired` after the next rotation. If it
 //! is to be destroyed, it is `Withdrawn` until no node's log or snapshots need it, and then `Destroyed`. No version may
 //! remain `Announced` or `Withdrawn`.
 
-use keyrum_crypto::DomainKeyStore as _;
+use keyrum_crypto::{DomainKeyStore as _, MemoryDomainKeyStore};
 use keyrum_lab::formatting::list;
 use keyrum_lab::state_checks::Finding;
 use keyrum_state::{DomainKeyStage, State};
@@ -15,6 +16,42 @@ use crate::node::Machine;
 const CHECK: &str = "domain-key";
 
 impl Run {
+    /// Gives the leader each needed version that only a removed node has, as `keyrum domain-key restore` would.
+    pub(crate) fn restore_lost_domain_keys(&self, region: usize) {
+        let removed = &self.removed_key_files[region];
+        if removed.is_empty() {
+            return;
+        }
+        let Some(leader) = self.leader_of(region).map(|leader| self.machine(leader)) else {
+            return;
+        };
+        let Some(group) = leader.process.borrow().running.as_ref().map(|running| running.group.clone()) else {
+            return;
+        };
+        // After a restart, the leader may not have applied a version's destruction again.
+        let status = group.status();
+        if status.applied != status.last_log {
+            return;
+        }
+
+        let state = group.state();
+        let needed = state.domain_key_versions().filter(|(_, record)| record.stage != DomainKeyStage::Destroyed);
+        for (version, record) in needed {
+            // A rejected rotation can leave another secret with the same number in a key file.
+            let secret_in = |file: &MemoryDomainKeyStore| {
+                file.get(version).ok().flatten().filter(|secret| secret.fingerprint() == record.fingerprint)
+            };
+            let mut remaining = self.machines.iter().filter(|machine| machine.location.region == region);
+            if remaining.all(|machine| secret_in(&machine.domain_keys).is_none())
+                && let Some(secret) = removed.iter().find_map(|file| secret_in(file))
+            {
+                self.trace.line(&leader.location.host(), format_args!("gets domain key version {version} restored"));
+                let replace = true;
+                leader.domain_keys.put(version, &secret, replace).expect("replacing a version in memory cannot fail");
+            }
+        }
+    }
+
     /// Checks that every rotation is complete: nothing is sealed under an old version, and every node has all remaining
     /// versions and no destroyed one.
     pub(crate) fn check_domain_keys_settled(&self) -> Result<(), Finding> {

@@ -17,7 +17,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_control::membership::GroupStatus;
-use keyrum_crypto::{DomainKeyStore as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeyStore};
 use keyrum_lab::state_checks::Finding;
 use keyrum_types::NodeId;
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -28,7 +27,7 @@ use super::disk_damage::DiskDamage;
 use crate::cluster;
 use crate::cluster::NodeLocation;
 use crate::hosts::Hosts;
-use crate::node::{DOMAIN_KEY_VERSIONS_MAX, Machine};
+use crate::node::Machine;
 use crate::operator::admin;
 
 /// How often the run polls the progress of a change.
@@ -104,6 +103,8 @@ impl Run {
         }
 
         for region in 0..self.membership_changes.len() {
+            self.restore_lost_domain_keys(region);
+
             // Take the change out of its queue, so that `poll_change` can borrow the whole run.
             let Some(mut change) = self.membership_changes[region].pending.pop_front() else {
                 continue;
@@ -230,7 +231,8 @@ impl Run {
         self.trace.line(&location.host(), "is switched off for good");
 
         // Save what would be lost with the node. Its event history can be read only while it still runs.
-        self.transfer_domain_keys(location);
+        let key_file = self.machine(location).domain_keys.clone();
+        self.removed_key_files[location.region].push(key_file);
         self.archive_history(location);
 
         // Stop the node. Forget the faults that damaged it or took it down, so that none of them restarts it.
@@ -250,32 +252,6 @@ impl Run {
     /// Makes the clients call the nodes that are now in the inventory.
     fn update_client_addresses(&self) {
         self.cluster_map.set(cluster::api_addresses(self.inventory.all()));
-    }
-
-    /// Copies to one remaining node the domain key versions that are newer than its own. The domain key encrypts the
-    /// Region's secrets. Each node stores it separately, so the departing node may have the only copy of a new version.
-    fn transfer_domain_keys(&self, location: NodeLocation) {
-        let from = &self.machine(location).domain_keys;
-        let Some(other) = self.inventory.peers_of(location).next() else {
-            return;
-        };
-        let to = &self.machine(other).domain_keys;
-
-        let newest = |keys: &MemoryDomainKeyStore| {
-            (FIRST_DOMAIN_KEY_VERSION..DOMAIN_KEY_VERSIONS_MAX)
-                .rfind(|version| matches!(keys.get(*version), Ok(Some(_))))
-        };
-        let (Some(newest_at_peer), Some(newest_at_departing)) = (newest(to), newest(from)) else {
-            return;
-        };
-
-        for version in newest_at_peer + 1..=newest_at_departing {
-            if let Ok(Some(secret)) = from.get(version) {
-                // This cannot conflict, because the receiving node does not have this version.
-                let replace = false;
-                drop(to.put(version, &secret, replace));
-            }
-        }
     }
 
     /// Discards a node's process state and its pending disk fault, so that the fault does not restart it.

@@ -149,6 +149,7 @@ impl Run {
             link_faults: LinkFaultTable::default(),
             effect_counts: cluster.effects,
             membership_changes: (0..regions).map(|_| ChangeQueue::default()).collect(),
+            removed_key_files: vec![Vec::new(); regions],
             inventory: cluster.inventory,
             shared_machines: clients.shared_machines,
             archived_histories: vec![Vec::new(); regions],
