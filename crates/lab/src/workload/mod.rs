@@ -43,7 +43,7 @@ use crate::state_checks::Finding;
 pub enum WorkloadKind {
     /// Clients enable, disable, describe, tag and use shared keys, and schedule and cancel their deletion.
     KeyLifecycle,
-    /// Clients point shared aliases at one key after another, and read where the aliases point.
+    /// Clients point three shared aliases at one key after another, and read where the aliases point.
     AliasMoves,
     /// Clients create and revoke grants while another account uses them.
     Grants,
