@@ -86,7 +86,7 @@ pub fn describe_expectations(experiment: &Experiment) -> Vec<String> {
         let evidence = match findings.first() {
             Some(first) => {
                 let violations = count(findings.len(), "violation", "violations");
-                format!("{violations} in {about}; the first: {}", first_sentence(&first.finding))
+                format!("{violations}; {about}; example: {}", first_sentence(&first.finding))
             }
             None => about.to_string(),
         };

@@ -69,7 +69,7 @@ impl Record<'_> {
         }
 
         let mut evidence = format!(" ({})", result.about);
-        evidence.extend(result.findings.first().map(|first| format!(". First: {}", first_sentence(&first.finding))));
+        evidence.extend(result.findings.first().map(|first| format!(". Example: {}", first_sentence(&first.finding))));
         let value = match result.verdict {
             CheckVerdict::Unknown => LineValue::Text("unknown".to_owned()),
             CheckVerdict::True | CheckVerdict::False => LineValue::Number(result.findings.len() as f64),
