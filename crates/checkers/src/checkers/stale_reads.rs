@@ -90,7 +90,7 @@ fn find_stale(builder: &mut ResultBuilder, experiment: &History<'_>, purpose: Pu
     if !reads.is_empty() {
         let longest = match stale_ages.values().copied().max().unwrap_or(0) {
             0 => String::new(),
-            us => format!(", by up to {us} \u{b5}s"),
+            us => format!(", by up to {} ms", us as f64 / 1e3),
         };
         builder.add_remark(format!(
             "{} of {} local or eventual reads were stale{longest}",

@@ -125,7 +125,7 @@ fn stale_reads_are_counted() {
     let violations: Vec<_> = result.findings.iter().map(|violation| violation.calls.clone()).collect();
     assert_eq!(violations, [[1, 2, 4], [1, 2, 5]]);
     // The second write ended at 6, and the stale reads started at 20 and 30.
-    assert!(result.about.starts_with("2 of 3 local or eventual reads were stale, by up to 24"), "{result:#?}");
+    assert!(result.about.starts_with("2 of 3 local or eventual reads were stale, by up to 0.024 ms"), "{result:#?}");
     let invented = run_checker("stale-reads", writes_then_reads(&[(1, "7")]));
     assert!(invented.findings[0].finding.message.contains("returned a value that never existed"));
     // The verdict is unknown if the linearizable calls themselves have no valid order.
