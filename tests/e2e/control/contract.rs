@@ -319,7 +319,10 @@ async fn check_disk_faults(cluster: &ControlledCluster) {
         cluster.call("CreateKey", &large).await.status.is_server_error()
     })
     .await;
-    cluster.heal().await;
+    // With free space again, each stopped node soon restarts itself, and does not respond meanwhile.
+    cluster.run("fault heal").await;
+    cluster.wait_until_ready().await;
+    assert_eq!(cluster.run("fault status").await, "no active faults\n");
     // A failed sync stops a node's process, and only a supervisor restarts it.
     if cluster.mode == RunMode::Standalone {
         return;
