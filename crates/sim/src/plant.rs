@@ -31,7 +31,7 @@ pub enum PlantedBug {
 }
 
 /// Every planted bug, with its name. A new `Bug` needs a row here, or else `PlantedBug::name` panics for it.
-const NAMES: [(&str, PlantedBug); 27] = [
+const NAMES: [(&str, PlantedBug); 28] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
     ("digest-skipped", in_code(Bug::DigestSkipped)),
@@ -58,6 +58,7 @@ const NAMES: [(&str, PlantedBug); 27] = [
     ("identities-reordered", in_code(Bug::IdentitiesReordered)),
     ("silent-member-ignored", in_code(Bug::SilentMemberIgnored)),
     ("log-loss-unrecorded", in_code(Bug::LogLossUnrecorded)),
+    ("stale-caller-trusted", in_code(Bug::StaleCallerTrusted)),
     ("damaged-snapshots", in_code(Bug::DamagedSnapshots)),
 ];
 
@@ -93,7 +94,8 @@ impl PlantedBug {
                 | Bug::ReconcileOnlyResends
                 | Bug::FixedDeliveryTimeout
                 | Bug::IdentitiesReordered
-                | Bug::LogLossUnrecorded,
+                | Bug::LogLossUnrecorded
+                | Bug::StaleCallerTrusted,
             ) => 3,
             _ => 1,
         }

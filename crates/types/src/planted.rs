@@ -65,6 +65,8 @@ pub enum Bug {
     SilentMemberIgnored,
     /// `force-quorum` and `restore` do not record that the Region may have lost part of its log.
     LogLossUnrecorded,
+    /// Nothing checks whether the identities from which a caller was built have changed.
+    StaleCallerTrusted,
 }
 
 impl Bug {

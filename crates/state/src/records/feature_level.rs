@@ -104,10 +104,12 @@ pub enum Feature {
     Stacks,
     /// A seed file sets a key's settings, or changes several identities, in one step, and no key policy restricts it.
     SeededSettings,
+    /// A command is rejected if an identity from which its caller was built has changed.
+    CallerRevisions,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 17;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 18;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {
@@ -161,6 +163,7 @@ impl Feature {
             | Self::Stacks
             | Self::HeldRotations => const { supported(16) },
             Self::SeededSettings => const { supported(17) },
+            Self::CallerRevisions => const { supported(18) },
         }
     }
 
