@@ -1,9 +1,10 @@
 //! Compares the KMS, IAM and STS APIs with a *reference model*, in a scenario with `conformance = true`.
 //!
 //! The workloads race under faults, so their checkers must allow many responses, and they use few options. This client
-//! does the opposite. It makes one call at a time on a healthy cluster, each through a random node, and so knows the
-//! one right response. It draws every option, wrong inputs and callers without permission, and after each write it
-//! reads the changed object back. Only `races` makes concurrent calls.
+//! does the opposite. It makes one call at a time, each through a random node, and so knows the one right response. It
+//! draws every option, wrong inputs and callers without permission, and after each write it reads the changed object
+//! back. The only fault is a follower that misses the write: see `lag`. Only `races` and `revocations` make concurrent
+//! calls.
 //!
 //! The calls come in *rounds*. Between two rounds, the simulator carries out an [`Interlude`]: it restarts the nodes or
 //! lets time pass. The calls are not recorded, and use an account of their own.
@@ -22,11 +23,15 @@ mod imports;
 mod indexes;
 mod key;
 mod key_reads;
+mod lag;
 mod lifecycle;
 mod policy;
+mod probes;
 mod races;
+mod read_backs;
 mod replicas;
 mod requests;
+mod revocations;
 mod statement;
 mod uses;
 mod xml;
@@ -36,15 +41,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_consensus::ReadMode;
 use keyrum_runtime::World;
 use keyrum_types::{Clock, Entropy, UnixMillis};
+use tokio::sync::mpsc;
 
 use crate::seeded_rng::SeededRng;
 use crate::state_checks::Finding;
 use crate::workload::ClientHost;
 use crate::workload::api::RecordingClient;
-use crate::workload::cluster_map::ClusterMap;
+use crate::workload::cluster_map::{ClusterMap, NodeLocation};
 use crate::workload::recorder::Recorder;
+
+pub use lag::LagRequest;
 
 /// The name of the check in findings.
 pub const CHECK: &str = "conformance";
@@ -55,12 +64,14 @@ const GUEST_ACCOUNT: &str = "888899990000";
 
 const ROUNDS: usize = 8;
 const STEPS_PER_ROUND: usize = 70;
+/// A step costs about twice as much if the Regions have followers.
+const STEPS_PER_ROUND_WITH_FOLLOWERS: usize = 50;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = UnixMillis::DAY_MS;
 
-/// How long a change takes at most to reach the other Regions, or the scheduler to do what has become due.
+/// How long a change takes at most to reach other Regions of one node, or the scheduler to do what has become due.
 const SETTLING_TIME: Duration = Duration::from_millis(150);
 
 /// The result of a step, which fails at the first response that the model does not allow.
@@ -106,6 +117,14 @@ pub struct Model {
     rounds: usize,
     calls: call_log::CallLog,
 
+    lag_control: lag::LagControl,
+    /// The follower that has missed this step's writes.
+    lag: Option<lag::Lag>,
+    /// The follower that must get the next request, and that request's read mode.
+    next_target: Option<(NodeLocation, ReadMode)>,
+    /// The last round in which a follower was to catch up from a snapshot.
+    snapshot_round: usize,
+
     /// Every key, including the deleted ones.
     keys: Vec<key::Key>,
     aliases: BTreeMap<(indexes::RegionIndex, String), aliases::Alias>,
@@ -121,7 +140,7 @@ pub struct Model {
 
 impl Model {
     /// Returns the model of an empty account, whose client runs in `world`. All Regions' clocks must agree.
-    pub fn new(seed: u64, world: World, cluster: Rc<ClusterMap>) -> Self {
+    pub fn new(seed: u64, world: World, cluster: Rc<ClusterMap>, simulator: mpsc::UnboundedSender<LagRequest>) -> Self {
         use Topic::*;
         let mut rng = SeededRng::new(seed, CHECK);
         let mut topics = vec![Lifecycle, Lifecycle, Uses, Uses, Uses, Aliases, Grants, Iam, Iam, Credentials];
@@ -146,6 +165,10 @@ impl Model {
             topics,
             rounds: 0,
             calls: call_log::CallLog::default(),
+            lag_control: lag::LagControl(simulator),
+            lag: None,
+            next_target: None,
+            snapshot_round: 0,
             keys: Vec::new(),
             aliases: BTreeMap::new(),
             grants: Vec::new(),
@@ -168,10 +191,13 @@ impl Model {
         if self.rounds > ROUNDS {
             return Ok(None);
         }
-        for _ in 0..STEPS_PER_ROUND {
+        let steps = if self.has_followers() { STEPS_PER_ROUND_WITH_FOLLOWERS } else { STEPS_PER_ROUND };
+        for _ in 0..steps {
             self.step().await?;
+            self.check_follower().await?;
         }
         self.race_iam_writes().await?;
+        self.race_revocation().await?;
         Ok(Some(self.draw_interlude()))
     }
 
@@ -233,6 +259,10 @@ impl Model {
     /// Returns the time on the Regions' clocks.
     fn now(&self) -> u64 {
         self.clock.now().0 + self.clock_offset_ms
+    }
+
+    fn has_followers(&self) -> bool {
+        (0..self.region_count()).any(|region| self.host.cluster.nodes_of(region).len() > 1)
     }
 
     fn region_count(&self) -> usize {

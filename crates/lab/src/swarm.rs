@@ -72,9 +72,13 @@ impl Swarm {
         swarm.text += "\n[topology]\n";
         swarm.set("regions", cluster.regions.len() as u64);
         swarm.set("nodes", cluster.nodes);
-        // The reference model writes so much that frequent snapshots would take most of its time.
-        let snapshot_every =
-            rng.pick(&[10, 30, 100, 10_000, 10_000][if focus == Focus::Conformance { 2 } else { 0 }..]);
+        // The reference model writes so much that more frequent snapshots would take most of its time. Its lagging follower
+        // needs a snapshot only if the log is short.
+        let snapshot_every = match focus {
+            Focus::Conformance if cluster.nodes > 1 => 100,
+            Focus::Conformance => rng.pick(&[100, 10_000, 10_000]),
+            _ => rng.pick(&[10, 30, 100, 10_000, 10_000]),
+        };
         swarm.set("snapshot_every", if schedule.needs_short_log { 5 } else { snapshot_every });
         if clients.has_propagation_delay {
             swarm.set_text("propagation_delay", rng.pick(&["100ms", "1s"]));

@@ -169,7 +169,7 @@ pub(crate) enum AdminAction {
     Snapshot,
     /// Takes a snapshot and purges the log up to it.
     ForgetPast,
-    /// Proposes a command that no request caused. Only a *planted bug*, a deliberate defect for a test, does so.
+    /// Proposes a command that no request caused. It fills the log, or belongs to a planted bug.
     Propose(Box<Command>),
     /// Makes a read, and checks that it is not stale.
     Read(TestRead),

@@ -25,6 +25,7 @@ mod first_start;
 mod healing;
 mod health;
 mod inject;
+mod lagging_follower;
 mod liveness;
 mod membership;
 mod multi_region;

@@ -6,14 +6,13 @@ use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use super::entity::Kind;
-use super::expectation::{Errors, text};
+use super::expectation::Errors;
 use super::grants::Terms;
 use super::indexes::{EntityIndex, KeyIndex, RegionIndex};
 use super::key::{Context, NOT_FOUND, arn_prefix};
 use super::requests::Request;
 use super::statement::{Principal, Statement};
 use super::{ACCOUNT, Model, Step};
-use crate::workload::api::QueryService;
 use crate::workload::session::{Flaw, Session};
 
 pub(super) const DENIED: &str = "AccessDeniedException";
@@ -41,7 +40,13 @@ const EXPIRY_TOLERANCE_MS: u64 = 2_000;
 /// The default duration of a role's session, and the longest of one that another session starts.
 const HOUR_SECONDS: u64 = 3_600;
 
-/// An access key or a session of a user or role.
+const SESSION_NAME: &str = "model";
+
+/// How often a role's session has an inline policy, and how often a managed one.
+const INLINE_POLICY_PERCENT: u64 = 25;
+const MANAGED_POLICY_PERCENT: u64 = 40;
+
+/// An access key, a session or a role URL.
 #[derive(Clone)]
 pub(super) struct Credentials {
     pub(super) entity: EntityIndex,
@@ -52,8 +57,8 @@ pub(super) struct Credentials {
 /// What only a session has.
 #[derive(Clone, Default)]
 pub(super) struct Temporary {
-    /// When it expires, by the wall clocks.
-    expires: u64,
+    /// When it expires, by the wall clocks. A role URL never does.
+    expires: Option<u64>,
     /// The name that its user or role had.
     entity_name: String,
     inline_policy: Option<Vec<Statement>>,
@@ -164,12 +169,26 @@ impl Model {
             errors.when(entity.access_keys.get(held.session.access_key()) != Some(&true), names.unknown_credentials);
             return;
         };
+        let Some(expires) = session.expires else {
+            // Each request to a role URL assumes the role again.
+            let access = Access { action: "sts:AssumeRole".to_owned(), ..Access::default() };
+            errors.when(!self.is_allowed(&Caller::Root, &access, &entity.trust_policy), names.unknown_credentials);
+            return;
+        };
+
         let now = self.clock.now().0;
         errors
-            .when(now > session.expires + EXPIRY_TOLERANCE_MS, names.expired_credentials)
-            .tolerate(now + EXPIRY_TOLERANCE_MS > session.expires, names.expired_credentials)
+            .when(now > expires + EXPIRY_TOLERANCE_MS, names.expired_credentials)
+            .tolerate(now + EXPIRY_TOLERANCE_MS > expires, names.expired_credentials)
             // AWS does not say whether a session survives a change of its user's name.
             .tolerate(entity.name != session.entity_name, names.unknown_credentials);
+    }
+
+    /// Returns the errors of IAM and STS for credentials that are no longer valid.
+    pub(super) fn authenticate_query(&self, caller: &Caller) -> Errors {
+        let mut errors = Errors::default();
+        self.authenticate(caller, QUERY_ERRORS, &mut errors);
+        errors
     }
 
     /// Returns whether a caller may do something. `resource_policy` is the key's policy or the role's trust policy.
@@ -215,19 +234,51 @@ impl Model {
 
     /// Adds the errors for a caller who must not use a key, or for a key that is gone.
     pub(super) fn authorize(&self, caller: &Caller, access: &Access<'_>, errors: &mut Errors) {
-        let key = &self.keys[access.key.expect("the access is to a key")];
+        let key = access.key.map(|key| &self.keys[key]).filter(|key| key.exists());
         self.authenticate(caller, KMS_ERRORS, errors);
         errors
-            .when(!key.exists(), NOT_FOUND)
-            .when(!key.exists() || !self.is_allowed(caller, access, &key.policy), DENIED);
+            .when(key.is_none(), NOT_FOUND)
+            .when(key.is_none_or(|key| !self.is_allowed(caller, access, &key.policy)), DENIED);
+    }
+
+    /// Returns the errors for a caller who must not make a KMS request that names no key.
+    pub(super) fn authorize_in_account(&self, caller: &Caller, operation: Operation) -> Errors {
+        let mut errors = Errors::default();
+        let access = Access { action: format!("kms:{operation}"), ..Access::default() };
+        self.authenticate(caller, KMS_ERRORS, &mut errors);
+        errors.when(!self.is_allowed(caller, &access, &[Statement::delegation()]), DENIED);
+        errors
+    }
+
+    /// Returns the errors for a caller who must not assume a role with all of these actions.
+    pub(super) fn authorize_role(
+        &self,
+        caller: &Caller,
+        role: EntityIndex,
+        actions: &[&str],
+        external_id: Option<&'static str>,
+    ) -> Errors {
+        let role = &self.entities[role];
+        let mut errors = self.authenticate_query(caller);
+        for &action in actions {
+            let access = Access { action: action.to_owned(), external_id, ..Access::default() };
+            errors.when(role.is_deleted || !self.is_allowed(caller, &access, &role.trust_policy), QUERY_ERRORS.denied);
+        }
+        errors
+    }
+
+    /// Returns the errors for a caller who must not call GetSessionToken.
+    pub(super) fn authorize_session_token(&self, caller: &Caller) -> Errors {
+        let mut errors = self.authenticate_query(caller);
+        errors.when(caller.credentials().is_some_and(|held| held.temporary.is_some()), QUERY_ERRORS.denied);
+        errors
     }
 
     /// Returns the errors for a caller who must not call IAM.
     pub(super) fn authorize_iam(&self, caller: &Caller, action: &str) -> Errors {
-        let mut errors = Errors::default();
+        let mut errors = self.authenticate_query(caller);
         let access = Access { action: format!("iam:{action}"), ..Access::default() };
         let account = [Statement::allowing(Some(Principal::Root), "iam:*")];
-        self.authenticate(caller, QUERY_ERRORS, &mut errors);
 
         // A user's session would need MFA.
         let is_users_session =
@@ -284,7 +335,9 @@ impl Model {
         match (choice, role, holder.credentials()) {
             (CredentialUse::AssumeRole, Some(role), _) => self.assume_role(role).await,
             (CredentialUse::GetSessionToken, _, Some(held)) => self.get_session_token(held).await,
-            (CredentialUse::FlawedRequest, _, Some(held)) => self.send_flawed_request(held).await,
+            (CredentialUse::FlawedRequest, _, Some(held)) if !held.session.is_role_url() => {
+                self.send_flawed_request(held).await
+            }
             (CredentialUse::GetCallerIdentity, _, Some(held)) => self.check_caller_identity(held).await,
             _ => self.change_entity().await,
         }
@@ -296,14 +349,18 @@ impl Model {
         let seconds = self.rng.pick(&[None, None, Some(900), Some(3_600), Some(3_601), Some(7_200)]);
         let external_id = self.rng.pick(&[None, Some("secret"), Some("secret"), Some("wrong")]);
         let session = Temporary {
-            inline_policy: self.rng.percent(25).then(|| self.draw_identity_policy()),
-            managed_policy: self.rng.pick_recent(&policies).filter(|_| self.rng.percent(20)),
+            inline_policy: self.rng.percent(INLINE_POLICY_PERCENT).then(|| self.draw_identity_policy()),
+            managed_policy: if self.rng.percent(MANAGED_POLICY_PERCENT) {
+                self.rng.pick_recent(&policies)
+            } else {
+                None
+            },
             team_tag: self.rng.pick(&[None, None, Some("a"), Some("b")]),
             ..Temporary::default()
         };
         let input = json!({
             "RoleArn": self.entities[role].arn(),
-            "RoleSessionName": "model",
+            "RoleSessionName": SESSION_NAME,
             "DurationSeconds": seconds,
             "ExternalId": external_id,
             "Policy": session.inline_policy.as_ref().map(|policy| self.policy_document(policy).to_string()),
@@ -312,19 +369,16 @@ impl Model {
             "Tags.member.1.Value": session.team_tag,
         });
 
-        let mut errors = Errors::default();
-        self.authenticate(&caller, QUERY_ERRORS, &mut errors);
-        for action in ["sts:AssumeRole"].into_iter().chain(session.team_tag.map(|_| "sts:TagSession")) {
-            let access = Access { action: action.to_owned(), external_id, ..Access::default() };
-            errors.when(!self.is_allowed(&caller, &access, &self.entities[role].trust_policy), QUERY_ERRORS.denied);
-        }
+        let actions: &[&str] =
+            if session.team_tag.is_some() { &["sts:AssumeRole", "sts:TagSession"] } else { &["sts:AssumeRole"] };
+        let mut errors = self.authorize_role(&caller, role, actions, external_id);
 
         let seconds = seconds.unwrap_or(HOUR_SECONDS);
         let is_chained = caller.credentials().is_some_and(|held| self.entities[held.entity].kind == Kind::Role);
         let seconds_max = if is_chained { HOUR_SECONDS } else { self.entities[role].session_seconds_max };
         errors.when(seconds > seconds_max, "ValidationError");
 
-        let Some(response) = self.query(QueryService::Sts, &caller, "AssumeRole", &input, &errors).await? else {
+        let Some(response) = self.call_sts(&caller, "AssumeRole", &input, &errors).await? else {
             return Ok(());
         };
         self.add_session(role, &response, seconds, session).await
@@ -332,47 +386,51 @@ impl Model {
 
     async fn get_session_token(&mut self, held: &Credentials) -> Step {
         let caller = Caller::Holder(held.clone());
-        let mut errors = Errors::default();
-        self.authenticate(&caller, QUERY_ERRORS, &mut errors);
-        errors.when(held.temporary.is_some(), QUERY_ERRORS.denied);
+        let errors = self.authorize_session_token(&caller);
 
         let seconds = self.rng.pick(&[900, 5_000]);
         let input = json!({ "DurationSeconds": seconds });
-        match self.query(QueryService::Sts, &caller, "GetSessionToken", &input, &errors).await? {
+        match self.call_sts(&caller, "GetSessionToken", &input, &errors).await? {
             Some(response) => self.add_session(held.entity, &response, seconds, Temporary::default()).await,
             None => Ok(()),
         }
     }
 
     async fn add_session(&mut self, entity: EntityIndex, response: &Value, seconds: u64, options: Temporary) -> Step {
-        let issued = &response["Credentials"];
-        let access_key = text(&issued["AccessKeyId"]);
-        let secret = text(&issued["SecretAccessKey"]);
-        let expires = self.clock.now().0 + seconds * 1000;
+        let expires = Some(self.clock.now().0 + seconds * 1000);
         let held = Credentials {
             entity,
-            session: Session::new(access_key, secret, Some(text(&issued["SessionToken"]))),
+            session: Session::from_members(&response["Credentials"]),
             temporary: Some(Temporary { expires, entity_name: self.entities[entity].name.clone(), ..options }),
         };
         self.credentials.push(held.clone());
         self.check_caller_identity(&held).await
     }
 
+    /// Adds the URL of a new role. It no longer selects a deleted role of the same name.
+    pub(super) fn add_role_url(&mut self, role: EntityIndex) {
+        let session = Session::of_role_url(ACCOUNT, &self.entities[role].name, SESSION_NAME);
+        self.credentials.retain(|held| !held.session.access_key().eq_ignore_ascii_case(session.access_key()));
+        self.credentials.push(Credentials { entity: role, session, temporary: Some(Temporary::default()) });
+    }
+
     pub(super) async fn check_caller_identity(&mut self, held: &Credentials) -> Step {
         let caller = Caller::Holder(held.clone());
-        let mut errors = Errors::default();
-        self.authenticate(&caller, QUERY_ERRORS, &mut errors);
-        let identity = self.query(QueryService::Sts, &caller, "GetCallerIdentity", &json!({}), &errors).await?;
+        let errors = self.authenticate_query(&caller);
+        let identity = self.call_sts(&caller, "GetCallerIdentity", &json!({}), &errors).await?;
+        identity.map_or(Ok(()), |identity| self.check(&identity, &self.caller_identity(held)))
+    }
 
+    /// Returns the response of GetCallerIdentity.
+    pub(super) fn caller_identity(&self, held: &Credentials) -> Value {
         let entity = &self.entities[held.entity];
         let (arn, id) = if entity.kind == Kind::User {
             (entity.arn(), entity.id.clone())
         } else {
-            let arn = crate::names::iam_arn(ACCOUNT, &format!("assumed-role/{}/model", entity.name));
-            (arn.replace(":iam:", ":sts:"), format!("{}:model", entity.id))
+            let arn = crate::names::iam_arn(ACCOUNT, &format!("assumed-role/{}/{SESSION_NAME}", entity.name));
+            (arn.replace(":iam:", ":sts:"), format!("{}:{SESSION_NAME}", entity.id))
         };
-        identity
-            .map_or(Ok(()), |identity| self.check(&identity, &json!({ "Account": ACCOUNT, "Arn": arn, "UserId": id })))
+        json!({ "Account": ACCOUNT, "Arn": arn, "UserId": id })
     }
 
     /// Sends a request whose signature or token is wrong. Anything but a rejection of its credentials is a finding.

@@ -18,7 +18,7 @@ const ALIASES_PER_KEY_MAX: usize = 50;
 /// The predefined aliases fill about this many places in a list of all aliases.
 const PREDEFINED_ALIASES: usize = 20;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Alias {
     pub(super) target: KeyIndex,
     created: u64,

@@ -60,7 +60,7 @@ impl fmt::Display for Kind {
 }
 
 /// An entity. The fields that its kind lacks stay empty.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entity {
     pub(super) kind: Kind,
     pub(super) name: String,

@@ -31,12 +31,23 @@ impl Errors {
 
     /// Allows an error under a condition, without requiring it.
     pub(super) fn tolerate(&mut self, condition: bool, error: &'static str) -> &mut Self {
-        self.allowed.extend(condition.then_some(error));
+        if condition {
+            self.allowed.push(error);
+        }
         self
     }
 
     pub(super) fn must_fail(&self) -> bool {
         self.must_fail
+    }
+
+    pub(super) fn may_fail(&self) -> bool {
+        !self.allowed.is_empty()
+    }
+
+    /// Returns whether no error is allowed by both expectations.
+    pub(super) fn is_disjoint(&self, other: &Self) -> bool {
+        self.allowed.iter().all(|error| !other.allowed.contains(error))
     }
 
     /// Returns the response, or `None` for an allowed error. Fails with what was expected instead.

@@ -30,7 +30,7 @@ pub(super) struct Terms {
     constraint: Option<Constraint>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) key: KeyIndex,
     pub(super) terms: Terms,

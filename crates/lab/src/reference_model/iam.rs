@@ -11,7 +11,6 @@ use super::indexes::EntityIndex;
 use super::statement::Statement;
 use super::{Model, Step};
 use crate::state_checks::Finding;
-use crate::workload::api::QueryService;
 use crate::workload::session::Session;
 
 const ALREADY_EXISTS: &str = "EntityAlreadyExists";
@@ -154,7 +153,7 @@ impl Model {
         let caller = self.draw_caller_in_account(None, 90);
         let mut errors = self.authorize_iam(&caller, action);
         errors.when(error.is_some(), error.unwrap_or_default());
-        self.query(QueryService::Iam, &caller, action, input, &errors).await
+        self.call_iam(&caller, action, input, &errors).await
     }
 
     /// Makes one random change to the entities, and reads the changed one back.
@@ -227,7 +226,11 @@ impl Model {
         entity.id = text(&response[kind.name()][format!("{kind}Id")]);
         self.require(self.entities.iter().all(|other| other.id != entity.id), "the new entity has the ID of another")?;
         self.entities.push(entity);
-        self.check_entity(EntityIndex(self.entities.len() - 1)).await
+        let index = EntityIndex(self.entities.len() - 1);
+        if kind == Kind::Role {
+            self.add_role_url(index);
+        }
+        self.check_entity(index).await
     }
 
     /// Returns the changes that remove what keeps an entity from being deleted.
@@ -348,9 +351,6 @@ impl Model {
             keys.remove(id);
             keys.extend(is_active.map(|is_active| (id.to_owned(), is_active)));
         }
-
-        // A node checks credentials against its own state. The read gives every node the time to apply the change.
-        self.check_access_keys(user).await?;
         self.check_caller_identity(held).await
     }
 
@@ -358,14 +358,9 @@ impl Model {
         let is_full = self.entities[user].access_keys.len() >= ACCESS_KEYS_MAX;
         let change = EntityRequest::new(user, "CreateAccessKey", json!({})).failing_if(is_full, LIMIT);
         if let Some(response) = self.send_change(change).await? {
-            let id = text(&response["AccessKey"]["AccessKeyId"]);
-            let secret = text(&response["AccessKey"]["SecretAccessKey"]);
-            self.entities[user].access_keys.insert(id.clone(), true);
-            self.credentials.push(Credentials {
-                entity: user,
-                session: Session::new(id, secret, None),
-                temporary: None,
-            });
+            let session = Session::from_members(&response["AccessKey"]);
+            self.entities[user].access_keys.insert(session.access_key().to_owned(), true);
+            self.credentials.push(Credentials { entity: user, session, temporary: None });
         }
         Ok(())
     }

@@ -31,13 +31,7 @@ impl Model {
     /// Lists the entities of each kind, and reads each of them.
     pub(super) async fn check_all_entities(&mut self) -> Step {
         for kind in [Kind::User, Kind::Role, Kind::Group, Kind::Policy, Kind::InstanceProfile] {
-            let prefix = self.rng.pick(&PATHS);
-            let expected =
-                self.names_of(&self.entities_where(|entity| entity.kind == kind && entity.path.starts_with(prefix)));
-            let list = kind.plural();
-            let name = format!("{kind}Name");
-            let input = json!({ "PathPrefix": prefix, "Scope": (kind == Kind::Policy).then_some("Local") });
-            self.check_list(&format!("List{list}"), &input, list, &name, expected).await?;
+            self.check_entity_list(kind).await?;
         }
         for entity in self.entities_where(|_| true) {
             self.check_entity(entity).await?;
@@ -45,40 +39,55 @@ impl Model {
         Ok(())
     }
 
+    pub(super) async fn check_entity_list(&mut self, kind: Kind) -> Step {
+        let prefix = self.rng.pick(&PATHS);
+        let expected =
+            self.names_of(&self.entities_where(|entity| entity.kind == kind && entity.path.starts_with(prefix)));
+        let list = kind.plural();
+        let name = format!("{kind}Name");
+        let input = json!({ "PathPrefix": prefix, "Scope": (kind == Kind::Policy).then_some("Local") });
+        self.check_list(&format!("List{list}"), &input, list, &name, expected).await
+    }
+
     /// Reads an entity, with its tags, policies, access keys and links.
     pub(super) async fn check_entity(&mut self, index: EntityIndex) -> Step {
-        let entity = self.entities[index].clone();
-        if entity.is_deleted {
+        if self.entities[index].is_deleted {
             return Ok(());
         }
         self.check_attributes(index).await?;
+        self.check_referrers(index).await?;
 
-        let input = entity.parameter();
-        let referrers = self.names_of(&self.entities_where(|other| other.links.contains(&index)));
-        match entity.kind {
+        match self.entities[index].kind {
             Kind::User => {
                 self.check_access_keys(index).await?;
-                let groups = self.names_of(&self.links(index, Kind::Group));
-                self.check_list("ListGroupsForUser", &input, "Groups", "GroupName", groups).await?;
+                self.check_groups(index).await?;
             }
-            Kind::Role => {
-                self.check_list(
-                    "ListInstanceProfilesForRole",
-                    &input,
-                    "InstanceProfiles",
-                    "InstanceProfileName",
-                    referrers,
-                )
-                .await?;
-            }
-            Kind::Group => self.check_list("GetGroup", &input, "Users", "UserName", referrers).await?,
-            Kind::Policy => return self.check_managed_policy(index).await,
+            Kind::Role | Kind::Group => {}
+            Kind::Policy => return self.check_versions(index).await,
             Kind::InstanceProfile => return Ok(()),
         }
-        self.check_permissions(index).await
+        self.check_attached_policies(index).await?;
+        self.check_inline_policies(index).await
     }
 
-    async fn check_attributes(&mut self, index: EntityIndex) -> Step {
+    /// Lists the entities that refer to an entity.
+    pub(super) async fn check_referrers(&mut self, index: EntityIndex) -> Step {
+        let (action, member, name) = match self.entities[index].kind {
+            Kind::Role => ("ListInstanceProfilesForRole", "InstanceProfiles", "InstanceProfileName"),
+            Kind::Group => ("GetGroup", "Users", "UserName"),
+            Kind::Policy => return self.check_policy_users(index).await,
+            Kind::User | Kind::InstanceProfile => return Ok(()),
+        };
+        let referrers = self.names_of(&self.entities_where(|other| other.links.contains(&index)));
+        self.check_list(action, &self.entities[index].parameter(), member, name, referrers).await
+    }
+
+    pub(super) async fn check_groups(&mut self, user: EntityIndex) -> Step {
+        let groups = self.names_of(&self.links(user, Kind::Group));
+        self.check_list("ListGroupsForUser", &self.entities[user].parameter(), "Groups", "GroupName", groups).await
+    }
+
+    pub(super) async fn check_attributes(&mut self, index: EntityIndex) -> Step {
         let entity = self.entities[index].clone();
         let kind = entity.kind.name();
         let mut actual = self.read_iam(&format!("Get{kind}"), &entity.parameter()).await?[kind].take();
@@ -120,14 +129,16 @@ impl Model {
         self.check_list("ListAccessKeys", &input, "AccessKeyMetadata", "AccessKeyId", expected).await
     }
 
-    /// Reads the inline and the attached policies of a user, role or group.
-    async fn check_permissions(&mut self, index: EntityIndex) -> Step {
+    pub(super) async fn check_attached_policies(&mut self, index: EntityIndex) -> Step {
+        let action = format!("ListAttached{}Policies", self.entities[index].kind);
+        let attached = self.names_of(&self.links(index, Kind::Policy));
+        self.check_list(&action, &self.entities[index].parameter(), "AttachedPolicies", "PolicyName", attached).await
+    }
+
+    pub(super) async fn check_inline_policies(&mut self, index: EntityIndex) -> Step {
         let entity = self.entities[index].clone();
         let kind = entity.kind;
         let mut input = entity.parameter();
-        let attached = self.names_of(&self.links(index, Kind::Policy));
-        self.check_list(&format!("ListAttached{kind}Policies"), &input, "AttachedPolicies", "PolicyName", attached)
-            .await?;
         let names = entity.inline_policies.keys().map(|name| json!(name)).collect();
         self.check_list(&format!("List{kind}Policies"), &input, "PolicyNames", "", names).await?;
 
@@ -140,10 +151,8 @@ impl Model {
         self.check(&xml::document(&response["PolicyDocument"]), &self.policy_document(policy))
     }
 
-    async fn check_managed_policy(&mut self, index: EntityIndex) -> Step {
-        let policy = self.entities[index].clone();
-        let mut input = policy.parameter();
-        let users = self.read_iam("ListEntitiesForPolicy", &input).await?;
+    async fn check_policy_users(&mut self, index: EntityIndex) -> Step {
+        let users = self.read_iam("ListEntitiesForPolicy", &self.entities[index].parameter()).await?;
         for kind in [Kind::User, Kind::Role, Kind::Group] {
             let uses =
                 |other: &Entity| other.kind == kind && (other.links.contains(&index) || other.boundary == Some(index));
@@ -151,7 +160,12 @@ impl Model {
             let name = format!("{kind}Name");
             self.check(&sorted(listed, &name), &sorted(self.names_of(&self.entities_where(uses)), &name))?;
         }
+        Ok(())
+    }
 
+    pub(super) async fn check_versions(&mut self, index: EntityIndex) -> Step {
+        let policy = self.entities[index].clone();
+        let mut input = policy.parameter();
         let listed = |number: &u32| {
             let is_default = *number == policy.default_version;
             json!({ "VersionId": format!("v{number}"), "IsDefaultVersion": is_default.to_string() })

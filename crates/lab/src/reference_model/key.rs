@@ -42,7 +42,7 @@ impl KeyType {
 }
 
 /// A version of a symmetric key's material.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Version {
     pub(super) id: String,
     pub(super) rotation: Option<Rotation>,
@@ -56,7 +56,7 @@ pub(super) struct Version {
 }
 
 /// The rotation that made a version current.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rotation {
     pub(super) at: u64,
     pub(super) kind: RotationType,
@@ -78,14 +78,14 @@ impl RotationType {
 }
 
 /// The settings of automatic rotation.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Schedule {
     pub(super) days: u64,
     pub(super) next: u64,
 }
 
 /// A key. The members of a multi-Region key have the same `id`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) region: RegionIndex,
     pub(super) id: String,

@@ -40,9 +40,11 @@ impl Model {
     }
 
     /// Waits until a change has reached the other members of a key, if it has any.
-    pub(super) async fn wait_for_family(&self, key: KeyIndex) {
+    pub(super) async fn wait_for_family(&mut self, key: KeyIndex) {
         if self.family(key).len() > 1 {
-            sleep(SETTLING_TIME).await;
+            // The other Regions' messages may arrive through any node, and each commit takes longer with followers.
+            self.release_follower();
+            sleep(if self.has_followers() { 3 * SETTLING_TIME } else { SETTLING_TIME }).await;
         }
     }
 
@@ -70,11 +72,19 @@ impl Model {
 
     /// Checks the rotation settings and the material of a symmetric key.
     async fn check_material(&mut self, key: KeyIndex) -> Step {
+        self.check_rotation_status(key).await?;
+        self.check_rotations(key).await
+    }
+
+    pub(super) async fn check_rotation_status(&mut self, key: KeyIndex) -> Step {
+        let input = json!({ "KeyId": self.keys[key].id });
+        let status = self.read(self.keys[key].region, GetKeyRotationStatus, input).await?;
+        self.check(&status, &self.keys[key].rotation_status())
+    }
+
+    pub(super) async fn check_rotations(&mut self, key: KeyIndex) -> Step {
         let region = self.keys[key].region;
         let mut input = json!({ "KeyId": self.keys[key].id });
-        let status = self.read(region, GetKeyRotationStatus, input.clone()).await?;
-        self.check(&status, &self.keys[key].rotation_status())?;
-
         let mut expected = self.keys[key].listed_versions(&self.members(key));
         if self.rng.percent(80) {
             input["IncludeKeyMaterial"] = json!("ALL_KEY_MATERIAL");
@@ -114,10 +124,7 @@ impl Model {
         }
 
         for region in (0..self.region_count()).map(RegionIndex) {
-            let keys = self.keys.iter().filter(|key| key.exists() && key.region == region);
-            let expected = Vec::from_iter(keys.map(|key| json!({ "KeyId": key.id, "KeyArn": key.arn() })));
-            let listed = self.list(Request::new(region, ListKeys, json!({})), "Keys", expected.len()).await?;
-            self.check(&sorted(listed, "KeyId"), &sorted(expected, "KeyId"))?;
+            self.check_key_list(region).await?;
             self.check_aliases(region, None).await?;
             self.check_retirable_grants(region).await?;
 
@@ -126,6 +133,13 @@ impl Model {
             self.send(forged).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn check_key_list(&mut self, region: RegionIndex) -> Step {
+        let keys = self.keys.iter().filter(|key| key.exists() && key.region == region);
+        let expected = Vec::from_iter(keys.map(|key| json!({ "KeyId": key.id, "KeyArn": key.arn() })));
+        let listed = self.list(Request::new(region, ListKeys, json!({})), "Keys", expected.len()).await?;
+        self.check(&sorted(listed, "KeyId"), &sorted(expected, "KeyId"))
     }
 
     /// Deletes, expires and rotates in the model what is due.

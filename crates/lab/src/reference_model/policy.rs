@@ -25,6 +25,10 @@ const KMS_ACTIONS: [&str; 12] = [
     "kms:Verify*",
 ];
 
+/// How often an identity's policy also allows a whole service, and how often only to callers with a tag.
+const SERVICE_PERCENT: u64 = 60;
+const CALLER_TAG_PERCENT: u64 = 50;
+
 impl Model {
     /// Returns the guest, or a user or role that exists.
     pub(super) fn draw_principal(&mut self) -> Principal {
@@ -81,8 +85,11 @@ impl Model {
             let key = self.pick_key(|_| true);
             policy[0].key_id = Some(self.keys[key].id.clone());
         }
-        if self.rng.percent(40) {
-            policy.push(Statement::allowing(None, self.rng.pick(&["kms:*", "iam:*", "sts:*"])));
+        if self.rng.percent(SERVICE_PERCENT) {
+            let action = self.rng.pick(&["kms:*", "iam:*", "sts:*", "*"]);
+            let condition =
+                self.rng.percent(CALLER_TAG_PERCENT).then(|| Condition::CallerTag(self.rng.pick(&["a", "b"])));
+            policy.push(Statement { condition, ..Statement::allowing(None, action) });
         }
         policy
     }

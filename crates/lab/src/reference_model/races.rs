@@ -6,42 +6,80 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use serde_json::json;
+use keyrum_consensus::ReadMode;
+use keyrum_types::Operation;
+use serde_json::{Value, json};
 
 use super::entity::Kind;
-use super::expectation::{sorted, text};
-use super::{CHECK, Model, Step, xml};
+use super::expectation::sorted;
+use super::indexes::RegionIndex;
+use super::requests::{Action, result_of};
+use super::{CHECK, Model, Step};
 use crate::experiment::Outcome;
 use crate::names::iam_arn;
 use crate::state_checks::Finding;
 use crate::workload::api::RecordingClient;
 use crate::workload::cluster_map::NodeLocation;
 use crate::workload::recorder::Recorder;
+use crate::workload::session::Session;
 
-const ACCOUNT: &str = "222233334444";
+pub(super) const ACCOUNT: &str = "222233334444";
 const POLICY_NAMES: [&str; 3] = ["a", "b", "c"];
 
+/// A request in the account of the races.
 #[derive(Clone)]
-struct Call<'a> {
-    action: String,
-    parameters: Vec<(&'a str, &'a str)>,
+pub(super) struct Call {
+    pub(super) action: Action,
+    pub(super) input: Value,
+    /// The caller's credentials, or `None` for the root user.
+    credentials: Option<Session>,
+}
+
+impl Call {
+    pub(super) fn new(action: Action, input: Value) -> Self {
+        Self { action, input, credentials: None }
+    }
+
+    pub(super) fn kms(operation: Operation, input: Value) -> Self {
+        Self::new(Action::Kms(operation), input)
+    }
+
+    pub(super) fn iam(action: impl Into<String>, input: Value) -> Self {
+        Self::new(Action::Iam(action.into()), input)
+    }
+
+    /// Returns the request that creates a user, a group, or a role that trusts its account.
+    pub(super) fn create(kind: Kind, name: &str) -> Self {
+        let trust = (kind == Kind::Role).then(|| trust_document("Allow"));
+        Self::iam(format!("Create{kind}"), json!({ format!("{kind}Name"): name, "AssumeRolePolicyDocument": trust }))
+    }
+
+    pub(super) fn by(self, credentials: &Session) -> Self {
+        Self { credentials: Some(credentials.clone()), ..self }
+    }
+}
+
+/// Returns a policy with one statement.
+pub(super) fn document(statement: &Value) -> String {
+    json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string()
+}
+
+/// Returns a trust policy that has this effect on the role's own account.
+pub(super) fn trust_document(effect: &str) -> String {
+    let root = iam_arn(ACCOUNT, "root");
+    document(&json!({ "Effect": effect, "Action": "sts:AssumeRole", "Principal": { "AWS": root } }))
 }
 
 impl Model {
     /// Lets clients race to create an entity, and then to add and delete its inline policies.
     pub(super) async fn race_iam_writes(&mut self) -> Step {
         let kind = self.rng.pick(&[Kind::User, Kind::Role, Kind::Group]);
-        let parameter = format!("{kind}Name");
         let name = format!("race-{}", self.rounds);
-        let owner = (&*parameter, &*name);
-        let document = |statement| json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
-        let policy = document(json!({ "Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*" }));
-        let root = iam_arn(ACCOUNT, "root");
-        let trust = document(json!({ "Effect": "Allow", "Action": "sts:AssumeRole", "Principal": { "AWS": root } }));
+        let owner = json!({ format!("{kind}Name"): name });
+        let policy = document(&json!({ "Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*" }));
 
-        let mut create = Call { action: format!("Create{kind}"), parameters: vec![owner] };
-        create.parameters.extend((kind == Kind::Role).then_some(("AssumeRolePolicyDocument", &*trust)));
-        let created = self.race(&[create.clone(), create], "EntityAlreadyExists").await?;
+        let create = Call::create(kind, &name);
+        let created = self.race(&[create.clone(), create], &["EntityAlreadyExists"]).await?;
         if created.iter().flatten().count() != 1 {
             return Err(Finding::new(CHECK, format_args!("not exactly one of two Create{kind} of {name} succeeded")));
         }
@@ -49,16 +87,15 @@ impl Model {
         let mut expected = BTreeSet::new();
         for _ in 0..2 {
             let toggles = POLICY_NAMES.map(|policy_name| {
+                let mut input = owner.clone();
+                input["PolicyName"] = json!(policy_name);
                 if expected.contains(policy_name) {
-                    Call { action: format!("Delete{kind}Policy"), parameters: vec![owner, ("PolicyName", policy_name)] }
-                } else {
-                    Call {
-                        action: format!("Put{kind}Policy"),
-                        parameters: vec![owner, ("PolicyName", policy_name), ("PolicyDocument", &*policy)],
-                    }
+                    return Call::iam(format!("Delete{kind}Policy"), input);
                 }
+                input["PolicyDocument"] = json!(policy);
+                Call::iam(format!("Put{kind}Policy"), input)
             });
-            let responses = self.race(&toggles, "ConcurrentModification").await?;
+            let responses = self.race(&toggles, &["ConcurrentModification"]).await?;
             if responses.iter().all(Option::is_none) {
                 return Err(Finding::new(CHECK, format_args!("none of the concurrent writes to {name} succeeded")));
             }
@@ -68,14 +105,8 @@ impl Model {
                 }
             }
 
-            let action = format!("List{kind}Policies");
-            let response = self
-                .race(&[Call { action: action.clone(), parameters: vec![owner] }], "")
-                .await?
-                .remove(0)
-                .unwrap_or_default();
-            let names = xml::result_of(&action, &response)["PolicyNames"].as_array().cloned().unwrap_or_default();
-            let listed = sorted(names, "");
+            let response = self.complete(&Call::iam(format!("List{kind}Policies"), owner.clone())).await?;
+            let listed = sorted(response["PolicyNames"].as_array().cloned().unwrap_or_default(), "");
             if listed != json!(expected) {
                 let message =
                     format!("after concurrent writes, {name} has the policies {listed} instead of {expected:?}");
@@ -87,21 +118,37 @@ impl Model {
 
     /// Makes calls at the same time, each through a random node. Returns the responses, with `None` for a call that
     /// lost the race.
-    async fn race(&mut self, calls: &[Call<'_>], losers_error: &str) -> Result<Vec<Option<String>>, Finding> {
-        let nodes = self.host.cluster.nodes_of(0);
-        let calls = calls.iter().map(|Call { action, parameters }| {
-            let unused_client_number = 0;
-            let mut api = RecordingClient::new(self.host.clone(), Recorder::disabled(), unused_client_number);
-            api.caller.account = Some(ACCOUNT.to_owned());
-            let node = NodeLocation { region: 0, node: self.rng.pick(&nodes) };
-            async move {
-                match api.call_iam(Some(node), action, parameters).await {
-                    Outcome::Done(response) => Ok(Some(text(&response))),
-                    Outcome::Refused { error, .. } if error == losers_error => Ok(None),
-                    other => Err(Finding::new(CHECK, format_args!("a concurrent {action} at {node} was {other}"))),
-                }
-            }
-        });
+    pub(super) async fn race(&mut self, calls: &[Call], losers_errors: &[&str]) -> Result<Vec<Option<Value>>, Finding> {
+        let nodes = Vec::from_iter(calls.iter().map(|_| self.draw_node(RegionIndex::FIRST, None)));
+        let calls = calls.iter().zip(nodes).map(|(call, node)| self.send_racing(call, node, losers_errors));
         join_all(calls).await.into_iter().collect()
+    }
+
+    /// Makes a call before or after a race. It must succeed.
+    pub(super) async fn complete(&mut self, call: &Call) -> Result<Value, Finding> {
+        let node = self.draw_node(RegionIndex::FIRST, None);
+        Ok(self.send_racing(call, node, &[]).await?.unwrap_or_default())
+    }
+
+    /// Makes a call with a client of its own. Returns the response, or `None` for an allowed error.
+    pub(super) async fn send_racing(
+        &self,
+        Call { action, input, credentials }: &Call,
+        node: NodeLocation,
+        allowed_errors: &[&str],
+    ) -> Result<Option<Value>, Finding> {
+        let unused_client_number = 0;
+        let mut api = RecordingClient::new(self.host.clone(), Recorder::disabled(), unused_client_number);
+        api.caller.account = Some(ACCOUNT.to_owned());
+        api.credentials.clone_from(credentials);
+
+        let outcome = action.call(&mut api, node, input, ReadMode::Linearizable).await;
+        let text = format!("in a race, {action} at {node} was {}", result_of(&outcome));
+        tracing::info!("{text}");
+        match outcome {
+            Outcome::Done(response) => Ok(Some(response)),
+            Outcome::Refused { error, .. } if allowed_errors.contains(&&*error) => Ok(None),
+            _ => Err(Finding::new(CHECK, text)),
+        }
     }
 }

@@ -13,11 +13,67 @@ use super::indexes::RegionIndex;
 use super::{ACCOUNT, CHECK, GUEST_ACCOUNT, Model, Step, xml};
 use crate::experiment::Outcome;
 use crate::state_checks::Finding;
-use crate::workload::api::QueryService;
+use crate::workload::api::{QueryService, RecordingClient};
 use crate::workload::cluster_map::NodeLocation;
 
 /// The most pages of one list. It ends a list whose marker does not advance.
 const PAGES_MAX: usize = 100;
+
+/// An operation of any of the three services.
+#[derive(Clone)]
+pub(super) enum Action {
+    Kms(Operation),
+    Iam(String),
+    Sts(&'static str),
+}
+
+impl Action {
+    fn is_write(&self) -> bool {
+        match self {
+            Self::Kms(operation) => !operation.is_read_only(),
+            Self::Iam(name) => !name.starts_with("Get") && !name.starts_with("List"),
+            Self::Sts(name) => *name == "AssumeRole",
+        }
+    }
+
+    /// Calls a node with the client's credentials. The response of each service is JSON, and only KMS has read modes.
+    pub(super) async fn call(
+        &self,
+        api: &mut RecordingClient,
+        node: NodeLocation,
+        input: &Value,
+        reads: ReadMode,
+    ) -> Outcome {
+        let (service, action) = match self {
+            Self::Kms(operation) => return api.call_node(node, operation.name(), input, reads).await,
+            Self::Iam(name) => (QueryService::Iam, name.as_str()),
+            Self::Sts(name) => (QueryService::Sts, *name),
+        };
+
+        let values = Vec::from_iter(input.as_object().into_iter().flatten().filter_map(|(name, value)| match value {
+            Value::Null => None,
+            Value::String(text) => Some((name, text.clone())),
+            other => Some((name, other.to_string())),
+        }));
+        let parameters = Vec::from_iter(values.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+
+        let credentials = api.credentials.clone();
+        match api.call_query(service, credentials.as_ref(), Some(node), action, &parameters).await {
+            Outcome::Done(response) => Outcome::Done(xml::result_of(action, &text(&response))),
+            failure => failure,
+        }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Kms(operation) => operation.name(),
+            Self::Iam(name) => name,
+            Self::Sts(name) => name,
+        })
+    }
+}
 
 /// A request to KMS, with the errors that it may get.
 pub(super) struct Request {
@@ -50,30 +106,45 @@ impl Model {
         if holds { Ok(()) } else { Err(self.finding(otherwise)) }
     }
 
-    /// Takes on a caller's credentials, and chooses a node.
-    fn prepare(&mut self, region: RegionIndex, caller: &Caller) -> NodeLocation {
+    /// Makes a call. Returns the response, or `None` for an allowed error.
+    pub(super) async fn call(
+        &mut self,
+        region: RegionIndex,
+        caller: &Caller,
+        action: &Action,
+        input: &Value,
+        errors: &Errors,
+    ) -> Result<Option<Value>, Finding> {
         let account = if matches!(caller, Caller::Guest) { GUEST_ACCOUNT } else { ACCOUNT };
         self.api.caller.account = Some(account.to_owned());
         self.api.credentials = caller.credentials().map(|credentials| credentials.session.clone());
-        NodeLocation { region: region.0, node: self.rng.pick(&self.api.cluster().nodes_of(region.0)) }
-    }
 
-    fn judge(&mut self, mut call: Call<'_>, outcome: Outcome, errors: &Errors) -> Result<Option<Value>, Finding> {
-        let result = if outcome.response().is_some() { "successful".to_owned() } else { outcome.to_string() };
-        call.text += &format!(", which was {result}");
-        tracing::info!("{}", call.text);
-        self.calls.record(call, outcome.response());
+        let place = if self.next_target.is_some() { "at the lagging follower" } else { "at" };
+        let behind = self.lag.as_ref().map(|lag| lag.follower);
+        let (node, reads) =
+            self.next_target.take().unwrap_or_else(|| (self.draw_node(region, behind), self.draw_read_mode()));
+        let outcome = action.call(&mut self.api, node, input, reads).await;
+
+        let text = format!(
+            "{action} {} by {} {place} {node}, which was {}",
+            summary(input),
+            self.describe(caller),
+            result_of(&outcome)
+        );
+        tracing::info!("{text}");
+        self.calls.record(Call { text, region, input, is_write: action.is_write() }, outcome.response());
         errors.judge(outcome).map_err(|expected| self.finding(expected))
     }
 
-    /// Sends a request. Returns the response, or `None` for an error that the request allows.
+    /// Sends a request to KMS. A follower misses it if it is a write.
     pub(super) async fn send(&mut self, request: Request) -> Result<Option<Value>, Finding> {
         let Request { region, caller, operation, input, errors } = request;
-        let node = self.prepare(region, &caller);
-        let reads = self.rng.pick(&[ReadMode::Linearizable, ReadMode::Lease]);
-        let outcome = self.api.call_node(node, operation.name(), &input, reads).await;
-        let text = format!("{operation} {} by {} at {node}", summary(&input), self.describe(&caller));
-        self.judge(Call { text, region, input: &input, is_write: !operation.is_read_only() }, outcome, &errors)
+        // These wait for a message from another Region, which may arrive through any node.
+        let needs_all_nodes = matches!(operation, Operation::ReplicateKey | Operation::UpdatePrimaryRegion);
+        if !operation.is_read_only() && !errors.must_fail() && !needs_all_nodes {
+            self.hold_follower(region).await;
+        }
+        self.call(region, &caller, &Action::Kms(operation), &input, &errors).await
     }
 
     /// Like [`Self::send`], but the request is sometimes a dry run, which must fail as the real one would.
@@ -132,37 +203,34 @@ impl Model {
         Ok(has_more)
     }
 
-    /// Sends a request to IAM or STS in the first Region. Returns its result, or `None` for an allowed error.
-    pub(super) async fn query(
+    /// Sends a request to IAM. A follower misses it if it is a write.
+    pub(super) async fn call_iam(
         &mut self,
-        service: QueryService,
         caller: &Caller,
         action: &str,
         input: &Value,
         errors: &Errors,
     ) -> Result<Option<Value>, Finding> {
-        let values = Vec::from_iter(input.as_object().into_iter().flatten().filter_map(|(name, value)| match value {
-            Value::Null => None,
-            Value::String(text) => Some((name, text.clone())),
-            other => Some((name, other.to_string())),
-        }));
-        let parameters = Vec::from_iter(values.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let action = Action::Iam(action.to_owned());
+        if action.is_write() && !errors.must_fail() {
+            self.hold_follower(RegionIndex::FIRST).await;
+        }
+        self.call(RegionIndex::FIRST, caller, &action, input, errors).await
+    }
 
-        let node = self.prepare(RegionIndex::FIRST, caller);
-        let credentials = self.api.credentials.take();
-        let outcome = self.api.call_query(service, credentials.as_ref(), Some(node), action, &parameters).await;
-        let call = Call {
-            text: format!("{action} {} by {} at {node}", summary(input), self.describe(caller)),
-            region: RegionIndex::FIRST,
-            input,
-            is_write: !action.starts_with("Get") && !action.starts_with("List"),
-        };
-        Ok(self.judge(call, outcome, errors)?.map(|response| xml::result_of(action, &text(&response))))
+    pub(super) async fn call_sts(
+        &mut self,
+        caller: &Caller,
+        action: &'static str,
+        input: &Value,
+        errors: &Errors,
+    ) -> Result<Option<Value>, Finding> {
+        self.call(RegionIndex::FIRST, caller, &Action::Sts(action), input, errors).await
     }
 
     /// Sends an IAM request of the root user that must succeed.
     pub(super) async fn read_iam(&mut self, action: &str, input: &Value) -> Result<Value, Finding> {
-        Ok(self.query(QueryService::Iam, &Caller::Root, action, input, &Errors::default()).await?.unwrap_or_default())
+        Ok(self.call_iam(&Caller::Root, action, input, &Errors::default()).await?.unwrap_or_default())
     }
 
     /// Like [`Self::list`], for IAM.
@@ -186,6 +254,11 @@ impl Model {
         }
         Err(self.finding("the list does not end"))
     }
+}
+
+/// Returns an outcome for a message, without its response.
+pub(super) fn result_of(outcome: &Outcome) -> String {
+    if outcome.response().is_some() { "successful".to_owned() } else { outcome.to_string() }
 }
 
 /// Returns a request for a message, without its secrets and the values that no seed controls.

@@ -14,7 +14,7 @@ pub(super) enum Principal {
 }
 
 /// A condition key, with the value that it must have.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Context(&'static str),
     KeyTag(&'static str),
@@ -24,7 +24,7 @@ pub(super) enum Condition {
     ExternalId(&'static str),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Statement {
     pub(super) allows: bool,
     /// The principal, unless the statement is in an identity's own policy.

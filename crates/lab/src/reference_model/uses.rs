@@ -17,17 +17,17 @@ use super::{Model, Step};
 use crate::state_checks::Finding;
 
 const INVALID_CIPHERTEXT: &str = "InvalidCiphertextException";
-const INVALID_USAGE: &str = "InvalidKeyUsageException";
+pub(super) const INVALID_USAGE: &str = "InvalidKeyUsageException";
 
 /// The length of a P-256 point, with which a public key's encoding ends.
 const POINT_BYTES: usize = 65;
 
 #[derive(Clone)]
 pub(super) struct Ciphertext {
-    key: KeyIndex,
+    pub(super) key: KeyIndex,
     material_id: String,
-    context: Context,
-    blob: Value,
+    pub(super) context: Context,
+    pub(super) blob: Value,
     /// The plaintext, unless no response has shown it.
     plaintext: Option<Value>,
     plaintext_bytes: Option<usize>,

@@ -1,5 +1,7 @@
 //! Chooses what a swarm seed concentrates on, and a cluster that suits it.
 
+use keyrum_types::NodeId;
+
 use super::fault::Cluster;
 use crate::scenario::{Disaster, REGIONS};
 use crate::seeded_rng::SeededRng;
@@ -70,6 +72,10 @@ const PROCEDURES: [Disaster; 6] = [
     Disaster::RegionRemoval,
 ];
 
+/// The Regions, and the nodes in each, on which the reference models run. A follower can lag only among three nodes, and
+/// several Regions of three nodes cost twice as much as the other clusters.
+const MODEL_CLUSTER_WEIGHTS: &[((usize, NodeId), u64)] = &[((1, 3), 6), ((2, 1), 3), ((3, 1), 2), ((2, 3), 1)];
+
 impl Focus {
     pub(super) fn of(seed: u64) -> Self {
         match seed % PERIOD {
@@ -98,7 +104,7 @@ impl Focus {
                 59..90 => (rng.pick(&[2, 3, 3]), 1),
                 _ => (rng.pick(&[2, 2, 3]), rng.pick(&[2, 3, 3])),
             },
-            Self::Conformance => rng.pick(&[(1, 1), (1, 1), (1, 3), (2, 1), (2, 1), (3, 1)]),
+            Self::Conformance => rng.weighted(MODEL_CLUSTER_WEIGHTS),
             Self::Outages => rng.pick(&[(1, 3), (2, 2), (2, 2)]),
             Self::Situation(Situation::HalfConnectedLeader) => (1, 5),
             Self::Situation(Situation::Detours) => (3, 1),

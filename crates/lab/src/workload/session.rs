@@ -6,10 +6,14 @@ use keyrum_server::protocol::query_response::member;
 use keyrum_sigv4::{ALGORITHM, CanonicalRequest, SignedHeaders, date, derive_signing_key, sha256, string_to_sign};
 use keyrum_types::{UnixMillis, hex};
 use ring::hmac;
+use serde_json::Value;
 
-/// The credentials of a role session, or a user's access key.
+const ROLE_URL_PREFIX: &str = "/_keyrum/role/";
+
+/// The credentials of a role session, a user's access key, or a role URL.
 #[derive(Clone)]
 pub struct Session {
+    /// The access key ID, or the path of a role URL.
     access_key: String,
     secret: String,
     token: Option<String>,
@@ -37,8 +41,24 @@ pub(crate) enum Flaw {
 const FLAWED_DATE_SECONDS: u64 = 16 * 60;
 
 impl Session {
-    pub(crate) fn new(access_key: String, secret: String, token: Option<String>) -> Self {
+    fn new(access_key: String, secret: String, token: Option<String>) -> Self {
         Self { access_key, secret, token, flaw: None }
+    }
+
+    /// Returns the URL that makes the requests of a root user those of a role. The names must need no escaping.
+    pub(crate) fn of_role_url(account: &str, role: &str, session_name: &str) -> Self {
+        Self::new(format!("{ROLE_URL_PREFIX}{account}.{role}.{session_name}"), String::new(), None)
+    }
+
+    pub(crate) fn is_role_url(&self) -> bool {
+        self.access_key.starts_with(ROLE_URL_PREFIX)
+    }
+
+    /// Reads the credentials in a response that has been converted to JSON.
+    pub(crate) fn from_members(issued: &Value) -> Self {
+        let [access_key, secret, token] =
+            ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| issued[name].as_str().map(str::to_owned));
+        Self::new(access_key.unwrap_or_default(), secret.unwrap_or_default(), token)
     }
 
     /// Returns the same credentials, which make a mistake in every request.
@@ -75,6 +95,10 @@ impl Session {
         service: &str,
         now: UnixMillis,
     ) -> Option<Builder> {
+        if self.is_role_url() {
+            return Some(request.uri(&self.access_key));
+        }
+
         let timestamp = date::basic(match self.flaw {
             Some(Flaw::Old) => now.0 / 1000 - FLAWED_DATE_SECONDS,
             Some(Flaw::Early) => now.0 / 1000 + FLAWED_DATE_SECONDS,

@@ -4,6 +4,7 @@
 use keyrum_lab::reference_model::{Interlude, Model};
 use keyrum_lab::state_checks::Finding;
 use keyrum_state::State;
+use tokio::sync::mpsc;
 
 use super::Run;
 use crate::node::AdminAction;
@@ -16,15 +17,26 @@ impl Run {
         // The model sends signatures and wrapped key material, whose bytes the seed does not control.
         keyrum_runtime::lock(&self.network.unseeded_hosts).push(operator::HOST.to_owned());
 
-        let mut model = Model::new(self.seed, self.operator.world.clone(), self.cluster_map.clone());
+        let (simulator, mut lag_requests) = mpsc::unbounded_channel();
+        let mut model = Model::new(self.seed, self.operator.world.clone(), self.cluster_map.clone(), simulator);
         let mut offset_ms = self.latest_states().map(State::clock_offset_ms).max().unwrap_or(0);
         loop {
             self.advance_region_clocks(|_| offset_ms)?;
             self.wait_until_idle()?;
 
+            let round = async move { model.run_round(offset_ms).await.map(|next| (model, next)) };
+            let mut result = self.operator.start(&mut self.hosts, round);
             let interlude;
-            (model, interlude) =
-                self.complete(async move { model.run_round(offset_ms).await.map(|next| (model, next)) })?;
+            (model, interlude) = loop {
+                self.step()?;
+                while let Ok(request) = lag_requests.try_recv() {
+                    self.serve_lag_request(request)?;
+                }
+                if let Ok(result) = result.try_recv() {
+                    break result?;
+                }
+            };
+
             let Some(interlude) = interlude else {
                 return self.wait_until_idle();
             };

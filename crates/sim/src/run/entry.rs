@@ -141,7 +141,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
 /// scenario overrides the numbers of Regions and nodes, and supplies the workloads. Without one, a deployment that
 /// names its Regions overrides their number.
 fn resolve_options(options: &mut SimOptions) {
-    // The reference models run without faults, so they cannot show what a mechanism is for.
+    // The reference models take most of their seeds' time, and meet too few faults to need most mechanisms.
     let is_search_without_mechanism = options.swarm.is_some() && !options.without.is_empty();
     if let Some((_, drawn)) = options.scenario.as_mut().filter(|_| is_search_without_mechanism) {
         drawn.skip_conformance();

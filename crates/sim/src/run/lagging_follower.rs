@@ -1,0 +1,109 @@
+//! Keeps a follower behind for the reference model, by holding the traffic between it and its peers.
+
+use keyrum_lab::reference_model::LagRequest;
+use keyrum_lab::scenario::Direction;
+use keyrum_lab::state_checks::Finding;
+use keyrum_state::{Command, command};
+use keyrum_types::LogIndex;
+
+use super::Run;
+use crate::STEP_MS;
+use crate::cluster::NodeLocation;
+use crate::network::link_faults::{FaultedLink, LinkFault};
+use crate::network::tcp::LATENCY_MS_MAX;
+use crate::node::AdminAction;
+
+/// The fault number of the hold. No other fault has this number.
+const LAG_FAULT: usize = usize::MAX - 1;
+
+/// How long a client takes at most to connect to a node and deliver a request.
+const ARRIVAL_MS_MAX: u64 = 2 * LATENCY_MS_MAX + 3 * STEP_MS;
+
+/// The most entries that are committed only to push a follower's next entry out of the leader's log.
+const FILLER_ENTRIES_MAX: u64 = 100;
+
+impl Run {
+    pub(super) fn serve_lag_request(&mut self, request: LagRequest) -> Result<(), Finding> {
+        match request {
+            LagRequest::Hold(region, reply) => {
+                if let Some(follower) = self.draw_spare_follower(region) {
+                    self.wait_until_applied(region)?;
+                    self.block_peers_of(follower, LinkFault::Hold)?;
+                    let _ = reply.send(follower);
+                }
+                Ok(())
+            }
+            LagRequest::Release => self.release_follower(),
+            LagRequest::ReleaseAfterRequest => {
+                (0..ARRIVAL_MS_MAX / STEP_MS).try_for_each(|_| self.step())?;
+                self.release_follower()
+            }
+            LagRequest::ReleaseAfterPurge(follower, _held_until_caught_up) => {
+                self.purge_entries_of(follower)?;
+                self.release_follower()?;
+                self.wait_until_healed()
+            }
+        }
+    }
+
+    /// Returns a follower without which its Region has a quorum.
+    fn draw_spare_follower(&mut self, region: usize) -> Option<NodeLocation> {
+        let followers = Vec::from_iter(self.inventory.peers_of(self.leader_of(region)?));
+        (followers.len() >= 2).then(|| self.rng.pick(&followers))
+    }
+
+    fn applied_index(&self, node: NodeLocation) -> LogIndex {
+        self.machine(node).process.borrow().running.as_ref().map_or(0, |running| *running.applied.borrow())
+    }
+
+    /// Waits until each node of a Region has applied what any of them has applied now.
+    fn wait_until_applied(&mut self, region: usize) -> Result<(), Finding> {
+        let nodes = self.inventory.nodes_in(region);
+        let newest = nodes.iter().map(|node| self.applied_index(*node)).max().unwrap_or(0);
+        self.step_until("a follower has not caught up", |run| {
+            nodes.iter().all(|node| run.applied_index(*node) >= newest)
+        })
+    }
+
+    fn block_peers_of(&mut self, follower: NodeLocation, fault: LinkFault) -> Result<(), Finding> {
+        self.trace.line(&follower.host(), format_args!("falls behind: {fault:?}"));
+        let link = |peer: NodeLocation| FaultedLink {
+            near: follower.host(),
+            far: peer.host(),
+            direction: Direction::Both,
+            fault,
+        };
+        self.link_faults.inject(LAG_FAULT, self.inventory.peers_of(follower).map(link).collect(), &self.network);
+
+        // The liveness checks must see each change, although the next may come before their interval has passed.
+        self.check_liveness()
+    }
+
+    fn release_follower(&mut self) -> Result<(), Finding> {
+        self.link_faults.clear(LAG_FAULT, &self.network);
+        self.check_liveness()
+    }
+
+    /// Makes the leader purge the entries that a follower lacks, unless it keeps too many behind each snapshot.
+    fn purge_entries_of(&mut self, follower: NodeLocation) -> Result<(), Finding> {
+        let region = follower.region;
+        let kept_entries = self.monitors[region].log_size.kept_entries();
+        let Some(leader) = self.leader_of(region) else { return Ok(()) };
+        if kept_entries > FILLER_ENTRIES_MAX {
+            return Ok(());
+        }
+
+        // The held traffic has those entries too.
+        self.block_peers_of(follower, LinkFault::Drop)?;
+        let last_missed = self.applied_index(leader);
+        for _ in 0..kept_entries {
+            self.send_to_node(leader, None, AdminAction::Propose(Box::new(Command::Tick(command::Tick))));
+        }
+        self.send_to_node(leader, None, AdminAction::Snapshot);
+
+        self.step_until("a leader has not purged its log", |run| {
+            let process = run.machine(leader).process.borrow();
+            process.running.as_ref().is_some_and(|running| running.group.status().purged >= Some(last_missed))
+        })
+    }
+}
