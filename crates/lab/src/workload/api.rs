@@ -378,7 +378,7 @@ impl RecordingClient {
                 .request_builder(request, account, "sts")
                 .header("content-type", "application/x-www-form-urlencoded");
             // Under a `lag` fault, STS would otherwise issue a session of a role that has since been replaced.
-            if request.reads == ReadMode::Linearizable && !client.has_default_reads {
+            if matches!(request.reads, ReadMode::Linearizable | ReadMode::Lease) && !client.has_default_reads {
                 http.header("x-keyrum-consistency", request.reads.name())
             } else {
                 http

@@ -84,6 +84,11 @@ impl WorkloadClient {
         self.phase.get() == Phase::Load && (self.route == Route::Random || self.nodes[self.home].is_none_or(is_member))
     }
 
+    /// Returns whether the client's reads must reflect all acknowledged writes.
+    pub(crate) fn has_strong_reads(&self) -> bool {
+        matches!(self.reads, ReadMode::Linearizable | ReadMode::Lease)
+    }
+
     pub(crate) fn region_count(&self) -> usize {
         self.nodes.len()
     }

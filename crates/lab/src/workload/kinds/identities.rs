@@ -9,7 +9,6 @@ mod principal;
 
 use std::time::Duration;
 
-use keyrum_consensus::ReadMode;
 use keyrum_types::Operation;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -144,7 +143,7 @@ impl IdentityClient<'_> {
         };
         self.principals.push(principal);
 
-        let must_be_current = region == HOME_REGION && client.reads == ReadMode::Linearizable;
+        let must_be_current = region == HOME_REGION && client.has_strong_reads();
         let finding = decision.unwrap_or_default().filter(|_| must_be_current);
         self.worker.progress.findings.borrow_mut().extend(finding);
     }

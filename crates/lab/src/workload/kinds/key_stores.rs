@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_consensus::ReadMode;
 use keyrum_types::Operation;
 use keyrum_xks::{MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH};
 use serde_json::{Value, json};
@@ -250,16 +249,11 @@ impl StoreClient<'_> {
             let store = &mut self.stores[store_index];
             (store.id, store.may_connect_until) = (None, None);
             if let Outcome::Done(response) = self.call(Operation::DescribeCustomKeyStores, id).await
-                && self.has_strong_reads()
+                && self.client.has_strong_reads()
             {
                 self.report(format_args!("a custom key store still exists after it was deleted: {response}"));
             }
         }
-    }
-
-    /// Returns whether the client's reads must reflect all acknowledged writes.
-    fn has_strong_reads(&self) -> bool {
-        matches!(self.client.reads, ReadMode::Linearizable | ReadMode::Lease)
     }
 
     /// Creates a key in a store, or decrypts a ciphertext instead if the store has no room for another key.
@@ -305,7 +299,7 @@ impl StoreClient<'_> {
             return None;
         };
         let Key { id, store, .. } = &self.keys[key];
-        if self.stores[*store].is_disconnected && self.has_strong_reads() {
+        if self.stores[*store].is_disconnected && self.client.has_strong_reads() {
             self.report(format_args!("key {id} was used while its custom key store was disconnected"));
         }
         Some(response)
@@ -395,7 +389,7 @@ impl StoreClient<'_> {
     async fn describe(&mut self, key: usize) {
         let Key { id, store, .. } = &self.keys[key];
         let id = id.clone();
-        let must_be_unavailable = self.stores[*store].is_disconnected && self.has_strong_reads();
+        let must_be_unavailable = self.stores[*store].is_disconnected && self.client.has_strong_reads();
         if let Outcome::Done(response) = self.call(Operation::DescribeKey, json!({ "KeyId": id })).await {
             let state = &response["KeyMetadata"]["KeyState"];
             if must_be_unavailable && state == "Enabled" {
