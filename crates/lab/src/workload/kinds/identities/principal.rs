@@ -3,7 +3,7 @@
 //! For example, a role's *layers* may be CreateRole, CreatePolicy, AttachRolePolicy and a PutRolePolicy that denies. At
 //! a *depth* of 3 the role may call KMS, and at 2 or 4 it may not. Undoing all layers deletes it.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::names::{account, iam_arn};
 use crate::seeded_rng::SeededRng;
@@ -47,7 +47,11 @@ fn layer(actions: [&str; 2], both: &[(&'static str, &str)], document: Option<(&'
 
 /// Returns the parameter with a policy that has this effect on ListAliases, which needs no key policy.
 fn policy(effect: &str) -> (&'static str, String) {
-    let statement = json!({ "Effect": effect, "Action": "kms:ListAliases", "Resource": "*" });
+    document(&json!({ "Effect": effect, "Action": "kms:ListAliases", "Resource": "*" }))
+}
+
+/// Returns the parameter with a policy of one statement.
+fn document(statement: &Value) -> (&'static str, String) {
     ("PolicyDocument", json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string())
 }
 
@@ -57,18 +61,30 @@ fn inline_policy(kind: &str, owner: (&'static str, &str), effect: &str) -> Layer
     layer(actions, &[owner, ("PolicyName", effect)], Some(policy(effect)))
 }
 
-/// Returns the layers that give a user or role its permission: an inline policy, a managed one, or a user's group.
+/// What gives a user or role its permission.
+#[derive(Clone, Copy)]
+enum Source {
+    Inline,
+    Managed,
+    Group,
+    Tag,
+}
+
+const SOURCE_WEIGHTS: &[(Source, u64)] =
+    &[(Source::Inline, 2), (Source::Managed, 1), (Source::Group, 1), (Source::Tag, 1)];
+
+/// Returns the layers that give a user or role its permission.
 fn permission(rng: &mut SeededRng, kind: &str, owner: (&'static str, &str)) -> Vec<Layer> {
     let (_, name) = owner;
-    match rng.below(4) {
-        0 => {
+    match rng.weighted(SOURCE_WEIGHTS) {
+        Source::Managed => {
             let arn = iam_arn(&account().to_string(), &format!("policy/{name}"));
             let mut managed = layer(["CreatePolicy", "DeletePolicy"], &[("PolicyName", name)], Some(policy("Allow")));
             managed.undo.parameters = vec![("PolicyArn", arn.clone())];
             let actions = [&*format!("Attach{kind}Policy"), &*format!("Detach{kind}Policy")];
             vec![managed, layer(actions, &[owner, ("PolicyArn", &arn)], None)]
         }
-        1 if kind == "User" => {
+        Source::Group if kind == "User" => {
             let group = ("GroupName", name);
             vec![
                 layer(["CreateGroup", "DeleteGroup"], &[group], None),
@@ -76,7 +92,19 @@ fn permission(rng: &mut SeededRng, kind: &str, owner: (&'static str, &str)) -> V
                 layer(["AddUserToGroup", "RemoveUserFromGroup"], &[group, owner], None),
             ]
         }
-        _ => vec![inline_policy(kind, owner, "Allow")],
+        Source::Tag => {
+            let condition = json!({ "StringEquals": { "aws:PrincipalTag/team": "a" } });
+            let statement =
+                json!({ "Effect": "Allow", "Action": "kms:ListAliases", "Resource": "*", "Condition": condition });
+            let actions = [&*format!("Put{kind}Policy"), &*format!("Delete{kind}Policy")];
+            let conditional = layer(actions, &[owner, ("PolicyName", "team")], Some(document(&statement)));
+
+            let mut tag = layer([&format!("Tag{kind}"), &format!("Untag{kind}")], &[owner], None);
+            tag.apply.parameters.extend([("Tags.member.1.Key", "team".into()), ("Tags.member.1.Value", "a".into())]);
+            tag.undo.parameters.push(("TagKeys.member.1", "team".into()));
+            vec![conditional, tag]
+        }
+        Source::Inline | Source::Group => vec![inline_policy(kind, owner, "Allow")],
     }
 }
 
