@@ -5,7 +5,8 @@
 //! *focus*, and draws a cluster, the nodes' internal limits, two or three workloads, and a few kinds of faults to suit it.
 //!
 //! Consecutive seeds take turns through the focuses and the workloads, so that any 27 in a row have all of them.
-//! Independent draws would leave some out of every short search.
+//! The kinds of faults take turns too, about once in 100 seeds. Independent draws would leave some out of every short
+//! search.
 //!
 //! The result is the text of an ordinary scenario file, so a failing seed can be saved and edited. The seed is the only
 //! input: the draw cannot depend on a mechanism that is switched off, or on a planted bug.
@@ -16,6 +17,7 @@
 mod clients;
 mod fault;
 mod focus;
+mod kinds;
 mod schedule;
 #[cfg(test)]
 mod tests;

@@ -3,14 +3,15 @@
 use keyrum_types::NodeId;
 
 use super::fault::Cluster;
-use crate::scenario::{Disaster, REGIONS};
+use super::kinds;
+use crate::scenario::{Disaster, FaultKind, REGIONS};
 use crate::seeded_rng::SeededRng;
 
 /// What a seed concentrates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Focus {
-    /// A pattern of faults.
-    Faults,
+    /// A pattern of faults, and the two kinds that have their turn.
+    Faults([FaultKind; 2]),
     /// Many clients on one key, which notice a read that is stale by milliseconds.
     Contention,
     /// The comparisons with reference models, after a short time with faults.
@@ -62,6 +63,9 @@ const SITUATIONS: [Situation; 11] = {
 /// The number of seeds after which the focuses repeat. It is odd, so that the seeds of a focus are even and odd in turn.
 const PERIOD: u64 = 27;
 
+/// The seeds of a period whose focus is a pattern of faults.
+const FAULT_SLOTS: [u64; 6] = [3, 7, 14, 21, 22, 25];
+
 /// The procedures take turns too. A log loss has the most ways to go wrong.
 const PROCEDURES: [Disaster; 6] = [
     Disaster::LogLoss,
@@ -75,6 +79,22 @@ const PROCEDURES: [Disaster; 6] = [
 /// The Regions, and the nodes in each, on which the reference models run. A follower can lag only among three nodes, and
 /// several Regions of three nodes cost twice as much as the other clusters.
 const MODEL_CLUSTER_WEIGHTS: &[((usize, NodeId), u64)] = &[((1, 3), 6), ((2, 1), 3), ((3, 1), 2), ((2, 3), 1)];
+
+/// The same for a pattern of faults.
+#[rustfmt::skip]
+const FAULT_CLUSTER_WEIGHTS: &[((usize, NodeId), u64)] = &[
+    ((1, 1), 2), ((1, 2), 1), ((1, 3), 35), ((1, 4), 5), ((1, 5), 11),
+    ((2, 1), 17), ((2, 2), 2), ((2, 3), 2), ((2, 4), 1),
+    ((3, 1), 28), ((3, 2), 1), ((3, 3), 1),
+];
+
+/// Draws a cluster that has the nodes and links for these kinds of faults.
+fn draw_cluster_for(rng: &mut SeededRng, kinds: [FaultKind; 2]) -> Cluster {
+    let clusters = FAULT_CLUSTER_WEIGHTS
+        .iter()
+        .map(|&((regions, nodes), weight)| (Cluster { regions: &REGIONS[..regions], nodes }, weight));
+    rng.weighted(&Vec::from_iter(clusters.filter(|(cluster, _)| kinds.iter().all(|kind| cluster.supports(*kind)))))
+}
 
 impl Focus {
     pub(super) fn of(seed: u64) -> Self {
@@ -91,19 +111,18 @@ impl Focus {
             12 => Self::Situation(Situation::MembersFromSnapshot),
             13 => Self::ForgetfulDisk,
             23 => Self::Certificates,
-            _ => Self::Faults,
+            slot => {
+                let position = FAULT_SLOTS.iter().position(|known| *known == slot).expect("every slot has a focus");
+                let earlier_seeds = seed / PERIOD * FAULT_SLOTS.len() as u64 + position as u64;
+                Self::Faults([0, 1].map(|nth| kinds::in_turn(2 * earlier_seeds + nth)))
+            }
         }
     }
 
     pub(super) fn draw_cluster(self, rng: &mut SeededRng) -> Cluster {
         // Each pair is the number of Regions, and of nodes in each.
         let (regions, nodes) = match self {
-            Self::Faults => match rng.below(100) {
-                0..56 => (1, rng.pick(&[3, 3, 3, 3, 3, 4, 5, 5])),
-                56..59 => (1, rng.between(1, 2)),
-                59..90 => (rng.pick(&[2, 3, 3]), 1),
-                _ => (rng.pick(&[2, 2, 3]), rng.pick(&[2, 3, 3])),
-            },
+            Self::Faults(in_turn) => return draw_cluster_for(rng, in_turn),
             Self::Conformance => rng.weighted(MODEL_CLUSTER_WEIGHTS),
             Self::Outages => rng.pick(&[(1, 3), (2, 2), (2, 2)]),
             Self::Situation(Situation::HalfConnectedLeader) => (1, 5),

@@ -6,6 +6,9 @@
 //! - *Failovers*: the leader fails again and again, and each time its followers have a fault at about the same moment.
 //! - *Triggered*: faults wait for one kind of event, which other faults or the clients cause.
 //!
+//! Two kinds have their turn in each such seed. They are part of a steady pattern, and follow the other two, whose timing
+//! they would disturb.
+//!
 //! Short faults hide a Region that is stuck, because the next fault or the healing frees it. Many steady seeds
 //! therefore end with a *liveness phase*, as in TigerBeetle's simulator. It leaves a quorum healthy, and keeps faults in
 //! place around it for longer than the checks `served`, `ready` and `delivery` wait for progress.
@@ -17,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::fault::{Cluster, Fault, long_tail};
 use super::focus::Focus;
+use super::kinds::{BETWEEN_REGIONS, WITHIN_REGION};
 use crate::formatting::list;
 use crate::scenario::FaultKind::{self, *};
 use crate::scenario::{Event, NodeChoice};
@@ -24,24 +28,17 @@ use crate::seeded_rng::SeededRng;
 use crate::state_checks::{delivery, readiness};
 use crate::workload::WorkloadKind;
 
-/// The kinds that a seed chooses from. It first chooses a row, so that rows with many variants do not dominate.
-#[rustfmt::skip]
-const WITHIN_REGION: [&[FaultKind]; 7] = [
-    &[Isolate, Isolate, Isolate, OneWay, CutPair, Minority, Halves, Bridge, Ring, Stall, HalfOpen],
-    &[Crash, Crash, Crash, Blackout, Blackout, LostWrites, TornWrites, TornWrites, SyncFails, DiskFull, BitFlip],
-    &[SlowDisk, SlowDisk, Slow, HungDisk, FilesDeleted, FilesDeleted, BitRot, SecondStart],
-    &[Lose, Repeat, Repeat, Reorder, Reorder, Bandwidth, CutClient],
-    &[ClockOff, ClockOff, ClockJump, ClockDrift, ClockRate, TimePasses, Away],
-    &[MemberAdded, MemberAdded, SnapshotNow, PurgeNow, DomainKeyTurns],
-    &[Answer, Outage, Lag, Lag, Hold, Hold],
-];
-const BETWEEN_REGIONS: [FaultKind; 6] = [Sever, Sever, Sever, CutCourier, Delay, Distant];
-
 /// When the first fault can start. By then, each Region has a stable leader and the clients have their keys.
 const FROM_MS: u64 = 3_000;
 
 /// The time in which a Region usually replaces its leader and reconnects.
 const FAILOVER_MS: u64 = 2_500;
+
+/// How long the kinds that have their turn last, if they follow a pattern.
+const TURN_MS: u64 = 3_000;
+
+/// How often a steady pattern has a fourth kind.
+const FOURTH_KIND_PERCENT: u64 = 35;
 
 /// The faults of one seed.
 pub(super) struct Schedule {
@@ -85,7 +82,7 @@ impl Schedule {
 
         let mut has_liveness_phase = false;
         match focus {
-            Focus::Faults => has_liveness_phase = schedule.add_pattern(),
+            Focus::Faults(in_turn) => has_liveness_phase = schedule.add_pattern(in_turn),
             Focus::Contention => schedule.add_lagging_nodes(),
             Focus::Procedure(_) | Focus::Conformance => schedule.add_prelude(),
             Focus::Outages => schedule.add_outages(),
@@ -109,7 +106,7 @@ impl Schedule {
     }
 
     /// Adds the faults of one pattern, and returns whether a liveness phase is to follow them.
-    fn add_pattern(&mut self) -> bool {
+    fn add_pattern(&mut self, in_turn: [FaultKind; 2]) -> bool {
         let cluster = self.cluster;
         let has_spare_nodes = cluster.nodes >= 3;
         match self.rng.weighted(PATTERN_WEIGHTS) {
@@ -119,15 +116,22 @@ impl Schedule {
             }
             Pattern::SteadyThenLiveness if has_spare_nodes || cluster.is_multi_region() => {
                 self.begin("steady", 3_000);
-                self.add_steady();
+                self.add_steady(in_turn);
                 return true;
             }
             _ => {
                 if self.rng.percent(8) {
                     self.end_ms = long_tail(&mut self.rng, 20_000).min(120_000);
                 }
-                self.add_steady();
+                self.add_steady(in_turn);
+                return false;
             }
+        }
+
+        let from_ms = self.end_ms;
+        self.end_ms += TURN_MS;
+        for kind in in_turn {
+            self.add_stream_from(from_ms, kind, TURN_MS);
         }
         false
     }
@@ -177,14 +181,15 @@ impl Schedule {
         starts.map(|at_ms| at_ms + self.rng.below(200)).collect()
     }
 
-    fn add_steady(&mut self) {
+    fn add_steady(&mut self, in_turn: [FaultKind; 2]) {
         // The first kind is certain to take effect.
         let mut kinds = vec![if self.cluster.is_multi_region() {
             self.rng.pick(&BETWEEN_REGIONS)
         } else {
             self.kind(&WITHIN_REGION[..2])
         }];
-        for _ in 0..self.rng.between(1, 3) {
+        kinds.extend(in_turn);
+        if self.rng.percent(FOURTH_KIND_PERCENT) {
             kinds.push(self.kind(&WITHIN_REGION));
         }
 
@@ -196,11 +201,15 @@ impl Schedule {
 
     /// Adds faults of one kind, about `gap_ms` apart.
     fn add_stream(&mut self, kind: FaultKind, gap_ms: u64) {
+        self.add_stream_from(FROM_MS, kind, gap_ms);
+    }
+
+    fn add_stream_from(&mut self, from_ms: u64, kind: FaultKind, gap_ms: u64) {
         // A long run has longer faults, not more of them.
         let stretch = (self.end_ms / 15_000).max(1);
         let gap_ms = stretch * gap_ms;
 
-        let mut at_ms = FROM_MS + self.rng.below(1_000);
+        let mut at_ms = from_ms + self.rng.below(1_000);
         while at_ms < self.end_ms {
             let region = self.rng.pick(self.cluster.regions);
             let mut fault = self.fault(kind, region);

@@ -52,6 +52,16 @@ fn seeds_draw_valid_and_varied_scenarios() {
     }));
 }
 
+/// Catches a kind of fault that is left to chance, and so is missing from some searches.
+#[test]
+fn kinds_of_faults_take_turns() {
+    for search in scenarios().chunks(200) {
+        for kind in kinds::WITHIN_REGION.concat().into_iter().chain(kinds::BETWEEN_REGIONS) {
+            assert!(search.iter().any(|scenario| has_fault(scenario, kind)), "{kind}");
+        }
+    }
+}
+
 /// Catches a seed that Raft does not tolerate, or whose run depends on the lengths of TLS's signatures.
 #[test]
 fn seeds_stay_within_the_fault_model() {

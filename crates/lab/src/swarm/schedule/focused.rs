@@ -2,11 +2,12 @@
 
 use keyrum_types::NodeId;
 
-use super::{BETWEEN_REGIONS, FAILOVER_MS, FROM_MS, Schedule};
+use super::{FAILOVER_MS, FROM_MS, Schedule};
 use crate::scenario::FaultKind::{self, *};
 use crate::scenario::{Event, NodeChoice};
 use crate::state_checks::readiness;
 use crate::swarm::focus::Situation;
+use crate::swarm::kinds::BETWEEN_REGIONS;
 
 /// The faults after which every node still has its data, and keeps its identity.
 const HARMLESS: [FaultKind; 7] = [Crash, Crash, Isolate, OneWay, Stall, SlowDisk, Slow];
