@@ -24,6 +24,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Feature};
+
 use crate::formatting::list;
 use crate::seeded_rng::SeededRng;
 use crate::workload::WorkloadKind;
@@ -39,6 +41,19 @@ const LIMITS: [(&str, [u64; 3]); 5] = [
     ("segment_bytes", [4_096, 16_384, 65_536]),
     ("sync_ms", [1, 2, 8]),
 ];
+
+/// How often an upgrade raises the feature level by only one, as most real ones do.
+const PREVIOUS_LEVEL_PERCENT: u64 = 40;
+
+/// Draws the feature level from which an upgrade starts, among all whose rules the checkers know.
+fn draw_old_level(rng: &mut SeededRng) -> u32 {
+    let previous = FEATURE_LEVEL_SUPPORTED - 1;
+    if rng.percent(PREVIOUS_LEVEL_PERCENT) {
+        previous
+    } else {
+        rng.pick(&Vec::from_iter(Feature::Enforcement.level()..previous))
+    }
+}
 
 /// A scenario that a seed has drawn.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +112,7 @@ impl Swarm {
             }
         }
         if let Focus::Upgrade { restarts_before, .. } = focus {
-            swarm.set("feature_level", rng.pick(&[14, 15, 15]));
+            swarm.set("feature_level", draw_old_level(rng).into());
             swarm.set("restarts_before_upgrade", restarts_before);
         }
 

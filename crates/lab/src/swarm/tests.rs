@@ -32,6 +32,8 @@ fn seeds_draw_valid_and_varied_scenarios() {
     }
     let upgrades = scenarios.iter().map(Scenario::limits).filter(|limits| limits.feature_level.is_some());
     assert_eq!(BTreeSet::from_iter(upgrades.map(|limits| limits.restarts_before_upgrade)), [0, 1].into());
+    let levels = BTreeSet::from_iter(scenarios.iter().filter_map(|scenario| scenario.limits().feature_level));
+    assert_eq!(levels, BTreeSet::from_iter(Feature::Enforcement.level()..FEATURE_LEVEL_SUPPORTED));
 
     let largest = Scenario::parse("largest".as_ref(), "title = 't'\ntopology.nodes = 5", ExecutionMode::Simulation);
     let largest = largest.unwrap().topology;
