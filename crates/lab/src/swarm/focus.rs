@@ -48,6 +48,8 @@ pub(super) enum Situation {
     HalfConnectedLeader,
     /// One link between three Regions is cut at a time, so news overtakes older news through the third Region.
     Detours,
+    /// A partition begins while a node is a learner, once on the leader's side and once on the other.
+    PartitionedLearners,
 }
 
 /// The situations take turns. Their number has no factor in common with the other periods.
@@ -104,6 +106,7 @@ impl Focus {
             // Every ninth seed, so that the quotient counts them.
             8 | 17 | 26 => Self::Procedure(PROCEDURES[(seed / 9 % 6) as usize]),
             0 | 9 | 18 => Self::Situation(SITUATIONS[(seed / 9 % 11) as usize]),
+            16 if (seed / PERIOD).is_multiple_of(2) => Self::Situation(Situation::PartitionedLearners),
             4 | 16 => Self::Outages,
             5 => {
                 Self::Upgrade { restarts_before: seed / PERIOD % 2, has_straggler: !(seed / PERIOD).is_multiple_of(3) }

@@ -184,6 +184,29 @@ impl Schedule {
         self.add(FROM_MS + 200, addition);
     }
 
+    /// Adds two members, and separates the leader from the other voters as soon as each is a learner. The first learner
+    /// stays with the leader, which must not count it toward a quorum. The second is on the side of the other voters.
+    fn add_partitioned_learners(&mut self) {
+        self.begin("partitioned learners", 4 * FAILOVER_MS);
+        let region = self.cluster.regions[0];
+
+        // A follower's role could select the learner, so name all voters. The leader's cut from itself is skipped.
+        let cut = self.fault(CutPair, region).without("direction");
+        let from_voters = (1..=self.cluster.nodes).map(|voter| cut.clone().with("to", format!("{region}/{voter}")));
+        let partitions = [from_voters.collect(), vec![self.fault(Isolate, region)]];
+
+        for (at_ms, partition) in self.episodes(2 * FAILOVER_MS).into_iter().zip(partitions) {
+            for fault in partition {
+                self.add(
+                    at_ms,
+                    fault.on(NodeChoice::Leader).with("when", Event::LearnerAdded.name()).lasting(FAILOVER_MS),
+                );
+            }
+            let addition = self.fault(MemberAdded, region);
+            self.add(at_ms + 200, addition);
+        }
+    }
+
     pub(super) fn add_situation(&mut self, situation: Situation) {
         let region = self.cluster.regions[0];
         match situation {
@@ -246,6 +269,8 @@ impl Schedule {
                     self.add(at_ms, cut.lasting(2_600));
                 }
             }
+
+            Situation::PartitionedLearners => self.add_partitioned_learners(),
 
             Situation::HungLeader => {
                 // A leader waits 15 s for its disk.
