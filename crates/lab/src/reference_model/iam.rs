@@ -95,6 +95,16 @@ enum VersionChange {
 const VERSION_WEIGHTS: &[(VersionChange, u64)] =
     &[(VersionChange::SetDefault, 2), (VersionChange::Delete, 3), (VersionChange::Create, 5)];
 
+#[derive(Clone, Copy)]
+enum RoleChange {
+    TrustPolicy,
+    Settings,
+    Description,
+}
+
+const ROLE_WEIGHTS: &[(RoleChange, u64)] =
+    &[(RoleChange::TrustPolicy, 5), (RoleChange::Settings, 4), (RoleChange::Description, 1)];
+
 impl Model {
     /// Returns the entities that exist and satisfy a condition.
     pub(super) fn entities_where(&self, condition: impl Fn(&Entity) -> bool) -> Vec<EntityIndex> {
@@ -412,17 +422,28 @@ impl Model {
 
     async fn update_role(&mut self, role: EntityIndex) -> Step {
         let mut updated = self.entities[role].clone();
-        let description = self.rng.pick(&[None, Some("new")]);
+        let description = self.rng.pick(&[None, Some("new"), Some("newer")]);
         let seconds = self.rng.pick(&[None, Some(3_600), Some(7_200)]);
 
-        let change = if self.rng.percent(50) {
-            updated.trust_policy = self.draw_trust_policy();
-            let document = self.trust_document(&updated.trust_policy).to_string();
-            EntityRequest::new(role, "UpdateAssumeRolePolicy", json!({ "PolicyDocument": document }))
-        } else {
-            updated.description = description.or(updated.description);
-            updated.session_seconds_max = seconds.unwrap_or(updated.session_seconds_max);
-            EntityRequest::new(role, "UpdateRole", json!({ "Description": description, "MaxSessionDuration": seconds }))
+        let change = match self.rng.weighted(ROLE_WEIGHTS) {
+            RoleChange::TrustPolicy => {
+                updated.trust_policy = self.draw_trust_policy();
+                let document = self.trust_document(&updated.trust_policy).to_string();
+                EntityRequest::new(role, "UpdateAssumeRolePolicy", json!({ "PolicyDocument": document }))
+            }
+            RoleChange::Settings => {
+                updated.description = description.or(updated.description);
+                updated.session_seconds_max = seconds.unwrap_or(updated.session_seconds_max);
+                EntityRequest::new(
+                    role,
+                    "UpdateRole",
+                    json!({ "Description": description, "MaxSessionDuration": seconds }),
+                )
+            }
+            RoleChange::Description => {
+                updated.description = description.or(Some("other"));
+                EntityRequest::new(role, "UpdateRoleDescription", json!({ "Description": updated.description }))
+            }
         };
         if self.send_change(change).await?.is_some() {
             self.entities[role] = updated;

@@ -1,10 +1,11 @@
-//! The `key-stores` workload: each client connects and disconnects its own custom key stores, and creates and uses keys
-//! in them, while faults are injected into the mock XKS proxy and the mock CloudHSM cluster.
+//! The `key-stores` workload: each client connects, disconnects and updates its own custom key stores, and creates and
+//! uses keys in them, while faults are injected into the mock XKS proxy and the mock CloudHSM cluster.
 //!
-//! Unlike other workloads, these clients check three guarantees themselves:
+//! Unlike other workloads, these clients check four guarantees themselves:
 //!
 //! - While a store is disconnected, none of its keys is `Enabled` or usable.
 //! - Two KMS keys with the same external key cannot decrypt each other's ciphertexts.
+//! - An update with a credential that a public proxy rejects fails.
 //! - After all faults are cleared, every ciphertext that was returned to the client decrypts.
 
 use std::fmt::Display;
@@ -47,6 +48,42 @@ const OUTER_LAYER_OFFSET: usize = 92;
 /// The mock CloudHSM cluster accepts any certificate as its trust anchor.
 const TRUST_ANCHOR: &str = include_str!("anchor.pem");
 
+/// A second name of the mock proxy in a simulation. A store behind a VPC endpoint service cannot share its host.
+pub const PRIVATE_PROXY_HOST: &str = "private.xks.keyrum.internal";
+
+const CREDENTIAL: &str = "XksProxyAuthenticationCredential";
+
+/// How often a disconnected store is updated before it is connected.
+const UPDATE_PERCENT: u64 = 60;
+
+/// The fields of UpdateCustomKeyStore, in groups that are valid together.
+#[derive(Clone, Copy)]
+enum Update {
+    Name,
+    Path,
+    Credential,
+    WrongCredential,
+    PublicEndpoint,
+    VpcService,
+    Cluster,
+    Password,
+}
+
+/// The index of the store that always has a public endpoint. Only it gets wrong credentials, because an update does not
+/// call a proxy behind a VPC endpoint service.
+const PUBLIC_STORE: usize = 0;
+
+const PUBLIC_UPDATE_WEIGHTS: &[(Update, u64)] =
+    &[(Update::Name, 3), (Update::Path, 3), (Update::Credential, 1), (Update::WrongCredential, 2)];
+const PROXY_UPDATE_WEIGHTS: &[(Update, u64)] = &[
+    (Update::Name, 2),
+    (Update::Path, 2),
+    (Update::Credential, 1),
+    (Update::PublicEndpoint, 2),
+    (Update::VpcService, 3),
+];
+const CLUSTER_UPDATE_WEIGHTS: &[(Update, u64)] = &[(Update::Name, 2), (Update::Cluster, 1), (Update::Password, 1)];
+
 /// The client's knowledge of one of its custom key stores.
 struct Store {
     name: String,
@@ -57,6 +94,8 @@ struct Store {
     is_disconnected: bool,
     /// The time until which a ConnectCustomKeyStore call with an unknown outcome may still be applied.
     may_connect_until: Option<Instant>,
+    /// Whether the client has never connected the store. KMS changes the password of a cluster when it connects.
+    is_new: bool,
 }
 
 /// A KMS key, with the index of its store and the name of its external key, if it has one.
@@ -92,6 +131,7 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
         id: None,
         is_disconnected: true,
         may_connect_until: None,
+        is_new: true,
     };
     let behind_proxy = |suffix: &str| store(suffix, Some(format!("/{name}/{suffix}{MOCK_PROXY_PATH}")));
     let mut stores = vec![behind_proxy("one"), behind_proxy("other")];
@@ -131,6 +171,9 @@ impl StoreClient<'_> {
             return self.cycle_temporary_store(store_index).await;
         }
         if self.stores[store_index].is_disconnected && self.client.rng.percent(50) {
+            if self.client.rng.percent(UPDATE_PERCENT) {
+                self.update(store_index).await;
+            }
             return self.connect(store_index).await;
         }
 
@@ -156,8 +199,7 @@ impl StoreClient<'_> {
                 "XksProxyConnectivity": "PUBLIC_ENDPOINT",
                 "XksProxyUriEndpoint": format!("https://{MOCK_PROXY_HOST}"),
                 "XksProxyUriPath": path,
-                "XksProxyAuthenticationCredential":
-                    serde_json::from_str::<Value>(MOCK_PROXY_CREDENTIAL).expect("the mock proxy's credential is valid JSON"),
+                CREDENTIAL: proxy_credential(),
             }),
             None => json!({
                 "CloudHsmClusterId": MOCK_CLUSTER_ID,
@@ -184,6 +226,7 @@ impl StoreClient<'_> {
 
     async fn connect(&mut self, store_index: usize) {
         self.stores[store_index].is_disconnected = false;
+        self.stores[store_index].is_new = false;
         let id = self.store_input(store_index);
         self.call(Operation::ConnectCustomKeyStore, id).await;
         // Even a call that succeeded may have had an attempt with an unknown outcome.
@@ -214,7 +257,7 @@ impl StoreClient<'_> {
     }
 
     /// Connects a disconnected store, and disconnects a failed one. Disconnects a connected store with the probability
-    /// `disconnect_percent`, and otherwise renames it.
+    /// `disconnect_percent`, and otherwise updates it.
     async fn toggle_connection(&mut self, store_index: usize, disconnect_percent: u64) {
         match self.connection_state(store_index).await.as_deref() {
             Some("DISCONNECTED") => self.connect(store_index).await,
@@ -229,12 +272,68 @@ impl StoreClient<'_> {
                     self.describe(key).await;
                 }
             }
-            Some("CONNECTED") => {
-                let mut input = self.store_input(store_index);
-                input["NewCustomKeyStoreName"] = json!(self.worker.shared.unique_name(&self.stores[store_index].name));
-                self.call(Operation::UpdateCustomKeyStore, input).await;
-            }
+            Some("CONNECTED") => self.update(store_index).await,
             _ => {}
+        }
+    }
+
+    /// Updates one or two groups of a store's fields, and reads the store back for the checkers.
+    async fn update(&mut self, store_index: usize) {
+        let store = &self.stores[store_index];
+        let weights = match store.proxy_path {
+            Some(_) if store_index == PUBLIC_STORE => PUBLIC_UPDATE_WEIGHTS,
+            Some(_) => PROXY_UPDATE_WEIGHTS,
+            None => CLUSTER_UPDATE_WEIGHTS,
+        };
+        let mut input = self.store_input(store_index);
+        for _ in 0..self.client.rng.between(1, 2) {
+            let update = self.client.rng.weighted(weights);
+            self.add_fields(&mut input, store_index, update);
+        }
+
+        let is_wrong = input.get(CREDENTIAL).is_some_and(|credential| *credential != proxy_credential());
+        let has_password = input.get("KeyStorePassword").is_some();
+        if self.call(Operation::UpdateCustomKeyStore, input).await.response().is_some() && is_wrong {
+            let name = &self.stores[store_index].name;
+            self.report(format_args!("the custom key store {name} accepted a credential that its proxy rejects"));
+        }
+
+        // The initial password must not be applied after the first connection.
+        if has_password && self.client.api.had_unknown_attempt {
+            sleep(LATE_APPLY_MAX).await;
+        }
+        self.connection_state(store_index).await;
+    }
+
+    fn add_fields(&mut self, input: &mut Value, store_index: usize, update: Update) {
+        let store = &self.stores[store_index];
+        let name = self.worker.shared.unique_name(&store.name);
+        match update {
+            Update::Password if store.is_new => input["KeyStorePassword"] = json!(MOCK_INITIAL_PASSWORD),
+            Update::Name | Update::Password => input["NewCustomKeyStoreName"] = json!(name),
+            Update::Cluster => input["CloudHsmClusterId"] = json!(MOCK_CLUSTER_ID),
+            Update::Path => input["XksProxyUriPath"] = json!(format!("/{name}{MOCK_PROXY_PATH}")),
+            Update::Credential => input[CREDENTIAL] = proxy_credential(),
+            Update::WrongCredential => {
+                let (member, length) = self.client.rng.pick(&[("AccessKeyId", 20), ("RawSecretAccessKey", 43)]);
+                input[CREDENTIAL] = proxy_credential();
+                input[CREDENTIAL][member] = json!("W".repeat(length));
+            }
+            Update::PublicEndpoint => {
+                input["XksProxyConnectivity"] = json!("PUBLIC_ENDPOINT");
+                input["XksProxyUriEndpoint"] = json!(format!("https://{MOCK_PROXY_HOST}"));
+            }
+            Update::VpcService => {
+                let region = self.client.region_name(self.client.home);
+                let number = self.client.rng.number();
+                input["XksProxyConnectivity"] = json!("VPC_ENDPOINT_SERVICE");
+                input["XksProxyUriEndpoint"] = json!(format!("https://{PRIVATE_PROXY_HOST}"));
+                input["XksProxyVpcEndpointServiceName"] =
+                    json!(format!("com.amazonaws.vpce.{region}.vpce-svc-{number:017x}"));
+                if let Some(owner) = self.client.rng.pick(&[None, Some("444455556666")]) {
+                    input["XksProxyVpcEndpointServiceOwner"] = json!(owner);
+                }
+            }
         }
     }
 
@@ -447,6 +546,10 @@ impl StoreClient<'_> {
             sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+fn proxy_credential() -> Value {
+    serde_json::from_str(MOCK_PROXY_CREDENTIAL).expect("the mock proxy's credential is valid JSON")
 }
 
 /// Returns a ciphertext that combines the header of `to`, which names its key, with the outer layer of `from`.
