@@ -94,8 +94,7 @@ impl PlantedBug {
                 | Bug::ReconcileOnlyResends
                 | Bug::FixedDeliveryTimeout
                 | Bug::IdentitiesReordered
-                | Bug::LogLossUnrecorded
-                | Bug::StaleCallerTrusted,
+                | Bug::LogLossUnrecorded,
             ) => 3,
             _ => 1,
         }

@@ -23,7 +23,7 @@ const SEEDS_MAX: u64 = 200;
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 26] = [
+const EXPECTED_CHECKS: [(&str, &str); 27] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
     ("digest-skipped", "replicas-agree"),
@@ -50,6 +50,7 @@ const EXPECTED_CHECKS: [(&str, &str); 26] = [
     ("identities-reordered", "identity-order"),
     ("silent-member-ignored", "no-self-stop"),
     ("log-loss-unrecorded", "disaster"),
+    ("stale-caller-trusted", "conformance"),
 ];
 
 /// The bugs that a search without a scenario must find too.

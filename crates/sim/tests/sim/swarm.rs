@@ -76,6 +76,14 @@ fn extended_a_hundred_seeds_find_an_unrecorded_log_loss() {
     });
 }
 
+/// Catches a reference model whose follower catches up too early, or gets no request that a change of its caller affects.
+#[test]
+fn extended_a_hundred_seeds_find_a_stale_caller() {
+    search_hundreds("stale-caller-trusted", |swarm| {
+        swarm.text.contains("conformance = true") && swarm.choices["nodes"] != "1"
+    });
+}
+
 /// Searches 100 seeds for a planted bug, from each of three first seeds. To save time, simulates only the seeds that
 /// `can_show` it.
 fn search_hundreds(name: &str, can_show: impl Fn(&Swarm) -> bool) {
