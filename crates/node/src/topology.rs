@@ -265,8 +265,8 @@ pub enum Credentials {
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
     /// The file cannot be read.
-    #[error("cannot read the topology file {}: {cause}; pass an existing file with --config, such as \
-         cluster-config/two-regions.toml", file.display())]
+    #[error("cannot read the topology file {}: {cause}; correct the path in --config. A test cluster needs no file: \
+         run `keyrum cluster up` without --config", file.display())]
     Unreadable {
         /// The topology file.
         file: PathBuf,

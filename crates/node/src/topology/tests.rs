@@ -207,3 +207,11 @@ fn credentials_must_be_configured() {
     let topology = Topology::parse(Path::new("x.toml"), with_identities).unwrap();
     assert_eq!(topology.credentials, Credentials::Declared);
 }
+
+/// Catches an error that offers the missing file as its remedy, as it would outside a clone.
+#[test]
+fn a_missing_file_is_not_its_own_remedy() {
+    let message = Topology::load(Path::new("cluster-config/two-regions.toml")).unwrap_err().to_string();
+    assert_eq!(message.matches("cluster-config").count(), 1, "{message}");
+    assert!(message.ends_with("without --config"), "{message}");
+}
