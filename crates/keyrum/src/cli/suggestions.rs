@@ -9,12 +9,22 @@ const SYNONYMS: [(&str, &str); 5] =
 
 /// Returns the error with a tip, if there is one for it. `root` is the whole command tree.
 pub(super) fn add_tip(mut error: clap::Error, root: &Command) -> clap::Error {
+    if is_unknown_before_application(&error) {
+        // clap suggests moving the flag after `--`, where it would be run. A similar flag is a separate context, and stays.
+        error.remove(ContextKind::Suggested);
+    }
     if let Some(tip) = command_tip(&error, root).or_else(|| setting_tip(&error)) {
         // A similar spelling, such as `status` for `start`, is a worse guess.
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
+}
+
+/// Returns whether the error is an unknown argument of a command that runs the words after `--` as an application.
+fn is_unknown_before_application(error: &clap::Error) -> bool {
+    let usage = error.get(ContextKind::Usage);
+    error.kind() == ErrorKind::UnknownArgument && usage.is_some_and(|usage| usage.to_string().contains("-- <COMMAND>"))
 }
 
 /// Returns the tip for a command that was typed without its group, or under another name.
@@ -47,6 +57,11 @@ fn setting_tip(error: &clap::Error) -> Option<String> {
 mod tests {
     use crate::cli::parser;
 
+    fn tips(line: &str) -> Vec<String> {
+        let message = parser::parse(line.split(' ')).unwrap_err().to_string();
+        message.lines().filter_map(|line| line.strip_prefix("  tip: ")).map(str::to_owned).collect()
+    }
+
     /// Catches a guessed command that gets no tip or a wrong one, and a typo that loses clap's own tip.
     #[test]
     fn a_guessed_command_leads_to_the_right_one() {
@@ -58,9 +73,16 @@ mod tests {
             ("keyrum cluster reset", "did you mean `keyrum test reset`?"),
             ("keyrum stauts", "some similar subcommands exist: 'fault', 'status'"),
         ] {
-            let message = parser::parse(line.split(' ')).unwrap_err().to_string();
-            let tips = Vec::from_iter(message.lines().filter_map(|line| line.strip_prefix("  tip: ")));
-            assert_eq!(tips, [expected], "{line}");
+            assert_eq!(tips(line), [expected], "{line}");
         }
+    }
+
+    /// Catches the advice to run an unknown flag as the application, and a misspelled flag that loses its tip.
+    #[test]
+    fn an_unknown_flag_is_not_suggested_as_the_application() {
+        for line in ["keyrum dev --config f", "keyrum dev -d", "keyrum lab explore -z", "keyrum lab run f -z"] {
+            assert!(tips(line).is_empty(), "{line}");
+        }
+        assert_eq!(tips("keyrum dev --prot 0"), ["a similar argument exists: '--port'"]);
     }
 }
