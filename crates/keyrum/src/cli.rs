@@ -98,7 +98,8 @@ pub(crate) enum CliCommand {
     ///
     /// Every flag can also be set with an environment variable. For example, KEYRUM_ALLOW_ORIGIN sets --allow-origin. A
     /// flag on the command line overrides its variable.
-    #[command(after_help = "Examples:
+    #[command(after_help = "`keyrum dev --help` lists all flags, with details and examples.")]
+    #[command(after_long_help = "Examples:
   # Start two Regions of three nodes each, and keep their data in .keyrum
   keyrum dev
 

@@ -19,8 +19,25 @@ use super::headings::{AUDIT, AUTOMATION, CLUSTER, DATA, NETWORK};
 use super::key_stores::KeyStores;
 use super::{Console, DEFAULT_DATA_DIR, UnlockArgs};
 
+/// The ID and summary of each argument that `-h` shows. A summary fits on one line of 80 columns.
+const SHORT_HELP: [(&str, &str); 13] = [
+    ("command", "Run this command against a temporary cluster, and then exit"),
+    ("role", "Run COMMAND as this IAM role"),
+    ("regions", "Run only these Regions [default: any, on first use]"),
+    ("seed_files", "Load a template, cdk.out, state, plan or seed file"),
+    ("enforce_iam", "Reject unknown roles, principals and AKIA/ASIA keys"),
+    ("propagation_delay", "Let reads lag by up to this duration"),
+    ("request_quotas", "Throttle at the request quotas of AWS KMS"),
+    ("require_waits", "Make replicas and rotations take seconds"),
+    ("nodes", "Number of nodes in each Region [default: 3]"),
+    ("port", "Endpoint's ports; 0 picks a free one [default: 4599]"),
+    ("forward", "Forward other AWS services to this emulator"),
+    ("data", "Data directory [default: .keyrum]"),
+    ("ephemeral", "Discard the data on exit"),
+];
+
 #[derive(Debug, Args)]
-#[command(mut_arg("role", |role| role.requires("command")), mut_args(adapt_deployment_flag))]
+#[command(mut_arg("role", |role| role.requires("command")), mut_args(adapt_deployment_flag), mut_args(shorten_help))]
 pub(crate) struct Dev {
     #[command(flatten)]
     pub(crate) deployment: Deployment,
@@ -157,5 +174,36 @@ pub(super) fn adapt_deployment_flag(flag: Arg) -> Arg {
         "seed_parameters" => flag.requires("seed_files"),
         "propagation_affects_writes" => flag.requires("propagation_delay"),
         _ => flag,
+    }
+}
+
+/// Summarizes an argument in `-h`, or hides it there. `--help` keeps its full description.
+fn shorten_help(arg: Arg) -> Arg {
+    let Some((_, summary)) = SHORT_HELP.iter().find(|(id, _)| arg.get_id() == id) else {
+        return arg.hide_short_help(true);
+    };
+    let description = arg.get_long_help().or(arg.get_help()).cloned().unwrap_or_default();
+    arg.help(*summary).long_help(description)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SHORT_HELP;
+    use crate::cli::parser;
+
+    /// Catches a short help that outgrows a screen or loses a renamed flag, and a flag that neither help shows.
+    #[test]
+    fn the_short_help_fits_on_a_screen() {
+        let mut dev = parser::command().find_subcommand("dev").unwrap().clone().term_width(80);
+        let short = dev.render_help().to_string();
+        assert!(short.lines().count() <= 40, "{short}");
+        for (id, summary) in SHORT_HELP {
+            assert!(short.contains(summary), "{id}: {short}");
+        }
+
+        let long = dev.render_long_help().to_string();
+        for flag in dev.get_arguments().filter(|arg| !arg.is_hide_set()).filter_map(|arg| arg.get_long()) {
+            assert!(long.contains(&format!("--{flag}")), "{flag}");
+        }
     }
 }
