@@ -22,6 +22,7 @@ use keyrum_node::data::{CancelFlag, DataDir};
 use keyrum_peers::{NodeName, OperatorConnector, TlsCredentialsError, certs};
 use keyrum_runtime::{Blocking, World};
 use keyrum_types::Region;
+use keyrum_types::text::shell_quote;
 
 use crate::ControlError;
 use crate::admin_client::AdminClient;
@@ -154,7 +155,7 @@ impl RunningCluster {
             Some((Self::standalone(&data_dir), data_dir.record().is_multi_host()))
         };
         let Some((cluster, is_multi_host)) = Blocking::Threads.in_place(read) else {
-            return Err(not_running.into());
+            return Err(Blocking::Threads.in_place(|| mention_cluster_above(not_running, directory)));
         };
 
         // In a multi-host cluster, the nodes of this host may all be down while the cluster is running.
@@ -343,4 +344,30 @@ pub fn load_operator(data_dir: &DataDir) -> Result<Option<Arc<OperatorConnector>
     let read = OperatorConnector::read(&data_dir.certs(), &data_dir.record().cluster_id);
     let operator = read.map_err(|cause| ConnectError::NoOperator { cause })?;
     Ok(Some(Arc::new(operator)))
+}
+
+/// Returns the error with a pointer to the nearest cluster that runs above the working directory, if there is one. That
+/// cluster is never selected, because it may belong to another project.
+fn mention_cluster_above(error: NotRunning, directory: &Path) -> ControlError {
+    if directory.is_absolute() {
+        return error.into();
+    }
+
+    let working_dir = std::env::current_dir().unwrap_or_default();
+    let temporary = ephemeral::running();
+    let above = working_dir.ancestors().skip(1).find_map(|parent| {
+        let same_name = parent.join(directory);
+        if RunFile::find(&same_name).is_ok() {
+            return Some(same_name);
+        }
+        temporary.iter().find(|(_, run)| ephemeral::is_started_in(run, parent)).map(|(data_dir, _)| data_dir.clone())
+    });
+
+    match above {
+        Some(data_dir) => ControlError::NotRunning(format!(
+            "{error}. To use the cluster that is running in a parent directory, pass --data {}",
+            shell_quote(&data_dir.to_string_lossy())
+        )),
+        None => error.into(),
+    }
 }

@@ -40,6 +40,21 @@ async fn commands_find_an_ephemeral_cluster_of_their_directory() {
     }
 }
 
+/// Catches a command in a subdirectory that injects its fault into the cluster above, or does not say how to select it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_above_is_mentioned_but_not_selected() {
+    let project = tempfile::tempdir().unwrap();
+    let project = project.path().canonicalize().unwrap();
+    let data = project.join(".keyrum").display().to_string();
+    let _dev = Dev::start(&["--regions", FIRST_REGION, "--nodes", "1", "--data", &data]).await;
+    let below = project.join("src/tests");
+    std::fs::create_dir_all(&below).unwrap();
+
+    let output = command(&format!("fault outage {FIRST_REGION}"), &project).current_dir(below).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains(&format!("pass --data {data}")), "{output:?}");
+}
+
 /// Catches a command that acts on the cluster in `.keyrum` although an environment variable names another. Also catches
 /// commands that disagree about the precedence of flags and variables, and a reset that does not print its target.
 #[tokio::test(flavor = "multi_thread")]

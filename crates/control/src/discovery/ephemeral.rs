@@ -47,7 +47,7 @@ pub async fn find(default_port: u16) -> Result<Option<PathBuf>, AmbiguousCluster
     choose(if confirmed.is_empty() { &suspended } else { &confirmed }, &working_dir, default_port)
 }
 
-fn is_started_in(run: &RunFile, directory: &Path) -> bool {
+pub(super) fn is_started_in(run: &RunFile, directory: &Path) -> bool {
     run.started_in.as_deref() == Some(&*directory.to_string_lossy())
 }
 
