@@ -49,6 +49,8 @@
 //! - `bytes`: the number of restored bytes.
 //! - `names`: the number of undone creations, renames and removals.
 
+// The hooks replace functions of glibc. On other platforms, the library is empty.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
 #![expect(unsafe_code, reason = "it replaces functions of the C library, which is unsafe by nature")]
 
 mod libc_hooks;
