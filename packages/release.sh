@@ -12,7 +12,7 @@ usage='usage: packages/release.sh STEP
 packages=$(cd "$(dirname "$0")" && pwd)
 target=${CARGO_TARGET_DIR:-${packages%/*}/target}
 tools=$target/publishing
-boto3=boto3==1.43.117 twine=twine==7.0.0
+awscli=awscli==1.46.3 boto3=boto3==1.43.117 twine=twine==7.0.0
 export PYTHONDONTWRITEBYTECODE=1
 
 fail() {
@@ -93,7 +93,7 @@ reserve_npm() {
 }
 
 rehearse() {
-  local program verdaccio=$tools/verdaccio-6.8.0
+  local program wheel verdaccio=$tools/verdaccio-6.8.0
   [[ $EUID == 0 ]] || fail 'the rehearsal creates namespaces and switches users; run it as root'
   for program in docker-registry gh ip newuidmap podman runc; do
     command -v "$program" >/dev/null ||
@@ -103,7 +103,11 @@ rehearse() {
   use_tools "$boto3" "$twine" pypiserver==2.4.3 uv==0.14.0
   [[ -e $verdaccio/package-lock.json ]] ||
     npm install --prefix "$verdaccio" --ignore-scripts --no-audit --loglevel=error "verdaccio@${verdaccio##*-}"
-  [[ -e $tools/wheels/boto3-${boto3#*==}-py3-none-any.whl ]] || pip download --quiet --dest "$tools/wheels" "$boto3"
+  # The rehearsal's user has the system's Python, and PyYAML has a wheel for each version.
+  for wheel in "$awscli" "$boto3"; do
+    [[ -e $tools/wheels/${wheel/==/-}-py3-none-any.whl ]] ||
+      pip --python /usr/bin/python3 download --quiet --dest "$tools/wheels" "$wheel"
+  done
   PATH=$verdaccio/node_modules/.bin:$PATH
 
   # `make test-long` runs the images' other tests.

@@ -28,7 +28,8 @@ Each page starts in an empty directory with links to the files that it uses. If 
 private network namespace, where all ports are free and no client can reach the real AWS.
 
 README.md and the tutorials must put `keyrum` on the PATH themselves. A tutorial starts where README.md leaves a
-newcomer: the cluster of `make run` is running, and the shell's variables select it.
+newcomer: the cluster of `make run` is running, and the shell's variables select it. `make rehearse` also runs some
+tutorials with an installed package, and without any file of the clone.
 """
 
 import fcntl
@@ -198,38 +199,45 @@ def mismatches(name: str, text: str, output: str) -> list[str]:
     return messages
 
 
-def run(page):
-    name = str(page.relative_to(ROOT))
+def imitate_clone(page: pathlib.Path, folder: pathlib.Path, environment: dict[str, str]) -> str:
+    """Adds the files and variables of a built clone, and returns the commands that precede the page."""
+    for used in ["clients", "cluster-config", "examples"]:
+        (folder / used).symlink_to(ROOT / used)
+    binary = pathlib.Path(os.environ.get("KEYRUM_BIN") or ROOT / "target/release/keyrum")
+    (folder / "target/release").mkdir(parents=True)
+    (folder / "target/release/keyrum").symlink_to(binary.resolve())
+    (folder / "target/debug").symlink_to(ROOT / "target/debug")
+    (folder / ".bin").mkdir()
+    for program, text in {"make": MAKE, "keyrum": NOT_INSTALLED}.items():
+        (folder / ".bin" / program).write_text(text)
+        (folder / ".bin" / program).chmod(0o755)
+
     is_tutorial = page.parent.name == "tutorials"
-    with tempfile.TemporaryDirectory(prefix="pages-") as folder:
-        folder = pathlib.Path(folder)
-        for used in ["clients", "cluster-config", "examples"]:
-            (folder / used).symlink_to(ROOT / used)
-        binary = pathlib.Path(os.environ.get("KEYRUM_BIN") or ROOT / "target/release/keyrum")
-        (folder / "target/release").mkdir(parents=True)
-        (folder / "target/release/keyrum").symlink_to(binary.resolve())
-        (folder / "target/debug").symlink_to(ROOT / "target/debug")
-        (folder / ".bin").mkdir()
-        for program, text in {"make": MAKE, "keyrum": NOT_INSTALLED}.items():
-            (folder / ".bin" / program).write_text(text)
-            (folder / ".bin" / program).chmod(0o755)
-        (folder / ".prelude").write_text(PRELUDE + (AFTER_MAKE_RUN if is_tutorial else ""))
-        (folder / ".page").write_text(script(page))
+    environment["PATH"] = f"{folder}/.bin:{environment['PATH']}"
+    if is_tutorial or page == ROOT / "README.md":
+        environment.pop("KEYRUM_BIN", None)
+    else:
+        environment["PATH"] = f"{folder}/target/release:{environment['PATH']}"
+        environment["PYTHONPATH"] = f"{ROOT}/clients/python:{environment.get('PYTHONPATH', '')}"
+    if "$(keyrum env" not in script(page):
+        environment |= CLIENT_VARIABLES
+    return AFTER_MAKE_RUN if is_tutorial else ""
+
+
+def run(page: pathlib.Path, in_clone: bool = True) -> bool:
+    name = str(page.relative_to(ROOT))
+    with tempfile.TemporaryDirectory(prefix="pages-") as temporary:
+        folder = pathlib.Path(temporary)
         environment = {key: value for key, value in os.environ.items() if not key.startswith("AWS_")}
         environment |= {
             "PAGE": name,
             "HOME": str(folder),
-            "PATH": f"{folder}/.bin:{environment['PATH']}",
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_PAGER": "",
         }
-        if is_tutorial or name == "README.md":
-            environment.pop("KEYRUM_BIN", None)
-        else:
-            environment["PATH"] = f"{folder}/target/release:{environment['PATH']}"
-            environment["PYTHONPATH"] = f"{ROOT}/clients/python:{environment.get('PYTHONPATH', '')}"
-        if "$(keyrum env" not in script(page):
-            environment |= CLIENT_VARIABLES
+        setup = imitate_clone(page, folder, environment) if in_clone else ""
+        (folder / ".prelude").write_text(PRELUDE + setup)
+        (folder / ".page").write_text(script(page))
         # A file, not a pipe, which a page's background process could keep open.
         with open(folder / ".printed", "a") as log:
             command = ["bash", "-c", ". ./.prelude; . ./.page"]

@@ -162,7 +162,7 @@ def install_by_name() -> None:
     """Install without a version. A client that selected a mock would serve no request."""
     home = WORK / "user"
     user = installs.create_user(home)
-    for install in (installs.uvx, installs.npm, installs.podman, installs.pip):
+    for install in (installs.uvx, installs.npm, installs.podman, installs.pip, installs.tutorials):
         print(f"rehearsal: {install.__name__}: {install.__doc__}", flush=True)
         install(user, home)
 

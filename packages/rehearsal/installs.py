@@ -2,7 +2,6 @@
 
 # ruff: noqa: S101
 
-import re
 import shutil
 import subprocess
 import time
@@ -13,6 +12,7 @@ from trial import ROOT, run, serve
 from rehearsal.servers import IMAGES, NPM, PYPI
 
 TUTORIAL_SECONDS_MAX = 60
+TUTORIALS_WITHOUT_FILES = ("local-cluster", "multi-region-testing", "scripted-experiment")
 
 
 def create_user(home: Path) -> list[str]:
@@ -22,6 +22,9 @@ def create_user(home: Path) -> list[str]:
         shutil.copy(str(shutil.which(program)), home / "bin")
     (home / "package.json").write_text("{}")
     (home / "run").mkdir(mode=0o700)
+    # The user may be unable to read the clone.
+    for directory in ("docs", "xtask"):
+        shutil.copytree(ROOT / directory, home / "source" / directory)
     run("chown", "-R", "nobody:", home)
 
     # Rootless podman needs subordinate IDs. Only the rehearsal's mount namespace sees them.
@@ -45,19 +48,35 @@ def create_user(home: Path) -> list[str]:
     return user
 
 
+def run_page(user: list[str], home: Path, page: Path) -> None:
+    """Run a page's blocks in an empty directory with the virtual environment active, and compare their output."""
+    activate = ["bash", "-c", '. venv/bin/activate && cd "$0" && exec "$@"', str(home / "source/xtask")]
+    program = "import pages, pathlib, sys; sys.exit(not pages.run(pathlib.Path(sys.argv[1]).resolve(), in_clone=False))"
+    print(run(*user, *activate, "python3", "-c", program, page).splitlines()[-1], flush=True)
+
+
 def pip(user: list[str], home: Path) -> None:
     """Pass the failover test of the multi-Region tutorial, starting without a virtual environment."""
     page = (ROOT / "docs/tutorials/multi-region-testing.md").read_text()
-    (test,) = re.findall(r"tutorial_test.py <<'END'\n(.*?)^END$", page, re.S | re.M)
+    (section,) = [section for section in page.split("\n## ") if "failover works" in section]
+    excerpt = home / "source/failover-test.md"
+    excerpt.write_text(section)
 
     began = time.monotonic()
     run(*user, "python3", "-m", "venv", "venv")
     run(*user, "venv/bin/pip", "install", "keyrum", "boto3")
-    assert "failover works" in run(*user, "venv/bin/python", "-c", test)
+    run_page(user, home, excerpt)
     seconds = time.monotonic() - began
 
     print(f"A new virtual environment passed the tutorial's failover test after {seconds:.1f} s.")
     assert seconds <= TUTORIAL_SECONDS_MAX, f"the limit is {TUTORIAL_SECONDS_MAX} s"
+
+
+def tutorials(user: list[str], home: Path) -> None:
+    """Add the AWS CLI to that virtual environment, and follow the tutorials that need no file of the clone."""
+    run(*user, "venv/bin/pip", "install", "awscli")
+    for name in TUTORIALS_WITHOUT_FILES:
+        run_page(user, home, home / f"source/docs/tutorials/{name}.md")
 
 
 def uvx(user: list[str], home: Path) -> None:
