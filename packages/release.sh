@@ -7,6 +7,7 @@ usage='usage: packages/release.sh STEP
   test DIRECTORY [IMAGE_TEST]...     copies the packages of "make dist" to DIRECTORY, if all of them serve requests
   publish DESTINATION DIRECTORY      publishes the packages in DIRECTORY to pypi, npm, images or github
   reserve-npm SCOPE OWNER/REPOSITORY publishes an empty version of each npm package, for trusted publishing
+  name-image OWNER/REPOSITORY        changes the image in the manual and the example files to the published one
   rehearse                           runs all steps but the first against registries on loopback'
 
 packages=$(cd "$(dirname "$0")" && pwd)
@@ -92,6 +93,21 @@ reserve_npm() {
   done
 }
 
+name_image() {
+  local image file pattern='(^|[ "`])keyrum(:([0-9]+\.[0-9]|latest|slim))'
+  [[ $1 =~ ^[A-Za-z0-9_-]+/[A-Za-z0-9._-]+$ ]] || fail "$1 is not the name of a GitHub repository; pass OWNER/REPOSITORY"
+  image=${IMAGE_REGISTRY:-ghcr.io}/$(tr '[:upper:]' '[:lower:]' <<<"$1")
+
+  cd "$packages/.."
+  grep -rqIE "$pattern" docs cluster-config ||
+    fail 'the examples already name a published image; to change it, revert that edit and run this step again'
+  grep -rlIE "$pattern|ghcr.io/owner/repo" docs cluster-config | while read -r file; do
+    sed -E -i.old -e "s#ghcr.io/owner/repo#$image#g" -e "s#$pattern#\1$image\2#g" "$file"
+    rm "$file.old"
+    echo "$file now names $image"
+  done
+}
+
 rehearse() {
   local program wheel verdaccio=$tools/verdaccio-6.8.0
   [[ $EUID == 0 ]] || fail 'the rehearsal creates namespaces and switches users; run it as root'
@@ -131,6 +147,7 @@ test:1) fail "$usage" ;;
 test:*) test_packages "${@:2}" ;;
 publish:3) publish "$2" "$3" ;;
 reserve-npm:3) reserve_npm "$2" "$3" ;;
+name-image:2) name_image "$2" ;;
 rehearse:1) rehearse ;;
 *) fail "$usage" ;;
 esac

@@ -452,7 +452,7 @@ has_compose() {
 
 # Starts an edited copy of a Compose file, with this image and a free port. Arguments: FILE [SED_SCRIPT]
 compose_up() {
-  sed -E -e "s|image: keyrum:.*|image: $tag|" -e 's|"127.0.0.1:[0-9]+:|"127.0.0.1::|' -e "${2-}" \
+  sed -E -e "s|image: .*|image: $tag|" -e 's|"127.0.0.1:[0-9]+:|"127.0.0.1::|' -e "${2-}" \
     "$(dirname "$0")/../../cluster-config/compose/$1" >"$work/compose.yaml"
   compose up --detach
 }

@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -158,6 +160,20 @@ def finish_interrupted_prerelease() -> None:
         expect(destination.writes, [])
 
 
+def name_published_image() -> None:
+    """Change the examples' image as the owner does, in a copy. The registry must serve every image that they name."""
+    copy, directories = WORK / "named", ("docs", "cluster-config")
+    for directory in (*directories, "packages"):
+        shutil.copytree(ROOT / directory, copy / directory)
+    run("env", f"IMAGE_REGISTRY={IMAGES.address}", copy / "packages/release.sh", "name-image", "Example/Keyrum")
+
+    lines = run("grep", "-rhI", "keyrum:", *directories, folder=copy)
+    images = re.findall(r"([\w.:/]*keyrum):(\d+\.[\w.-]+|latest|slim)", lines)
+    expect({name for name, _ in images}, {f"{IMAGES.address}/example/keyrum"})
+    published = json.loads(IMAGES.read("/v2/example/keyrum/tags/list"))["tags"]
+    expect({tag for _, tag in images} - set(published), set())
+
+
 def install_by_name() -> None:
     """Install without a version. A client that selected a mock would serve no request."""
     home = WORK / "user"
@@ -170,7 +186,14 @@ def install_by_name() -> None:
 if "-" in VERSION:
     sys.exit(f"rehearsal: the pre-release {VERSION} is not installable by name; rehearse with a final version")
 began = time.monotonic()
-for step in (set_up, publish_nothing, publish_tested_platforms, finish_interrupted_prerelease, install_by_name):
+for step in (
+    set_up,
+    publish_nothing,
+    publish_tested_platforms,
+    finish_interrupted_prerelease,
+    name_published_image,
+    install_by_name,
+):
     print(f"rehearsal: {step.__doc__}", flush=True)
     step()
 print(f"rehearsal: Keyrum {VERSION} is installable by name. All checks passed in {time.monotonic() - began:.0f} s.")
