@@ -59,14 +59,16 @@ done
 tar -cf - --exclude node_modules --exclude '*.egg-info' --exclude __pycache__ -C clients python node |
   tar -xf - -C "$work"
 
+# Show how to install by name. The repository hides that, because anybody can register a name until it is published.
+sed -i.old '/^<!-- only in packages$/d; /^only in packages -->$/d' "$work"/{python,node}/README.md
+
 # PyPI and npm show a README without the repository around it, so its links must be absolute.
 if [[ -n ${GITHUB_REPOSITORY-} ]]; then
   url=https://github.com/$GITHUB_REPOSITORY
-  for client in python node; do
-    sed "s|](\.\./\.\./|]($url/blob/v$version/|g" "clients/$client/README.md" >"$work/$client/README.md"
-  done
+  sed -i.old "s|](\.\./\.\./|]($url/blob/v$version/|g" "$work"/{python,node}/README.md
   printf '\n[project.urls]\nSource = "%s"\n' "$url" >>"$work/python/pyproject.toml"
 fi
+rm "$work"/{python,node}/README.md.old
 
 echo 'make dist: building the Python package'
 sed -i.old "s/^version = .*/version = \"$version\"/" "$work/python/pyproject.toml"

@@ -48,6 +48,11 @@ def create_user(home: Path) -> list[str]:
     return user
 
 
+def expect_shown(command: str, readme: Path) -> None:
+    """Fail unless an installed package's README, which is its page in the registry, shows the command."""
+    assert command in readme.read_text().partition("<!--")[0], f"{readme} does not show `{command}`"
+
+
 def run_page(user: list[str], home: Path, page: Path) -> None:
     """Run a page's blocks in an empty directory with the virtual environment active, and compare their output."""
     activate = ["bash", "-c", '. venv/bin/activate && cd "$0" && exec "$@"', str(home / "source/xtask")]
@@ -70,6 +75,8 @@ def pip(user: list[str], home: Path) -> None:
 
     print(f"A new virtual environment passed the tutorial's failover test after {seconds:.1f} s.")
     assert seconds <= TUTORIAL_SECONDS_MAX, f"the limit is {TUTORIAL_SECONDS_MAX} s"
+    (metadata,) = home.glob("venv/lib/*/site-packages/keyrum-*/METADATA")
+    expect_shown("pip install keyrum boto3", metadata)
 
 
 def tutorials(user: list[str], home: Path) -> None:
@@ -87,7 +94,8 @@ def uvx(user: list[str], home: Path) -> None:
 def npm(user: list[str], home: Path) -> None:
     """Install only this platform's binary, and use the command and the library."""
     command = [*user, "node_modules/.bin/keyrum"]
-    run(*user, "npm", "install", "--ignore-scripts", "keyrum")
+    run(*user, "npm", "install", "--ignore-scripts", "--save-dev", "keyrum")
+    expect_shown("npm install --save-dev keyrum", home / "node_modules/keyrum/README.md")
     (binary,) = home.glob("node_modules/@*/keyrum-*")
     serve([*command, "dev", "--data", "npm-data"], home)
     library = "import { Cluster } from 'keyrum'; import 'keyrum/node-test'; await (await Cluster.start()).stop()"
