@@ -55,6 +55,8 @@ test-all: tools
 # Runs the checks that are too slow for CI. The tests on real processes mostly wait, so
 # the simulations and builds run beside them at a low priority.
 test-long: tools
+	@{ docker info && docker compose version; } >/dev/null 2>&1 || \
+	  echo 'make: this run skips the Compose tests, which need Docker and "docker compose"' >&2
 	$(CARGO) build --workspace
 	$(CARGO) test --workspace --no-run --test e2e --test procedures --test sim
 	$(call PIP,boto3) boto3 cryptography

@@ -5,7 +5,8 @@
 #
 # A TEST is the name of one of the test_* functions below, without that prefix. By default, all tests run.
 # Needs curl, and Docker or podman. The Compose tests need `docker compose`, which also works with a podman socket in
-# DOCKER_HOST. Exits with status 77 (skipped) if this machine cannot run all selected tests.
+# DOCKER_HOST. Without it, they are skipped. Exits with status 77 if this machine cannot start containers, or cannot
+# run a TEST that you named.
 set -euo pipefail
 shopt -s inherit_errexit
 
@@ -500,6 +501,14 @@ probe_files() {
   ldd /bin/true | grep -o '/[^ ]*'
 }
 
+if ! has_compose; then
+  echo 'try.sh: skipping the Compose tests, which need Docker and "docker compose"' >&2
+  [[ $* != *compose_* ]] || exit 77
+  for name in $(compgen -A function test_compose_); do
+    unset -f "$name"
+  done
+fi
+
 tests=("$@")
 (($#)) || mapfile -t tests < <(compgen -A function test_ | cut -c6-)
 for name in "${tests[@]}"; do
@@ -517,20 +526,11 @@ image=$(engine image inspect --format '{{.Id}}' "$tag")
 variant=default
 [[ $tag != *slim ]] || variant=slim
 
-skipped=()
 for name in "${tests[@]}"; do
-  if [[ $name == compose_* ]] && ! has_compose; then
-    skipped+=("$name")
-    continue
-  fi
   printf '== %s image: %s (after %d s)\n' "$variant" "$name" "$SECONDS"
   "test_$name"
   remove_containers
   rm -f "$work/log"
 done
 
-if ((${#skipped[@]})); then
-  echo "try.sh: skipped ${skipped[*]}, because Docker Compose is missing; no other test failed" >&2
-  exit 77
-fi
-echo "try.sh: the $variant image passed all tests in $SECONDS s"
+echo "try.sh: the $variant image passed ${#tests[@]} tests in $SECONDS s"
