@@ -1,4 +1,5 @@
-# Runs `.ci/run` for each pull request and each push to main, and the long tier every night.
+# Runs `.ci/run` for each pull request and each push to main. A manual run can select the long tier, which
+# skips the Compose tests here, because the container has only podman.
 #
 # This workflow has never run on GitHub. It runs as root, because some tests need network namespaces.
 name: checks
@@ -7,22 +8,26 @@ on:
   pull_request:
   push:
     branches: [main]
-  schedule:
-    - cron: '17 2 * * *'
   workflow_dispatch:
+    inputs:
+      tier:
+        description: Test tier
+        type: choice
+        options: [gate, long]
+        default: gate
 
 permissions:
   contents: read
 
 concurrency:
-  group: checks-${{ github.event_name }}-${{ github.ref }}
+  group: checks-${{ github.event_name }}-${{ inputs.tier }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   checks:
-    name: ${{ github.event_name == 'schedule' && 'long tier' || 'checks' }}
+    name: ${{ inputs.tier == 'long' && 'long tier' || 'checks' }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 90 }}
+    timeout-minutes: ${{ inputs.tier == 'long' && 360 || 90 }}
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
@@ -42,6 +47,6 @@ jobs:
           rustup component add clippy rustfmt llvm-tools
           cargo install --locked cargo-nextest
           git config --global --add safe.directory "$PWD"
-      - run: ${{ github.event_name == 'schedule' && 'make test-long' || '.ci/run' }}
+      - run: ${{ inputs.tier == 'long' && 'make test-long' || '.ci/run' }}
         env:
           PIP_BREAK_SYSTEM_PACKAGES: '1'
