@@ -15,27 +15,34 @@ permissions:
 concurrency: release-${{ github.ref }}
 
 jobs:
-  packages:
-    strategy:
-      fail-fast: false
-      matrix:
-        machine: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
-    runs-on: ${{ matrix.machine }}
-    # Only x86-64 Linux is required. The release is published without another platform that fails.
-    continue-on-error: ${{ matrix.machine != 'ubuntu-24.04' }}
-    steps:
+  # Only x86-64 Linux is required.
+  linux:
+    runs-on: ubuntu-24.04
+    steps: &build-and-test
       - uses: actions/checkout@v6
       - run: packages/release.sh build
       - run: packages/release.sh test target/tested
       - uses: actions/upload-artifact@v7
         with:
-          name: tested-${{ matrix.machine }}
+          name: tested-${{ runner.os }}-${{ runner.arch }}
           path: target/tested
           if-no-files-found: error
           overwrite: true
 
+  # The release waits for these platforms, but is published without one that fails or is canceled. `continue-on-error`
+  # covers only a failure, so each later job has a condition with `!cancelled()`, which replaces the implicit `success()`.
+  other-platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [ubuntu-24.04-arm, macos-15, macos-15-intel]
+    runs-on: ${{ matrix.machine }}
+    continue-on-error: true
+    steps: *build-and-test
+
   github:
-    needs: packages
+    needs: [linux, other-platforms]
+    if: ${{ !cancelled() && needs.linux.result == 'success' }}
     strategy:
       fail-fast: false
       matrix:
@@ -56,7 +63,8 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   registries:
-    needs: packages
+    needs: [linux, other-platforms]
+    if: ${{ !cancelled() && needs.linux.result == 'success' }}
     strategy:
       fail-fast: false
       matrix:
@@ -84,8 +92,8 @@ jobs:
           NPM_SCOPE: ${{ vars.NPM_SCOPE }}
 
   manual:
-    needs: packages
-    if: vars.PUBLISH_PAGES == 'true'
+    needs: [linux, other-platforms]
+    if: ${{ !cancelled() && needs.linux.result == 'success' && vars.PUBLISH_PAGES == 'true' }}
     runs-on: ubuntu-24.04
     outputs:
       # Pages rejects two artifacts with one name, which a rerun would leave.
@@ -100,7 +108,7 @@ jobs:
 
   pages:
     needs: manual
-    if: github.event_name == 'push' && !contains(github.ref_name, '-')
+    if: ${{ !cancelled() && needs.manual.result == 'success' && github.event_name == 'push' && !contains(github.ref_name, '-') }}
     runs-on: ubuntu-24.04
     environment: github-pages
     permissions:
