@@ -3,6 +3,10 @@
 //! Any node accepts a change and forwards it to the leader. Every change is idempotent, so it is retried until it times
 //! out.
 //!
+//! A caller decides that a change is safe for one membership, and passes its [`MembershipId`] as `checked`. The leader
+//! appends the change only to that membership, so neither a concurrent change nor a late copy of a request can act on
+//! another. Removing a node that is no member still commits an entry, which stops a late addition of that node.
+//!
 //! A change affects one voter, so the quorums before and after it overlap, and it takes one log entry. Leaders of
 //! Keyrum 1.4.0 and earlier first write a *joint configuration*, which holds both the old and the new voters, and can
 //! fail before the second entry. The next leader finishes such a change.
@@ -16,18 +20,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_peers::RpcKind;
+use keyrum_state::Feature;
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{CodeProbe, NodeId};
+use keyrum_types::{CodeProbe, LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, EntryPayload, RaftState};
+use openraft::{ChangeMembers, EntryPayload, Precondition, RaftState};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::leader_change::until_new_leader;
 use crate::group::{Group, Inner};
-use crate::raft::types::{Membership, Peer, TypeConfig};
+use crate::membership::voters::Voters;
+use crate::raft::types::{Membership, Peer, StoredMembership, TypeConfig};
 
 /// How long a change may take, including the time for a new node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,13 +48,27 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Whether a removed voter stays in the group as a learner.
 const RETAIN_REMOVED_VOTERS: bool = false;
 
+/// Identifies one membership of a group by the log entry that set it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipId {
+    term: u64,
+    leader: NodeId,
+    index: LogIndex,
+}
+
+impl MembershipId {
+    pub(crate) fn of(membership: &StoredMembership) -> Option<Self> {
+        membership.log_id().map(|id| Self { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index })
+    }
+}
+
 /// Why a membership change was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MembershipError {
     /// No leader completed the change in time, or the node did not catch up. The change may still take effect.
     #[error(
-        "the membership change timed out: the Region has no leader, or the node is not catching up; check `keyrum \
-         cluster status`"
+        "the membership change timed out, and may still take effect: the Region has no leader, or the node is not \
+         catching up; check `keyrum cluster status`"
     )]
     NoQuorum,
     /// The leader rejected the change, or this node has stopped.
@@ -57,6 +77,12 @@ pub enum MembershipError {
         /// The cause, as text for the operator.
         reason: String,
     },
+    /// The membership is no longer the one that the caller checked.
+    #[error(
+        "another membership change came first, so this one was not made; check `keyrum cluster status`, and run the \
+         command again"
+    )]
+    Superseded,
 }
 
 /// A membership change, as it is forwarded to the leader.
@@ -65,6 +91,17 @@ pub(crate) enum MembershipChange {
     AddLearner { node: NodeId, addr: String },
     Promote { node: NodeId },
     Remove { node: NodeId },
+}
+
+impl MembershipChange {
+    /// Returns whether the change would leave `membership` as it is.
+    fn is_contained_in(&self, membership: &Membership) -> bool {
+        match self {
+            Self::AddLearner { node, .. } => membership.get_node(node).is_some(),
+            Self::Promote { node } => membership.voter_ids().any(|voter| voter == *node),
+            Self::Remove { node } => membership.get_node(node).is_none(),
+        }
+    }
 }
 
 /// The result of one attempt at a membership change.
@@ -102,22 +139,31 @@ impl From<MembershipResponse> for WireResponse {
 
 impl Group {
     /// Adds a learner, which receives the log but does not vote.
-    pub async fn add_learner(&self, node: NodeId, addr: String) -> Result<(), MembershipError> {
-        self.change_membership(MembershipChange::AddLearner { node, addr }).await
+    pub async fn add_learner(
+        &self,
+        node: NodeId,
+        addr: String,
+        checked: Option<MembershipId>,
+    ) -> Result<(), MembershipError> {
+        self.change_membership(MembershipChange::AddLearner { node, addr }, checked).await
     }
 
     /// Promotes a learner to a voter once it has caught up, because a quorum may depend on it from then on.
-    pub async fn promote(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change_membership(MembershipChange::Promote { node }).await
+    pub async fn promote(&self, node: NodeId, checked: Option<MembershipId>) -> Result<(), MembershipError> {
+        self.change_membership(MembershipChange::Promote { node }, checked).await
     }
 
     /// Removes a node from the group. Its ID must not be reused.
-    pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change_membership(MembershipChange::Remove { node }).await
+    pub async fn remove(&self, node: NodeId, checked: Option<MembershipId>) -> Result<(), MembershipError> {
+        self.change_membership(MembershipChange::Remove { node }, checked).await
     }
 
     /// Sends a change to the current leader, and retries until it has a result or times out.
-    async fn change_membership(&self, change: MembershipChange) -> Result<(), MembershipError> {
+    async fn change_membership(
+        &self,
+        change: MembershipChange,
+        checked: Option<MembershipId>,
+    ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut leaders = self.inner.leadership.watch_leader();
         let mut response_wait = match change {
@@ -140,12 +186,17 @@ impl Group {
                     return MembershipResponse::Retry;
                 };
                 if leader == self.inner.config.node {
-                    let local = self.change_membership_as_leader(change.clone());
+                    let local = self.change_membership_as_leader(change.clone(), checked);
                     return tokio::time::timeout_at(deadline, local).await.unwrap_or(MembershipResponse::Retry);
                 }
                 let peer = self.inner.directory.request_client(leader);
                 let limit = response_wait.min(deadline - Instant::now());
-                peer.call(RpcKind::ChangeMembership, &change, limit).await.unwrap_or_else(|error| {
+                let response = if checked.is_some() && self.state().has(Feature::MembershipPreconditions) {
+                    peer.call(RpcKind::ChangeMembership, &(&change, checked), limit).await
+                } else {
+                    peer.call(RpcKind::ChangeMembership, &change, limit).await
+                };
+                response.unwrap_or_else(|error| {
                     if error.timed_out_after().is_some() {
                         response_wait *= 2;
                     }
@@ -170,7 +221,11 @@ impl Group {
     }
 
     /// Executes a change if this node is the leader.
-    pub(crate) async fn change_membership_as_leader(&self, change: MembershipChange) -> MembershipResponse {
+    pub(crate) async fn change_membership_as_leader(
+        &self,
+        change: MembershipChange,
+        checked: Option<MembershipId>,
+    ) -> MembershipResponse {
         let raft = &self.inner.raft;
         // A removed leader keeps leading until its removal is committed, but leaves further changes to the next leader.
         if !self.inner.voters().contains(&self.node()) {
@@ -182,41 +237,45 @@ impl Group {
             return response;
         }
 
-        let outcome = match change {
-            MembershipChange::AddLearner { node, addr } => {
-                if self.inner.voters().contains(&node) {
-                    return MembershipResponse::Done;
-                }
-                // Do not use openraft's blocking mode. It treats a node that is only slightly behind as caught up, even
-                // if that node was never reached.
-                let blocking = false;
-                raft.add_learner(node, Peer { addr }, blocking).await
+        if let MembershipChange::Promote { node } = change {
+            match self.inner.wait_for_catch_up(node).await {
+                MembershipResponse::Done => {}
+                failure => return failure,
             }
-            MembershipChange::Promote { node } => {
-                match self.inner.wait_for_catch_up(node).await {
-                    MembershipResponse::Done => {}
-                    failure => return failure,
-                }
-                let change = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
-                raft.change_membership(change, RETAIN_REMOVED_VOTERS).await
+        }
+
+        // An uncommitted membership may still be reverted, so it decides nothing.
+        let if_committed = |state: &RaftState<TypeConfig>| {
+            let latest = state.membership_state.effective();
+            (latest.log_id() == state.membership_state.committed().log_id()).then(|| latest.clone())
+        };
+        let Ok(Some(current)) = raft.with_raft_state(if_committed).await else {
+            return MembershipResponse::Retry;
+        };
+        // An earlier copy of this request may have made the change. Committing it again confirms that.
+        if checked.is_some() && checked != MembershipId::of(&current) && !change.is_contained_in(current.membership()) {
+            return MembershipResponse::Failed(MembershipError::Superseded);
+        }
+
+        let voters = Voters::of(current.membership());
+        let edit = match change {
+            MembershipChange::AddLearner { node, .. } if voters.all().contains(&node) => {
+                return MembershipResponse::Done;
             }
-            MembershipChange::Remove { node } => {
-                let voters = self.inner.voter_sets();
-                if voters.without(node).is_none() {
-                    let reason = format!("node {node} is the last voter of its Region");
-                    return MembershipResponse::Failed(MembershipError::Refused { reason });
-                }
-                let nodes = BTreeSet::from([node]);
-                let change = if voters.all().contains(&node) {
-                    ChangeMembers::RemoveVoters(nodes)
-                } else {
-                    ChangeMembers::RemoveNodes(nodes)
-                };
-                raft.change_membership(change, RETAIN_REMOVED_VOTERS).await
+            MembershipChange::AddLearner { node, addr } => ChangeMembers::AddNodes([(node, Peer { addr })].into()),
+            MembershipChange::Promote { node } => ChangeMembers::AddVoterIds([node].into()),
+            MembershipChange::Remove { node } if voters.without(node).is_none() => {
+                let reason = format!("node {node} is the last voter of its Region");
+                return MembershipResponse::Failed(MembershipError::Refused { reason });
             }
+            MembershipChange::Remove { node } if voters.all().contains(&node) => {
+                ChangeMembers::RemoveVoters([node].into())
+            }
+            MembershipChange::Remove { node } => ChangeMembers::RemoveNodes([node].into()),
         };
 
-        match outcome {
+        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+        match raft.change_membership_if(edit, RETAIN_REMOVED_VOTERS, [unchanged]).await {
             Ok(_) => MembershipResponse::Done,
             // An earlier change, or this leader's first entry, must commit first.
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

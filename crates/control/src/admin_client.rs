@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use keyrum_consensus::readiness::PROBE_TIMEOUT;
-use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, NodeStatus, Role};
+use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, MembershipId, NodeStatus, Role};
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{FileId, MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{CertRequest, CertResponse};
@@ -46,6 +46,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(6);
 const GROUP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A client for the admin API of one node.
+#[derive(Clone)]
 pub struct AdminClient {
     world: World,
     addr: String,
@@ -53,6 +54,7 @@ pub struct AdminClient {
 }
 
 /// How the client authenticates to the node.
+#[derive(Clone)]
 enum AdminAuth {
     /// With the bearer token in this file, which is read for each request.
     TokenFile(PathBuf),
@@ -111,6 +113,13 @@ pub enum AdminError {
     },
 }
 
+impl AdminError {
+    /// Returns whether the node has rejected the request because of the Region's state, so that nothing was changed.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Rejected { status: StatusCode::CONFLICT, .. })
+    }
+}
+
 impl AdminClient {
     /// Creates a client for the node at `addr`, which authenticates with the token in `token_file`.
     pub fn new(world: &World, addr: String, token_file: PathBuf) -> Self {
@@ -154,18 +163,23 @@ impl AdminClient {
     }
 
     /// Adds a node to the Raft group as a learner.
-    pub async fn add_learner(&self, id: NodeId, addr: String) -> Result<(), AdminError> {
-        self.execute("/members/add", AddMemberRequest { id, addr }, GROUP_TIMEOUT).await
+    pub async fn add_learner(
+        &self,
+        id: NodeId,
+        addr: String,
+        membership_id: Option<MembershipId>,
+    ) -> Result<(), AdminError> {
+        self.execute("/members/add", AddMemberRequest { id, addr, membership_id }, GROUP_TIMEOUT).await
     }
 
     /// Promotes a learner to a voter. Returns once the learner has caught up.
-    pub async fn promote(&self, id: NodeId) -> Result<(), AdminError> {
-        self.execute("/members/promote", MemberRequest { id }, GROUP_TIMEOUT).await
+    pub async fn promote(&self, id: NodeId, membership_id: Option<MembershipId>) -> Result<(), AdminError> {
+        self.execute("/members/promote", MemberRequest { id, membership_id }, GROUP_TIMEOUT).await
     }
 
     /// Removes a node from the Raft group.
-    pub async fn remove(&self, id: NodeId) -> Result<(), AdminError> {
-        self.execute("/members/remove", MemberRequest { id }, GROUP_TIMEOUT).await
+    pub async fn remove(&self, id: NodeId, membership_id: Option<MembershipId>) -> Result<(), AdminError> {
+        self.execute("/members/remove", MemberRequest { id, membership_id }, GROUP_TIMEOUT).await
     }
 
     /// Makes the node reload the list of other Regions, and returns their names.

@@ -3,6 +3,8 @@
 //! A membership change cannot finish without a quorum, so every step checks for one first, with the rules in `guard`. On a single host, the
 //! supervisor (the process that runs the nodes) also starts the added node or stops the removed node. On a multi-host
 //! cluster the operator must do that, following the instructions from [`multi_host`].
+//!
+//! Each change names the membership that its guard saw, and the leader rejects it if another change came first.
 
 pub mod gossip;
 pub(crate) mod guard;
@@ -15,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::readiness::Cause;
-use keyrum_consensus::{NodeStatus, Role};
+use keyrum_consensus::{MembershipId, NodeStatus, Role};
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_types::Region;
@@ -38,6 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The pause between two probes, each of which opens connections and writes to the disks.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a change is checked again because another one came first.
+const RECHECKS_MAX: usize = 3;
 
 /// Returns the leader of each selected Region, or the reason why the Region has none. If an election is in progress,
 /// waits for its result.
@@ -206,12 +211,19 @@ impl GroupStatus {
         address: String,
         failed: impl Future<Output = SupervisorError>,
     ) -> Result<(), SupervisorError> {
-        let (member, _) = self.leader_or_any_node()?;
-        // Never cancel this step, because it could then take effect after the caller's rollback.
-        member.add_learner(node.id, address).await?;
+        let (member, status) = self.leader_or_any_node()?;
+        // This step is not repeated after another change, which may have been the removal of this very node.
+        member.add_learner(node.id, address, status.membership_id).await.map_err(change_error)?;
+
         let promote = async {
-            self.wait_until_promotable(node, member).await?;
-            Ok::<_, SupervisorError>(member.promote(node.id).await?)
+            let mut rechecks = 0;
+            loop {
+                let checked = self.wait_until_promotable(node, member).await?;
+                match member.promote(node.id, checked).await {
+                    Err(error) if error.is_conflict() && rechecks < RECHECKS_MAX => rechecks += 1,
+                    promoted => return promoted.map_err(change_error),
+                }
+            }
         };
         tokio::select! {
             promoted = promote => promoted,
@@ -220,8 +232,12 @@ impl GroupStatus {
     }
 
     /// Waits until a probe shows that the leader would reach a quorum with a learner as a voter. Fails at once if
-    /// `member`, which is to promote it, stops responding.
-    async fn wait_until_promotable(&self, learner: &NodeName, member: &AdminClient) -> Result<(), SupervisorError> {
+    /// `member`, which is to promote it, stops responding. Returns the membership that was probed.
+    async fn wait_until_promotable(
+        &self,
+        learner: &NodeName,
+        member: &AdminClient,
+    ) -> Result<Option<MembershipId>, SupervisorError> {
         let started = Instant::now();
         loop {
             let responses = join_all(self.admins.iter().map(AdminClient::probe)).await;
@@ -229,22 +245,34 @@ impl GroupStatus {
             match guard::check_promotion(&probed, learner) {
                 Err(error) if self.has_waited_for(&error, started) => return Err(error),
                 Err(_) => sleep(PROBE_INTERVAL).await,
-                Ok(()) => return Ok(()),
+                Ok(leader) => return Ok(leader.membership_id),
             }
             member.status().await?;
         }
     }
 
-    /// Removes a node from the group.
+    /// Removes a node from the group. If another change came first, the guard decides again.
     pub async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let mut removed = self.remove_as_checked(node).await;
+        for _ in 0..RECHECKS_MAX {
+            if !matches!(&removed, Err(SupervisorError::Admin(error)) if error.is_conflict()) {
+                break;
+            }
+            let group = Self::with_quorum(&node.region, || self.admins.clone(), Some(node)).await?;
+            removed = group.remove_as_checked(node).await;
+        }
+        removed
+    }
+
+    async fn remove_as_checked(&self, node: &NodeName) -> Result<(), SupervisorError> {
         let (member, status) = self.leader_or_any_node()?;
         // A leader that removes itself can be deposed before it learns the outcome, and is never notified of its
         // successor. The removal is therefore repeated on the successor, which is harmless.
         let successor = tokio::select! {
-            removed = member.remove(node.id) => return Ok(removed?),
+            removed = member.remove(node.id, status.membership_id) => return removed.map_err(change_error),
             successor = self.wait_for_successor(status), if status.node == node.id => successor,
         };
-        Ok(successor.remove(node.id).await?)
+        successor.remove(node.id, status.membership_id).await.map_err(change_error)
     }
 
     /// Waits until another node leads a quorum in a later term than the `previous` leader.
@@ -272,6 +300,14 @@ impl GroupStatus {
     }
 }
 
+/// Converts the error of a request that changes the membership. A node's own error says whether the outcome is known.
+fn change_error(error: AdminError) -> SupervisorError {
+    match error {
+        AdminError::NoResponse { .. } => SupervisorError::ChangeUnconfirmed(error),
+        error => error.into(),
+    }
+}
+
 /// Fails if `node` is the last node of its Region, which has `region_nodes` nodes.
 pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(), SupervisorError> {
     match region_nodes {
@@ -283,6 +319,5 @@ pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(),
 /// Returns whether a node was removed from its group: its own log lists voters, but it is not a current member. A new
 /// node has no voters in its log until it becomes a member.
 pub fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
-    let mut members = group.voters.iter().chain(&group.learners);
-    !members.any(|member| *member == node.node) && !node.voters.is_empty()
+    !group.members().contains(&node.node) && !node.voters.is_empty()
 }

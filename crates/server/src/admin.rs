@@ -59,7 +59,7 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response};
-use keyrum_consensus::NodeStatus;
+use keyrum_consensus::{MembershipError, NodeStatus};
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{Service, ServiceError};
@@ -245,13 +245,15 @@ impl Admin {
             (&Method::POST, "/domain-key") => domain_key::change(&self.service, parse_body(body)?).await,
             (&Method::POST, "/members/add") => {
                 let member: AddMemberRequest = parse_body(body)?;
-                empty_response(group.add_learner(member.id, member.addr).await)
+                membership_response(group.add_learner(member.id, member.addr, member.membership_id).await)
             }
             (&Method::POST, "/members/promote") => {
-                empty_response(group.promote(parse_body::<MemberRequest>(body)?.id).await)
+                let member: MemberRequest = parse_body(body)?;
+                membership_response(group.promote(member.id, member.membership_id).await)
             }
             (&Method::POST, "/members/remove") => {
-                empty_response(group.remove(parse_body::<MemberRequest>(body)?.id).await)
+                let member: MemberRequest = parse_body(body)?;
+                membership_response(group.remove(member.id, member.membership_id).await)
             }
             (&Method::GET, "/faults") => faults::list(self.faults.as_ref()),
             (&Method::POST, "/faults") => faults::inject(&self.service, self.faults.as_ref(), body).await,
@@ -396,6 +398,14 @@ async fn call_host_route(handler: &HostRouteHandler, body: &[u8]) -> Result<Valu
 /// Converts a success to an empty JSON object, and an error to status 503.
 fn empty_response<E: std::fmt::Display>(result: Result<(), E>) -> Result<Value, AdminError> {
     result.map(|()| json!({})).map_err(|error| AdminError(503, error.to_string()))
+}
+
+/// Works like [`empty_response`], but reports a failed precondition with status 409.
+fn membership_response(result: Result<(), MembershipError>) -> Result<Value, AdminError> {
+    match result {
+        Err(error @ MembershipError::Superseded) => Err(AdminError(409, error.to_string())),
+        result => empty_response(result),
+    }
 }
 
 fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {

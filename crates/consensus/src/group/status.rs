@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
 use crate::history::search::HistoryStatus;
+use crate::membership::MembershipId;
 use crate::membership::voters::Voters;
 use crate::raft::types::TypeConfig;
 use crate::readiness::{Cause, NotReady, UNSYNCED_AGE_MAX};
@@ -70,6 +71,9 @@ pub struct NodeStatus {
     pub voter_sets: Option<Voters>,
     /// The members that do not vote.
     pub learners: Vec<NodeId>,
+    /// The log entry that set these members; `None` before the node has joined, and from an older version.
+    #[serde(default)]
+    pub membership_id: Option<MembershipId>,
     /// The number of KMS keys in its state.
     pub keys: u64,
     /// The number of keys in each key state, by the API's names. States without keys are omitted.
@@ -155,6 +159,11 @@ impl NodeStatus {
     pub fn voter_sets(&self) -> Voters {
         let as_one_set = || self.voters.iter().copied().collect();
         self.voter_sets.clone().unwrap_or_else(as_one_set)
+    }
+
+    /// Returns the voters and the learners.
+    pub fn members(&self) -> BTreeSet<NodeId> {
+        self.voters.iter().chain(&self.learners).copied().collect()
     }
 
     /// Returns whether the node can store log entries and votes, and so counts toward a quorum.
@@ -294,6 +303,7 @@ impl Group {
             voters: membership.voter_ids().collect(),
             voter_sets: Some(Voters::of(membership)),
             learners: membership.non_write_voter_ids().collect(),
+            membership_id: MembershipId::of(&metrics.membership_config),
             keys: view.state.total_keys(),
             keys_by_state: view
                 .state

@@ -35,7 +35,9 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
     leader.read(ReadMode::Linearizable).await.unwrap();
 
     // Poll the addition once, which only queues it in openraft.
-    let mut adding = Box::pin(leader.add_learner(2, learner.peer_addr().to_string()));
+    let peer = Peer { addr: learner.peer_addr().to_string() };
+    let blocking = false;
+    let mut adding = Box::pin(leader.inner.raft.add_learner(2, peer, blocking).map(|added| added.is_ok()));
     assert_eq!(adding.as_mut().now_or_never(), None);
 
     // Queue a callback behind it, which records the learners and polls the promotion once.
@@ -45,7 +47,7 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
         let membership = state.membership_state.effective().membership();
         let learners_in_state: Vec<_> = membership.non_write_voter_ids().collect();
         let learners_in_metrics = group.status().learners;
-        let mut promoting = Box::pin(async move { group.promote(2).await });
+        let mut promoting = Box::pin(async move { group.promote(2, None).await });
         let first_poll = promoting.as_mut().now_or_never();
         drop(sender.send((learners_in_state, learners_in_metrics, first_poll, promoting)));
     };
@@ -60,7 +62,7 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
 
     // The promotion waits instead of failing at once, and both changes then succeed.
     assert_eq!(first_poll, None);
-    assert_eq!(timeout(TIMEOUT, adding).await.unwrap(), Ok(()));
+    assert!(timeout(TIMEOUT, adding).await.unwrap());
     assert_eq!(timeout(TIMEOUT, promoting).await.unwrap(), Ok(()));
     let voters = |state: &RaftState<TypeConfig>| Vec::from_iter(state.membership_state.effective().voter_ids());
     assert_eq!(leader.inner.raft.with_raft_state(voters).await, Ok(vec![1, 2]));
@@ -77,8 +79,8 @@ async fn a_new_leader_finishes_an_interrupted_removal() {
     let [leader, followers @ ..] = &groups;
     let addr = |group: &Group| group.peer_addr().to_string();
     for group in followers {
-        leader.add_learner(group.node(), addr(group)).await.unwrap();
-        leader.promote(group.node()).await.unwrap();
+        leader.add_learner(group.node(), addr(group), None).await.unwrap();
+        leader.promote(group.node(), None).await.unwrap();
     }
 
     // End the leader's own tasks, so that it writes only the first entry of its removal.

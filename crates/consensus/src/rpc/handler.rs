@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use crate::group::{Group, Inner};
 use crate::history::rows::PEER_PART_BYTES;
-use crate::membership::MembershipChange;
 use crate::multi_region::rpc;
 use crate::propose::ProposeResponse;
 use crate::raft::format;
@@ -129,9 +128,11 @@ async fn handle_rpc(
             Ok(codec::encode(&digest_at(&inner, index).await))
         }
         RpcKind::ChangeMembership => {
-            let change: MembershipChange = decode_request(body)?;
+            // Only a change with a precondition has a second part.
+            let unconditional = decode_request(body).map(|change| (change, None));
+            let (change, checked) = unconditional.or_else(|_| decode_request(body))?;
             let group = Group { inner: inner.clone() };
-            Ok(codec::encode(&group.change_membership_as_leader(change).await))
+            Ok(codec::encode(&group.change_membership_as_leader(change, checked).await))
         }
         RpcKind::SupportedFeatureLevel => Ok(codec::encode(&inner.supported_feature_level())),
         RpcKind::History => Ok(codec::encode(&inner.history_part(decode_request(body)?, PEER_PART_BYTES).await?)),

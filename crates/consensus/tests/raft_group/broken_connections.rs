@@ -52,6 +52,6 @@ async fn a_membership_change_is_repeated_on_a_new_connection() {
     breaks[follower].notify_waiters();
     sleep(Duration::from_millis(1)).await;
     let began = Instant::now();
-    groups[follower].add_learner(ABSENT_NODE, addr_of(ABSENT_NODE)).await.unwrap();
+    groups[follower].add_learner(ABSENT_NODE, addr_of(ABSENT_NODE), None).await.unwrap();
     assert!((1..10).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }

@@ -162,8 +162,8 @@ async fn a_voter_without_data_stops() {
     // Node 4 becomes a voter, loses its data, and starts while its peers are running.
     let fourth = cluster.start(4).await;
     let addr = fourth.peer_addr().to_string();
-    groups[0].add_learner(4, addr).await.unwrap();
-    groups[0].promote(4).await.unwrap();
+    groups[0].add_learner(4, addr, None).await.unwrap();
+    groups[0].promote(4, None).await.unwrap();
     fourth.shutdown().await;
     cluster.replace_disk(4, SimDisk::new());
     let fourth = cluster.start(4).await;

@@ -101,7 +101,7 @@ async fn requests_move_to_the_new_leader() {
     let block_outbound = Fault::Cut { with: FaultScope::Nodes, direction: Direction::Out };
     cluster.inject(old_leader.node(), block_outbound);
     let follower = &followers[0];
-    let add = follower.add_learner(4, addr_of(4));
+    let add = follower.add_learner(4, addr_of(4), None);
     let (created, read, added) = tokio::join!(
         create_key(follower, 2),
         follower.read(ReadMode::Linearizable),
@@ -134,7 +134,7 @@ async fn leadership_is_handed_to_a_follower_that_responds() {
             absent.crash().await
         }
         if is_leader_removed {
-            old_leader.remove(old_leader.node()).await.unwrap()
+            old_leader.remove(old_leader.node(), None).await.unwrap()
         } else {
             old_leader.shutdown().await
         }
@@ -162,7 +162,7 @@ async fn a_node_that_has_shut_down_rejects_changes() {
     let group = cluster.start_all().await.remove(0);
     group.shutdown().await;
     let reason = "the node is shutting down".to_owned();
-    let removal = group.remove(ABSENT_NODE).await.unwrap_err();
+    let removal = group.remove(ABSENT_NODE, None).await.unwrap_err();
     assert!(removal.to_string().contains(&reason), "{removal}");
     assert_eq!(create_key(&group, 1).await, Err(ProposeError::Stopped { reason }));
 }

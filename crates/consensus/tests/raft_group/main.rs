@@ -389,21 +389,47 @@ async fn nodes_join_as_learners_are_promoted_and_removed() {
     // Add and promote node 4 through a follower, which forwards the changes.
     let new_node = cluster.start(4).await;
     let receiving_node = &groups[(leader(&groups) + 1) % 3];
-    receiving_node.add_learner(4, new_node.peer_addr().to_string()).await.unwrap();
+    receiving_node.add_learner(4, new_node.peer_addr().to_string(), None).await.unwrap();
     eventually("the learner has the key", async || has_key(&new_node.state(), 1)).await;
     assert_eq!(new_node.status().role, Role::Learner);
-    receiving_node.promote(4).await.unwrap();
+    receiving_node.promote(4, None).await.unwrap();
     eventually("every node lists four voters", async || {
         groups.iter().chain([&new_node]).all(|group| group.status().voters == [1, 2, 3, 4])
     })
     .await;
     // The leader removes itself.
     let removed = leader(&groups);
-    groups[removed].remove(groups[removed].node()).await.unwrap();
+    groups[removed].remove(groups[removed].node(), None).await.unwrap();
     let rest: Vec<_> = groups.iter().enumerate().filter(|(at, _)| *at != removed).map(|(_, group)| group).collect();
     eventually("another node leads", async || rest.iter().chain([&&new_node]).any(|group| group.is_leader())).await;
     create_key(rest[0], 2).await.unwrap();
     assert_eq!(rest[0].status().voters.len(), 3);
+}
+
+/// Catches two removals that both act on the membership that they checked, a late addition that undoes a removal, and
+/// a repeated request that fails although its first copy succeeded.
+#[tokio::test(start_paused = true)]
+async fn a_change_applies_only_to_the_membership_that_was_checked() {
+    // The leader receives the changes, and then a follower that forwards them.
+    for offset in [0, 1] {
+        let cluster = Cluster::with_nodes(4);
+        let groups = cluster.start_all().await;
+        create_key(&groups[0], 1).await.unwrap();
+        let [leading, receiver, one, other] = [0, offset, 2, 3].map(|nth| &groups[(leader(&groups) + nth) % 4]);
+        eventually("the feature level is raised", async || leading.raise_feature_level().await).await;
+        receiver.read(ReadMode::Linearizable).await.unwrap();
+        let superseded = Err(keyrum_consensus::MembershipError::Superseded);
+
+        let checked = leading.status().membership_id;
+        assert_eq!(receiver.remove(one.node(), checked).await, Ok(()));
+        assert_eq!(receiver.remove(other.node(), checked).await, superseded);
+        assert_eq!(receiver.remove(one.node(), checked).await, Ok(()));
+
+        let checked = leading.status().membership_id;
+        assert_eq!(receiver.remove(ABSENT_NODE, checked).await, Ok(()));
+        assert_eq!(receiver.add_learner(ABSENT_NODE, addr_of(ABSENT_NODE), checked).await, superseded);
+        assert_eq!(leading.status().members().len(), 3);
+    }
 }
 
 /// Catches the promotion of a node that was never reached. A quorum could then depend on it, and a group of one could
@@ -417,13 +443,13 @@ async fn a_node_that_does_not_catch_up_is_not_promoted() {
         // Send the changes to the leader, and then to a follower that forwards them, if there is one.
         for receiving_node in [leader(&groups), (leader(&groups) + 1) % groups.len()] {
             let receiving_node = &groups[receiving_node];
-            receiving_node.add_learner(ABSENT_NODE, addr_of(ABSENT_NODE)).await.unwrap();
-            let promoted = timeout(Duration::from_secs(1), receiving_node.promote(ABSENT_NODE)).await;
+            receiving_node.add_learner(ABSENT_NODE, addr_of(ABSENT_NODE), None).await.unwrap();
+            let promoted = timeout(Duration::from_secs(1), receiving_node.promote(ABSENT_NODE, None)).await;
             assert!(promoted.is_err(), "{nodes} nodes: {promoted:?}");
             let status = groups[leader(&groups)].status();
             assert_eq!((status.voters.len() as u64, status.learners), (nodes, vec![ABSENT_NODE]));
-            receiving_node.remove(ABSENT_NODE).await.unwrap();
-            let rejected = receiving_node.promote(ABSENT_NODE).await.unwrap_err().to_string();
+            receiving_node.remove(ABSENT_NODE, None).await.unwrap();
+            let rejected = receiving_node.promote(ABSENT_NODE, None).await.unwrap_err().to_string();
             assert!(rejected.contains("not a member"), "{rejected}");
         }
         create_key(&groups[0], 2).await.unwrap();
@@ -468,7 +494,7 @@ async fn a_node_with_another_domain_key_does_not_join() {
     let mismatched = mismatched.unwrap();
     let receiving_node = &groups[(leader(&groups) + 1) % 3];
     let addr = mismatched.peer_addr().to_string();
-    receiving_node.add_learner(4, addr.clone()).await.unwrap();
+    receiving_node.add_learner(4, addr.clone(), None).await.unwrap();
     let stopped = timeout(Duration::from_secs(10), mismatched.stopped()).await;
     assert_names_both_keys(&stopped.expect("the node stops once the leader connects to it").to_string());
     assert_eq!(mismatched.state().total_keys(), 0);
@@ -481,8 +507,8 @@ async fn a_node_with_another_domain_key_does_not_join() {
 
     // With the Region's domain key, the same node joins normally.
     let corrected = cluster.start_with_domain_key(without_peers, DOMAIN_KEY).await.unwrap();
-    receiving_node.add_learner(4, addr).await.unwrap();
-    receiving_node.promote(4).await.unwrap();
+    receiving_node.add_learner(4, addr, None).await.unwrap();
+    receiving_node.promote(4, None).await.unwrap();
     eventually("the node has the keys", async || has_key(&corrected.state(), 1) && has_key(&corrected.state(), 2))
         .await;
 }
@@ -511,9 +537,9 @@ async fn the_feature_level_waits_for_unreachable_members() {
     restarted.ready().await.unwrap();
     let unresponsive = cluster.hosts[&node].world.network.listen("127.0.0.1:0").await.unwrap();
     let addr = unresponsive.local_addr().unwrap().to_string();
-    groups[0].add_learner(ABSENT_NODE, addr).await.unwrap();
+    groups[0].add_learner(ABSENT_NODE, addr, None).await.unwrap();
     assert_level_unchanged().await;
-    groups[0].remove(ABSENT_NODE).await.unwrap();
+    groups[0].remove(ABSENT_NODE, None).await.unwrap();
 
     let all: Vec<_> = groups.iter().chain([&restarted]).collect();
     eventually("the feature level is raised", async || {

@@ -92,8 +92,12 @@ pub(super) fn check_links(
     Ok(())
 }
 
-/// Fails unless there is a leader that would reach a quorum once the learner `joining` is a voter.
-pub(super) fn check_promotion(probed: &[NodeStatus], joining: &NodeName) -> Result<(), SupervisorError> {
+/// Fails unless there is a leader that would reach a quorum once the learner `joining` is a voter. Returns the
+/// leader's status.
+pub(super) fn check_promotion<'s>(
+    probed: &'s [NodeStatus],
+    joining: &NodeName,
+) -> Result<&'s NodeStatus, SupervisorError> {
     let connectivity = Connectivity::of(probed);
     let leader = check_majority(&joining.region, probed, None).ok();
     let leader = leader.filter(|leader| connectivity.commits(&leader.voter_sets(), leader.node));
@@ -101,7 +105,7 @@ pub(super) fn check_promotion(probed: &[NodeStatus], joining: &NodeName) -> Resu
 
     let voters = Voters::from_iter(leader.voters.iter().copied().chain([joining.id]));
     if connectivity.commits(&voters, leader.node) {
-        Ok(())
+        Ok(leader)
     } else {
         Err(SupervisorError::LearnerUnreachable { node: joining.clone() })
     }

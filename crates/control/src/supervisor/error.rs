@@ -201,6 +201,8 @@ pub enum SupervisorError {
          remove {node}` when the Region has a quorum"
     )]
     NodeRollbackFailed { node: NodeName, cause: Box<SupervisorError>, removal: Box<SupervisorError> },
+    #[error("{0}. The membership change may still take effect; check `keyrum cluster status`")]
+    ChangeUnconfirmed(AdminError),
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error(transparent)]

@@ -2,6 +2,7 @@
 //!
 //! A client must be able to read the responses of every released node, so a field that is added later needs a default.
 
+use keyrum_consensus::MembershipId;
 use keyrum_peers::faults::ActiveNodeFault;
 use keyrum_types::{NodeId, Region};
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,9 @@ pub struct AddMemberRequest {
     pub id: NodeId,
     /// The address at which it listens for its peers.
     pub addr: String,
+    /// If set, the request fails with status 409 unless this is still the Region's membership.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership_id: Option<MembershipId>,
 }
 
 /// The body of `POST /members/promote` and `POST /members/remove`.
@@ -77,6 +81,9 @@ pub struct AddMemberRequest {
 pub struct MemberRequest {
     /// The node to promote or remove.
     pub id: NodeId,
+    /// If set, the request fails with status 409 unless this is still the Region's membership.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership_id: Option<MembershipId>,
 }
 
 /// The response to `GET /identities/applied`.

@@ -106,6 +106,8 @@ pub enum Feature {
     SeededSettings,
     /// A command is rejected if an identity from which its caller was built has changed.
     CallerRevisions,
+    /// A forwarded membership change names the membership for which it was checked.
+    MembershipPreconditions,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -163,7 +165,7 @@ impl Feature {
             | Self::Stacks
             | Self::HeldRotations => const { supported(16) },
             Self::SeededSettings => const { supported(17) },
-            Self::CallerRevisions => const { supported(18) },
+            Self::CallerRevisions | Self::MembershipPreconditions => const { supported(18) },
         }
     }
 
