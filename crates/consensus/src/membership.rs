@@ -45,6 +45,9 @@ const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(4);
 /// The pause before a change is sent to the leader again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// The most rounds in which a learner catches up before its promotion.
+const CATCH_UP_ROUNDS_MAX: usize = 10;
+
 /// Whether a removed voter stays in the group as a learner.
 const RETAIN_REMOVED_VOTERS: bool = false;
 
@@ -337,9 +340,34 @@ impl Inner {
         self.raft.append_membership(joint, EntryPayload::Blank, []).await.is_err().then_some(MembershipResponse::Retry)
     }
 
+    /// Lets a learner catch up in rounds until one is shorter than an election timeout, because writes may then have to
+    /// wait for the entries that arrived during the last round. Source: Ongaro's dissertation, section 4.2.1.
+    ///
+    /// Trade-off: the dissertation rejects a node whose rounds stay long. Here it is promoted once the rounds stop
+    /// getting shorter or run out, so that a distant node can join.
+    async fn wait_for_catch_up(&self, node: NodeId) -> MembershipResponse {
+        let started = Instant::now();
+        let mut previous_round = Duration::MAX;
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
+            let round_started = Instant::now();
+            match self.catch_up_once(node).await {
+                MembershipResponse::Done => {}
+                failure => return failure,
+            }
+
+            let round = round_started.elapsed();
+            let has_time_for_another = started.elapsed() + round < CHANGE_TIMEOUT / 2;
+            if round < self.config.timing.election_timeout() || round >= previous_round || !has_time_for_another {
+                break;
+            }
+            previous_round = round;
+        }
+        MembershipResponse::Done
+    }
+
     /// Waits until a learner has every entry that is now in the leader's log. Returns `Retry` if this node is not the
     /// leader.
-    async fn wait_for_catch_up(&self, node: NodeId) -> MembershipResponse {
+    async fn catch_up_once(&self, node: NodeId) -> MembershipResponse {
         // The metrics may not show a node that was added a moment ago, so wait until they have the current membership.
         let membership_id = |state: &RaftState<TypeConfig>| *state.membership_state.effective().log_id();
         let Ok(current) = self.raft.with_raft_state(membership_id).await else {
