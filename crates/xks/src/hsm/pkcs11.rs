@@ -106,7 +106,7 @@ impl Token {
             return Ok(handle);
         }
         lock(&self.handles).remove(key);
-        let handle = find_key(session, key)?.ok_or(ProxyError::KeyNotFound)?;
+        let handle = find_keys(session, key)?.first().copied().ok_or(ProxyError::KeyNotFound)?;
         lock(&self.handles).insert(key.to_owned(), handle);
         Ok(handle)
     }
@@ -117,11 +117,10 @@ fn has_label(session: &Session, handle: ObjectHandle, key: &str) -> bool {
     matches!(attributes.as_deref(), Ok([Attribute::Label(label)]) if label == key.as_bytes())
 }
 
-fn find_key(session: &Session, key: &str) -> Result<Option<ObjectHandle>, Rejection> {
+fn find_keys(session: &Session, key: &str) -> Result<Vec<ObjectHandle>, Rejection> {
     let template =
         [Attribute::Class(ObjectClass::SECRET_KEY), Attribute::Token(true), Attribute::Label(key.as_bytes().to_vec())];
-    let found = session.find_objects(&template).map_err(rejection)?;
-    Ok(found.first().copied())
+    session.find_objects(&template).map_err(rejection)
 }
 
 fn pin(password: &str) -> AuthPin {
@@ -249,7 +248,7 @@ impl KeyBackend for Token {
         }
 
         self.with_session(|session| {
-            if find_key(session, key)?.is_some() {
+            if !find_keys(session, key)?.is_empty() {
                 let message = "a key with this name already exists";
                 return Err(Rejection::new(ProxyError::InvalidState, message));
             }
@@ -266,8 +265,16 @@ impl KeyBackend for Token {
                 Attribute::Decrypt(true),
                 Attribute::Label(key.as_bytes().to_vec()),
             ];
-            let generated = session.generate_key(&Mechanism::AesKeyGen, &template);
-            lock(&self.handles).insert(key.to_owned(), generated.map_err(rejection)?);
+            let handle = session.generate_key(&Mechanism::AesKeyGen, &template).map_err(rejection)?;
+
+            // Labels are not unique, so a request that finds a rival withdraws its own object. SoftHSM may hide another
+            // process's. The cached handle then ensures that each process destroys only the object that it created.
+            if find_keys(session, key)?.len() > 1 {
+                session.destroy_object(handle).map_err(rejection)?;
+                let message = "another request was creating a key with this name; try again";
+                return Err(Rejection::new(ProxyError::InvalidState, message));
+            }
+            lock(&self.handles).insert(key.to_owned(), handle);
             Ok(())
         })
     }

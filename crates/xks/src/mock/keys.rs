@@ -70,8 +70,7 @@ pub(crate) fn create(storage: &MockStorage, entropy: &dyn Entropy, key: &str, us
     let new = KeyFile { key_usage: usage.to_vec(), enabled: true, versions: vec![generate_version(entropy)] };
     // A single version fits in the buffer without extra space.
     let extra_bytes = 0;
-    storage.write(&key_path(key), &to_json(&new, extra_bytes))?;
-    Ok(true)
+    storage.create(&key_path(key), &to_json(&new, extra_bytes))
 }
 
 fn generate_version(entropy: &dyn Entropy) -> SecretText<'static> {

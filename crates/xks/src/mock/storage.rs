@@ -46,27 +46,27 @@ impl MockStorage {
     /// Replaces a file atomically.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         match self {
-            Self::Directory(dir) => {
-                let path = dir.join(name);
-                create_parent_directory(&path)?;
-
-                // Several nodes of one process may replace the same file at once.
-                static WRITES: AtomicU64 = AtomicU64::new(0);
-                let number = WRITES.fetch_add(1, Ordering::Relaxed);
-                let temporary = dir.join(format!("{name}.{number}.{}{TEMPORARY_SUFFIX}", std::process::id()));
-                let mut file =
-                    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-                file.write_all(bytes)?;
-                durability::sync(|| file.sync_all())?;
-
-                fs::rename(&temporary, &path)?;
-                // A key must survive a power loss once the KMS key that uses it does.
-                durability::sync(|| fs::File::open(path.parent().unwrap_or(dir))?.sync_all())
-            }
+            Self::Directory(dir) => write_file(dir, name, bytes, |from, to| fs::rename(from, to)),
             Self::Memory(files) => {
                 let bytes = Zeroizing::new(bytes.to_vec());
                 lock(files).insert(name.to_owned(), bytes);
                 Ok(())
+            }
+        }
+    }
+
+    /// Creates a file atomically. Returns `false` if it exists, so only one of several concurrent callers succeeds.
+    pub(crate) fn create(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
+        match self {
+            Self::Directory(dir) => match write_file(dir, name, bytes, rename_unless_present) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+                written => written.map(|()| true),
+            },
+            Self::Memory(files) => {
+                let mut files = lock(files);
+                let is_new = !files.contains_key(name);
+                files.entry(name.to_owned()).or_insert_with(|| Zeroizing::new(bytes.to_vec()));
+                Ok(is_new)
             }
         }
     }
@@ -129,6 +129,34 @@ impl MockStorage {
     pub(crate) fn counter(&self, name: &str) -> io::Result<u64> {
         Ok(self.read(name)?.map_or(0, |file| file.len() as u64))
     }
+}
+
+/// Writes a temporary file durably, and has `rename` give it its name.
+fn write_file(dir: &Path, name: &str, bytes: &[u8], rename: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+    let path = dir.join(name);
+    create_parent_directory(&path)?;
+
+    // Several nodes of one process may write the same file at once.
+    static WRITES: AtomicU64 = AtomicU64::new(0);
+    let number = WRITES.fetch_add(1, Ordering::Relaxed);
+    let temporary = dir.join(format!("{name}.{number}.{}{TEMPORARY_SUFFIX}", std::process::id()));
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(bytes)?;
+    durability::sync(|| file.sync_all())?;
+
+    rename(&temporary, &path).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    // A key must survive a power loss once the KMS key that uses it does.
+    durability::sync(|| fs::File::open(path.parent().unwrap_or(dir))?.sync_all())
+}
+
+/// Renames a file under its directory's lock, because some shared volumes have no hard links.
+fn rename_unless_present(from: &Path, to: &Path) -> io::Result<()> {
+    let directory = fs::File::open(from.parent().unwrap_or(from))?;
+    directory.lock()?;
+    if to.is_file() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    fs::rename(from, to)
 }
 
 fn create_parent_directory(path: &Path) -> io::Result<()> {
