@@ -241,8 +241,8 @@ impl<'i> PropagationWatcher<'i> {
             let store_in_transition = self
                 .readings
                 .iter()
-                .find(|(_, region)| is_settling && region.stores_in_transition > 0)
-                .map(|(region, _)| format!("a custom key store in {region} is changing its state"));
+                .find(|(_, region)| is_settling && region.stores_in_transition + region.hsm_keys_to_destroy > 0)
+                .map(|(region, _)| format!("a custom key store in {region} is changing its state or deleting keys"));
             let rotating = self
                 .readings
                 .iter()

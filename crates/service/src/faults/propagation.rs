@@ -36,6 +36,9 @@ pub struct Propagation {
     pub channels: BTreeMap<Region, ChannelProgress>,
     /// How many custom key stores are connecting or disconnecting.
     pub stores_in_transition: usize,
+    /// How many HSM keys of deleted KMS keys are about to be destroyed.
+    #[serde(default)]
+    pub hsm_keys_to_destroy: usize,
     /// How many rotations are about to complete, because their hold has ended.
     #[serde(default)]
     pub rotations_released: usize,
@@ -97,6 +100,7 @@ impl FaultEffects {
         Ok(Propagation {
             channels: state.peer_regions().map(channel).collect(),
             stores_in_transition: in_transition.count(),
+            hsm_keys_to_destroy: state.backing_keys_to_destroy().count(),
             rotations_released: self.released_rotations(&state).len(),
         })
     }
