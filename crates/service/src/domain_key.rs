@@ -254,9 +254,9 @@ impl DomainKeyRotation {
         // Do not hold a view of the state while waiting, because it would keep deleted data in memory.
         drop(state);
 
-        // Obtain every version that has not been destroyed.
+        // Obtain every version that may still be needed. A backup from during a destruction lacks the withdrawn one.
         for (version, record) in &versions {
-            if record.stage != DomainKeyStage::Destroyed
+            if !matches!(record.stage, DomainKeyStage::Withdrawn | DomainKeyStage::Destroyed)
                 && let Err(reason) = self.secrets.ensure_version(*version, record.fingerprint).await
             {
                 let missing = || DomainKeyProblem { reason: reason.clone(), in_memory_only: false };
