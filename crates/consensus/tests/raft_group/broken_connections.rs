@@ -35,10 +35,8 @@ impl Network for BreakableNetwork {
     }
 }
 
-/// Catches a forwarded change that waits on a broken connection until it times out, or until the next election repeats
-/// it, possibly after the operator has undone it.
-#[tokio::test(start_paused = true)]
-async fn a_membership_change_is_repeated_on_a_new_connection() {
+/// Starts three nodes, and breaks the connections that a follower has opened. Also returns that follower's position.
+async fn group_with_broken_follower() -> (Cluster, Vec<Group>, usize) {
     let mut cluster = Cluster::with_nodes(3);
     let breaks = [(); 3].map(|()| Arc::new(Notify::new()));
     for (host, breaks) in cluster.hosts.values_mut().zip(&breaks) {
@@ -51,6 +49,25 @@ async fn a_membership_change_is_repeated_on_a_new_connection() {
 
     breaks[follower].notify_waiters();
     sleep(Duration::from_millis(1)).await;
+    (cluster, groups, follower)
+}
+
+/// Catches a write that waits until its timeout on a connection that another call has already found to be dead.
+#[tokio::test(start_paused = true)]
+async fn a_dead_connection_fails_its_other_calls() {
+    let (_cluster, groups, follower) = group_with_broken_follower().await;
+    let impatient = timeout(Duration::from_millis(1100), create_key(&groups[follower], 3));
+    let patient = timeout(Duration::from_secs(2), create_key(&groups[follower], 4));
+
+    let (_, created) = tokio::join!(impatient, patient);
+    created.expect("the write is repeated on a new connection").unwrap();
+}
+
+/// Catches a forwarded change that waits on a broken connection until it times out, or until the next election repeats
+/// it, possibly after the operator has undone it.
+#[tokio::test(start_paused = true)]
+async fn a_membership_change_is_repeated_on_a_new_connection() {
+    let (_cluster, groups, follower) = group_with_broken_follower().await;
     let began = Instant::now();
     groups[follower].add_learner(ABSENT_NODE, addr_of(ABSENT_NODE), None).await.unwrap();
     assert!((1..10).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());

@@ -126,7 +126,7 @@ struct Connection {
 /// The RPCs on a connection that wait for their responses, by request number.
 #[derive(Default)]
 struct PendingCalls {
-    callers: BTreeMap<u64, ResponseSender>,
+    callers: BTreeMap<u64, (RpcKind, ResponseSender)>,
     /// When the first call since the last received frame was sent.
     silent_since: Option<Instant>,
     /// The round-trip time that the handshake measured, unless a response has since been much faster. If the link gets
@@ -165,7 +165,7 @@ impl Connection {
 }
 
 /// Unregisters the call with this request number if it times out or is cancelled. If the peer is silent too, this marks
-/// the connection as dead.
+/// the connection as dead, and fails its other calls, whose outcome is then unknown.
 struct CallGuard<'c>(&'c Connection, u64);
 
 impl Drop for CallGuard<'_> {
@@ -177,6 +177,8 @@ impl Drop for CallGuard<'_> {
         if pending.callers.remove(&number).is_some() && pending.is_silent() && !is_queued {
             CodeProbe::SilentConnectionDropped.hit();
             connection.dead.store(true, Ordering::Release);
+            // On a narrow link, a part of the history is itself the cause of the silence, and would never arrive.
+            pending.callers.retain(|_, (kind, _)| *kind == RpcKind::History);
         }
     }
 }
@@ -255,7 +257,7 @@ impl PeerClient {
         let (response, response_receiver) = oneshot::channel();
         {
             let mut pending = lock(&connection.pending);
-            let other_caller = pending.callers.insert(number, response);
+            let other_caller = pending.callers.insert(number, (kind, response));
             assert!(
                 other_caller.is_none() && number != NO_CALL,
                 "call number {number} would get another call's response"
@@ -267,7 +269,7 @@ impl PeerClient {
         let sending = tokio::time::timeout_at(deadline, connection.frames.send(frame));
         if connection.dead.load(Ordering::Acquire) || !matches!(sending.await, Ok(Ok(()))) {
             // A queue that stays full is treated like a closed connection, so the next RPC reconnects.
-            connection.dead.store(true, Ordering::Release);
+            connection.fail();
             let reason = "the connection is closed or its send queue is full".to_owned();
             return Err(CallError::Unreachable { node, reason });
         }
@@ -510,7 +512,7 @@ async fn read_responses(
             continue;
         }
         CodeProbe::LateResponse.hit_if(|| caller.is_none());
-        if let Some(caller) = caller {
+        if let Some((_, caller)) = caller {
             let response = match kind {
                 RESPONSE => Ok(body),
                 _ => Err(String::from_utf8_lossy(&body).into_owned()),
