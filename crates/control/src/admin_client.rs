@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use keyrum_consensus::readiness::PROBE_TIMEOUT;
-use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, MembershipId, NodeStatus, Role};
+use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, MembershipId, NodeStatus};
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{FileId, MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{CertRequest, CertResponse};
@@ -155,11 +155,6 @@ impl AdminClient {
     /// nothing, and its status lacks `reaches`.
     pub async fn probe(&self) -> Result<NodeStatus, AdminError> {
         self.get("/status?probe", PROBE_TIMEOUT + LOCAL_TIMEOUT).await
-    }
-
-    /// Returns whether the node responds and considers itself the leader.
-    pub async fn is_leader(&self) -> bool {
-        matches!(self.status().await, Ok(status) if status.role == Role::Leader)
     }
 
     /// Adds a node to the Raft group as a learner.

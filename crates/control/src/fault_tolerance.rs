@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::admin_client::AdminClient;
 use crate::discovery::RunningCluster;
 use crate::membership::GroupStatus;
+use crate::status::best_informed;
 
 /// The fewest voters of which one may be lost.
 const TOLERANT_VOTERS_MIN: usize = 3;
@@ -111,8 +112,7 @@ async fn cut_off_from_clients(group: &GroupStatus) -> BTreeSet<NodeId> {
 
 /// Decides from the statuses after a probe whether a Region keeps the promise. Clients cannot reach `cut_off`.
 fn judge(region: &Region, statuses: &[NodeStatus], cut_off: &BTreeSet<NodeId>) -> Result<(), Problem> {
-    let newest = statuses.iter().max_by_key(|status| (status.term, status.role == Role::Leader, status.node));
-    let newest = newest.ok_or_else(|| Problem::Lasting(format!("{region}: no node responds")))?;
+    let newest = best_informed(statuses).ok_or_else(|| Problem::Lasting(format!("{region}: no node responds")))?;
     let voters = newest.voter_sets();
 
     // Every voter must be ready.

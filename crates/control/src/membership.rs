@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::readiness::Cause;
-use keyrum_consensus::{MembershipId, NodeStatus, Role};
+use keyrum_consensus::{MembershipId, NodeStatus};
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_types::Region;
@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;
+use crate::status::best_informed;
 use crate::supervisor::error::{Leaderless, SupervisorError};
 
 /// How often the other nodes are polled for a successor while a leader removes itself.
@@ -275,17 +276,17 @@ impl GroupStatus {
         successor.remove(node.id, status.membership_id).await.map_err(change_error)
     }
 
-    /// Waits until another node leads a quorum in a later term than the `previous` leader.
-    async fn wait_for_successor(&self, previous: &NodeStatus) -> &AdminClient {
+    /// Waits until another node leads a quorum after the `previous` leader.
+    async fn wait_for_successor(&self, previous: &NodeStatus) -> AdminClient {
         loop {
             sleep(SUCCESSOR_POLL_INTERVAL).await;
-            for admin in &self.admins {
-                let is_successor = |status: NodeStatus| {
-                    status.node != previous.node && status.term > previous.term && status.leads_quorum()
-                };
-                if admin.status().await.is_ok_and(is_successor) {
-                    return admin;
-                }
+            let group = Self::query(&self.region, self.admins.clone()).await;
+            if let Ok((admin, leader)) = group.leader_or_any_node()
+                && leader.leads_quorum()
+                && leader.node != previous.node
+                && leader.term >= previous.term
+            {
+                return admin.clone();
             }
         }
     }
@@ -294,8 +295,8 @@ impl GroupStatus {
     /// is a leader. A follower is not preferred even when the leader removes itself, because the follower may be
     /// partitioned.
     fn leader_or_any_node(&self) -> Result<(&AdminClient, &NodeStatus), SupervisorError> {
-        let nodes = self.admins.iter().zip(&self.statuses);
-        let best = nodes.max_by_key(|(_, status)| (status.role == Role::Leader, status.term, status.node));
+        let id = best_informed(&self.statuses).map(|status| status.node);
+        let best = self.admins.iter().zip(&self.statuses).find(|(_, status)| Some(status.node) == id);
         best.ok_or_else(|| SupervisorError::NoNodeResponds { region: self.region.clone() })
     }
 }

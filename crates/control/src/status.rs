@@ -68,25 +68,40 @@ pub async fn report(cluster: &RunningCluster) -> Result<Vec<NodeReport>, Control
     Ok(join_all(reports).await)
 }
 
-/// Returns the node that best represents a Region, and its role: the leader with the highest term, or else any node
-/// that responds.
+/// Returns the status that best describes a Region without a read from its quorum: that of its latest leader, or else of
+/// a running member in the latest term.
+///
+/// The result may be stale. A command that changes the Region uses a [`RegionClient`](crate::region_client::RegionClient),
+/// or has the log check its premise.
+pub fn best_informed<'s>(statuses: impl IntoIterator<Item = &'s NodeStatus>) -> Option<&'s NodeStatus> {
+    // A partitioned leader does not know that it was replaced. Within a term, the leader with the higher ID is the later.
+    statuses.into_iter().max_by_key(|status| {
+        (!status.voters.is_empty(), status.stopped.is_none(), status.role == Role::Leader, status.term, status.node)
+    })
+}
+
+/// Returns the status of a Region's latest leader, if a quorum follows it.
+pub fn leader_with_quorum<'s>(statuses: impl IntoIterator<Item = &'s NodeStatus>) -> Option<&'s NodeStatus> {
+    best_informed(statuses).filter(|status| status.leads_quorum())
+}
+
+/// Returns the statuses of a Region's nodes that have responded.
+pub fn statuses_in<'r>(reports: &'r [NodeReport], region: &Region) -> Vec<&'r NodeStatus> {
+    reports.iter().filter(|report| report.node.region == *region).flat_map(|report| &report.status).collect()
+}
+
+/// Queries a Region's nodes, and returns the [best informed](best_informed) one and its role.
 pub async fn best_node(cluster: &RunningCluster, region: &Region) -> Option<(NodeName, Role)> {
     let (processes, world) = (cluster.processes().await, World::real());
     let processes = processes.unwrap_or_default();
     let mut nodes = cluster.nodes_of(region);
     // Skip paused nodes, because requests to them would only time out.
     nodes.retain(|node| processes.get(node).is_none_or(ProcessInfo::is_running));
-    let world = &world;
-    let ranked = nodes.into_iter().map(|name| async move {
-        let status = cluster.admin(world, &name)?.status().await.ok()?;
-        // Rank leaders by term, because a partitioned leader does not know that it was replaced.
-        let is_leader = status.role == Role::Leader;
-        let rank = (status.stopped.is_none(), is_leader, status.term, status.node);
-        Some((rank, name, status.role))
-    });
-    let ranked = join_all(ranked).await.into_iter().flatten();
-    let (_, name, role) = ranked.max_by_key(|(rank, ..)| *rank)?;
-    Some((name, role))
+    let admins = Vec::from_iter(nodes.iter().filter_map(|node| cluster.admin(&world, node)));
+
+    let responses = join_all(admins.iter().map(AdminClient::status)).await;
+    let best = best_informed(responses.iter().flatten())?;
+    Some((NodeName { region: region.clone(), id: best.node }, best.role))
 }
 
 /// Builds one node's report. `process_info` is the supervisor's record of the node's process, or `None` without a

@@ -15,6 +15,7 @@ use super::{Coverage, Gap, IndexProgress};
 use crate::ControlError;
 use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;
+use crate::status::leader_with_quorum;
 
 /// A responding node, from which history can be read.
 pub(super) struct HistorySource {
@@ -98,10 +99,8 @@ impl RegionNodes {
 
         // Put the leader first and stopped nodes last. A node builds a search index when it is first searched, so the
         // order is the same for every query.
-        sources.sort_by_key(|source| {
-            let leader_term = source.status.leads_quorum().then_some(source.status.term);
-            (std::cmp::Reverse(leader_term), source.status.stopped.is_some(), source.name.id)
-        });
+        let leader = leader_with_quorum(sources.iter().map(|source| &source.status)).map(|status| status.node);
+        sources.sort_by_key(|source| (Some(source.name.id) != leader, source.status.stopped.is_some(), source.name.id));
         unreachable.retain(|name| sources.iter().all(|source| source.name != *name));
         Ok(Self { region: region.clone(), sources, unreachable })
     }

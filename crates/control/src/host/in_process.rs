@@ -130,9 +130,7 @@ impl InProcessHost {
             }
             is_healthy &= can_serve && down.is_empty();
 
-            let leader =
-                statuses.iter().filter(|status| status.leads_quorum()).max_by_key(|status| (status.term, status.node));
-            let leader_id = leader.map(|status| status.node);
+            let leader_id = crate::status::leader_with_quorum(&statuses).map(|status| status.node);
             let node_count = statuses.len() + down.len();
             let report = health::region_report(leader_id, node_count, &statuses, down);
             reports.insert(region.to_string(), report);

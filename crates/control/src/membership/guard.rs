@@ -9,6 +9,7 @@ use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
 
 use crate::fault_tolerance::describe_missing_links;
+use crate::status::best_informed;
 use crate::supervisor::error::{Leaderless, SupervisorError};
 
 /// Fails unless the responding nodes form a quorum that has a leader, both with and without `leaving`. Returns the
@@ -19,8 +20,7 @@ pub(super) fn check_majority<'s>(
     leaving: Option<&NodeName>,
 ) -> Result<&'s NodeStatus, SupervisorError> {
     // Ignore new nodes that the group has not contacted yet, because they know no voters.
-    let rank = |status: &&NodeStatus| (status.role == Role::Leader, status.term, status.node);
-    let Some(best_informed) = statuses.iter().filter(|s| !s.voters.is_empty()).max_by_key(rank) else {
+    let Some(best_informed) = best_informed(statuses).filter(|status| !status.voters.is_empty()) else {
         return Err(SupervisorError::NoNodeResponds { region: region.clone() });
     };
 

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use keyrum_consensus::{Connectivity, Role};
+use keyrum_consensus::Connectivity;
 use keyrum_control::controller::Controller;
 use keyrum_control::faults::FaultReport;
-use keyrum_control::status::NodeReport;
+use keyrum_control::status::{NodeReport, leader_with_quorum};
 use keyrum_terminal::output;
 use serde_json::json;
 
@@ -96,12 +96,8 @@ fn region_status(nodes: &[NodeReport], ready_count: usize, faults: Option<&Fault
 
 /// Returns the name of the leader of `nodes`, if it is among the `ready` ones.
 fn leader_name(nodes: &[NodeReport], ready: &[&NodeReport]) -> Option<String> {
-    // A deposed leader may not know yet that it was replaced, so only the highest term counts.
-    let term = |node: &NodeReport| node.status.as_ref().map(|status| status.term);
-    let highest_term = nodes.iter().filter_map(term).max();
-    let leader = ready.iter().copied().find(|node| {
-        term(node) == highest_term && node.status.as_ref().is_some_and(|status| status.role == Role::Leader)
-    });
+    let id = leader_with_quorum(nodes.iter().flat_map(|node| &node.status))?.node;
+    let leader = ready.iter().find(|node| node.node.id == id);
     leader.map(|node| node.node.to_string())
 }
 

@@ -5,7 +5,6 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use keyrum_consensus::Role;
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::membership::gossip;
 use keyrum_control::signals::Signals;
@@ -147,11 +146,10 @@ async fn possibly_started_elsewhere<'a>(
     let mut nodes = Vec::from_iter(nodes.iter().filter(is_elsewhere));
     if !nodes.is_empty() {
         let reports = status::report(&RunningCluster::standalone(data_dir)?).await?;
-        let statuses = reports.iter().filter_map(|report| report.status.as_ref());
-        for leader in statuses.filter(|status| status.role == Role::Leader) {
-            let members = [&leader.voters[..], &leader.learners].concat();
-            nodes.retain(|node| node.region.as_str() != leader.region || members.contains(&node.id));
-        }
+        nodes.retain(|node| {
+            let leader = status::leader_with_quorum(status::statuses_in(&reports, &node.region));
+            leader.is_none_or(|leader| leader.members().contains(&node.id))
+        });
     }
     Ok(nodes)
 }

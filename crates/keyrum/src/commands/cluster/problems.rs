@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use keyrum_consensus::{ChannelStatus, NodeStatus};
-use keyrum_control::status::NodeReport;
+use keyrum_consensus::ChannelStatus;
+use keyrum_control::status::{NodeReport, best_informed, statuses_in};
 use keyrum_control::{fault_tolerance, membership, supervisor};
 use keyrum_operator::certs;
 use keyrum_types::{Region, UnixMillis};
@@ -82,14 +82,13 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
     let regions: BTreeSet<Region> = reports.iter().map(|report| report.node.region.clone()).collect();
     for region in &regions {
         // A node that is not ready has its own line.
-        let statuses = reports.iter().filter(|report| report.node.region == *region).flat_map(|report| &report.status);
-        let ready = statuses.filter(|status| status.why_not_ready().is_none());
+        let ready = statuses_in(reports, region).into_iter().filter(|status| status.why_not_ready().is_none());
         let missing_links = fault_tolerance::describe_missing_links(region, ready);
         if !missing_links.is_empty() {
             text.push_str(&format!("{missing_links}\n"));
         }
 
-        let leader = leader_status(reports, region);
+        let leader = best_informed(statuses_in(reports, region));
         let channels = leader.map_or(&[][..], |status| &status.channels);
         for channel in channels {
             if channel.waiting > 0 {
@@ -107,21 +106,11 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
     text
 }
 
-/// Returns the status of a Region's leader in the highest term. If no such leader responds, another node of that term
-/// stands in for it.
-fn leader_status<'r>(reports: &'r [NodeReport], region: &Region) -> Option<&'r NodeStatus> {
-    reports
-        .iter()
-        .filter_map(|report| report.status.as_ref())
-        .filter(|status| status.region == region.as_str())
-        .max_by_key(|status| (status.term, status.leader == Some(status.node), status.node))
-}
-
 /// Describes the nodes whose addition or removal is unfinished.
 pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
     let describe = |report: &NodeReport| {
         let node = &report.node;
-        let leader = leader_status(reports, &node.region)?;
+        let leader = best_informed(statuses_in(reports, &node.region))?;
         if let Some((before, after)) = leader.voter_sets().unfinished_change()
             && before.contains(&node.id) != after.contains(&node.id)
         {
