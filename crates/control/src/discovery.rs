@@ -234,6 +234,12 @@ impl RunningCluster {
         Some(AdminClient::for_node(world, candidate))
     }
 
+    /// Returns a client for the admin API of each node of a Region.
+    pub fn admins_of(&self, region: &Region) -> Vec<AdminClient> {
+        let world = World::real();
+        self.nodes_of(region).iter().filter_map(|node| self.admin(&world, node)).collect()
+    }
+
     /// Returns a client for every node's admin API.
     pub fn admins(&self, world: &World) -> BTreeMap<NodeName, AdminClient> {
         let nodes = self.nodes().into_iter();

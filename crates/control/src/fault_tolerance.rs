@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_consensus::{Connectivity, NodeStatus, Role};
 use keyrum_peers::faults::{Fault, FaultScope};
-use keyrum_runtime::World;
 use keyrum_types::{NodeId, Region};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -58,10 +57,7 @@ pub async fn check_cluster(cluster: &RunningCluster) -> ProbeReport {
 
 /// Checks one Region of a cluster.
 pub async fn check_cluster_region(cluster: &RunningCluster, region: &Region) -> ProbeReport {
-    let world = World::real();
-    let nodes = cluster.nodes_of(region);
-    let admins = || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect();
-    check_region(region, admins, &BTreeSet::new()).await
+    check_region(region, || cluster.admins_of(region), &BTreeSet::new()).await
 }
 
 /// Checks the Region of these nodes. If an election is in progress, waits for its result. `cut_by_network` has the nodes

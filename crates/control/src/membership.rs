@@ -191,6 +191,11 @@ impl GroupStatus {
         self.statuses.iter().find(|status| status.node == node.id)
     }
 
+    /// Returns whether a node is a voter or a learner, which it can be although `cluster.json` does not list it.
+    pub(crate) fn has_member(&self, node: &NodeName) -> bool {
+        best_informed(&self.statuses).is_some_and(|group| group.members().contains(&node.id))
+    }
+
     /// Fails if a node is already a voter, or was a member and has been removed.
     pub(crate) fn check_can_join(&self, node: &NodeName) -> Result<(), SupervisorError> {
         let (_, group) = self.leader_or_any_node()?;
@@ -309,10 +314,10 @@ fn change_error(error: AdminError) -> SupervisorError {
     }
 }
 
-/// Fails if `node` is the last node of its Region, which has `region_nodes` nodes.
-pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(), SupervisorError> {
+/// Fails if `node` is the last node of its Region, which has `region_nodes`.
+pub(crate) fn check_not_last(node: &NodeName, region_nodes: &[NodeName]) -> Result<(), SupervisorError> {
     match region_nodes {
-        1 => Err(SupervisorError::LastNode { node: node.clone() }),
+        [only] if only == node => Err(SupervisorError::LastNode { node: node.clone() }),
         _ => Ok(()),
     }
 }

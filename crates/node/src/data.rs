@@ -460,7 +460,9 @@ impl DataDir {
         self.commit(|data_dir| {
             let region = data_dir.region_mut(&node.region)?;
             region.nodes.retain(|record| record.id != node.id);
-            region.removed.push(node.id);
+            if !region.removed.contains(&node.id) {
+                region.removed.push(node.id);
+            }
             Ok(())
         })
     }

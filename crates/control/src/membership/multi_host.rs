@@ -44,10 +44,8 @@ async fn group_with_quorum(
     node: &NodeName,
     change: Change,
 ) -> Result<GroupStatus, SupervisorError> {
-    let (world, nodes) = (World::real(), cluster.nodes_of(&node.region));
-    let admins = || nodes.iter().filter_map(|node| cluster.admin(&world, node)).collect();
     let leaving = (change == Change::Leave).then_some(node);
-    GroupStatus::with_quorum(&node.region, admins, leaving).await
+    GroupStatus::with_quorum(&node.region, || cluster.admins_of(&node.region), leaving).await
 }
 
 /// Registers a node, and adds it to its Raft group if it is running. Returns a message with the result or the next
@@ -94,14 +92,16 @@ fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
 /// Removes a node from its Raft group and from the cluster. Returns a message for the operator.
 pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
     let data_dir = DataDir::read(root)?;
-    if data_dir.node(node).is_none() {
+    let cluster = RunningCluster::standalone(&data_dir)?;
+    if data_dir.node(node).is_none()
+        && !GroupStatus::query(&node.region, cluster.admins_of(&node.region)).await.has_member(node)
+    {
         let node = node.to_string();
         let existing = data_dir.record().describe_current();
         return Err(SupervisorError::NoSuchNode { node, existing }.into());
     }
 
-    let cluster = RunningCluster::standalone(&data_dir)?;
-    check_not_last(node, cluster.nodes_of(&node.region).len())?;
+    check_not_last(node, &cluster.nodes_of(&node.region))?;
     let group = group_with_quorum(&cluster, node, Change::Leave).await?;
     group.remove(node).await?;
     let mut text = match group.status_of(node) {

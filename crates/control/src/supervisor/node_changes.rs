@@ -125,8 +125,7 @@ impl Supervisor {
         match removed.await {
             Ok(()) => retired.await.err().unwrap_or(cause),
             Err(removal) => {
-                // Keep the node running and recorded. A member that is no longer recorded could never be removed, and
-                // the group may need it for a quorum.
+                // Keep the node running and recorded, because the group may need it for a quorum.
                 self.host.update_routes(&self.data_dir());
                 SupervisorError::NodeRollbackFailed {
                     node: node.clone(),
@@ -139,7 +138,12 @@ impl Supervisor {
 
     /// Removes a node from its Raft group and stops it. Its data stays on disk.
     pub(super) async fn remove_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        check_not_last(node, self.nodes_of(&node.region).len())?;
+        let is_recorded = self.data_dir().node(node).is_some();
+        if !is_recorded && !self.group_status(&node.region).await.has_member(node) {
+            return Err(self.no_such_node(node));
+        }
+        check_not_last(node, &self.nodes_of(&node.region))?;
+
         let group = self.group_with_quorum(&node.region, Some(node)).await?;
         group.remove(node).await?;
         self.retire_node(node).await

@@ -227,9 +227,6 @@ impl Supervisor {
     }
 
     async fn handle_remove(&self, node: &NodeName) -> Result<String, SupervisorError> {
-        if self.data_dir().node(node).is_none() {
-            return Err(self.no_such_node(node));
-        }
         self.remove_node(node).await?;
         let data = self.data_dir().node_dir(node);
         Ok(format!("{node} is removed; its data remains in {}", data.display()))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyrum_consensus::ChannelStatus;
-use keyrum_control::status::{NodeReport, best_informed, statuses_in};
+use keyrum_control::status::{NodeReport, best_informed, leader_with_quorum, statuses_in};
 use keyrum_control::{fault_tolerance, membership, supervisor};
 use keyrum_operator::certs;
 use keyrum_types::{Region, UnixMillis};
@@ -138,5 +138,23 @@ pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
              or `keyrum cluster remove {node}` to remove it\n"
         ))
     };
-    reports.iter().filter_map(describe).collect()
+    reports.iter().filter_map(describe).chain(describe_unlisted_members(reports)).collect()
+}
+
+/// Describes the members of a Raft group that are not among the cluster's nodes.
+fn describe_unlisted_members(reports: &[NodeReport]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for region in BTreeSet::from_iter(reports.iter().map(|report| &report.node.region)) {
+        let Some(leader) = leader_with_quorum(statuses_in(reports, region)) else {
+            continue;
+        };
+        let is_listed = |id| reports.iter().any(|report| report.node.region == *region && report.node.id == id);
+        for id in leader.members().into_iter().filter(|id| !is_listed(*id)) {
+            lines.push(format!(
+                "{region}/{id}: is a member of its Region's Raft group but not a node of the cluster, so rotations and \
+                 upgrades wait for it; run `keyrum cluster remove {region}/{id}`\n"
+            ));
+        }
+    }
+    lines
 }
