@@ -22,8 +22,9 @@ use keyrum_state::codec::StateDecoder;
 use keyrum_types::{Region, UnixMillis};
 
 use crate::discovery::RunningCluster;
+use crate::region_client::RegionClient;
 use crate::supervisor::protocol::{self, ApiFaultRequest, Reply};
-use crate::{ControlError, Failure, status};
+use crate::{ControlError, Failure};
 
 /// Returns what breaks if a Region is lost. Changes nothing, and starts no Region.
 pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<Report, ControlError> {
@@ -36,9 +37,9 @@ pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<
         gaps: forwarded_gaps(&world, running).await,
         now: world.clock.now(),
     };
-    let states = join_all(running.order.iter().map(|region| read_state(&world, running, region))).await;
+    let states = join_all(running.order.iter().map(|region| read_state(running, region))).await;
     for (region, state) in running.order.iter().zip(states) {
-        let error = state.as_ref().err().map(|error| format!("{error}; check its nodes with `keyrum cluster status`"));
+        let error = state.as_ref().err().map(ToString::to_string);
         if let Some(error) = injected_outage(running, region, cluster.now).or(error) {
             cluster.unreachable.push(Unreachable { region: region.clone(), error });
         }
@@ -78,14 +79,8 @@ async fn forwarded_gaps(world: &World, cluster: &RunningCluster) -> Vec<Gap> {
     gaps
 }
 
-async fn read_state(world: &World, cluster: &RunningCluster, region: &Region) -> Result<State, Failure> {
-    let best = status::best_node(cluster, region).await.map(|(node, _)| node);
-    let node = best.clone().or_else(|| cluster.nodes_of(region).pop());
-    let admin = node.and_then(|node| cluster.admin(world, &node)).ok_or("no node responds")?;
-    if best.is_none() {
-        // A quick request finds the cause, such as an unreadable admin token.
-        admin.status().await?;
-    }
+async fn read_state(cluster: &RunningCluster, region: &Region) -> Result<State, Failure> {
+    let admin = RegionClient::of(cluster, region).serving_node().await?;
     let pinned: PinnedState = admin.recovery(&RecoveryRequest::Pin).await?;
     let mut decoder = StateDecoder::new();
     while let Some(Chunk(chunk)) = admin.recovery(&RecoveryRequest::Chunk(pinned.handle)).await? {

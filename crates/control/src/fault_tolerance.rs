@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin_client::AdminClient;
 use crate::discovery::RunningCluster;
-use crate::membership::GroupStatus;
+use crate::membership::{GroupStatus, election_wait};
 use crate::status::best_informed;
 
 /// The fewest voters of which one may be lost.
@@ -73,7 +73,7 @@ pub async fn check_region(
         let cut_off = &cut_off_from_clients(&group).await | cut_by_network;
         let problems = match judge(region, group.statuses(), &cut_off) {
             Ok(()) => Vec::new(),
-            Err(Problem::NoCommonLeader(_)) if started.elapsed() < group.election_wait() => {
+            Err(Problem::NoCommonLeader(_)) if started.elapsed() < election_wait(group.statuses()) => {
                 sleep(ELECTION_POLL_INTERVAL).await;
                 continue;
             }

@@ -26,6 +26,7 @@ mod process_state;
 pub mod propagation;
 pub mod provision;
 pub mod recovery;
+pub mod region_client;
 pub mod role_session;
 pub mod signals;
 pub mod status;

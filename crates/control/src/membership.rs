@@ -19,12 +19,10 @@ use futures_util::future::join_all;
 use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{MembershipId, NodeStatus};
 use keyrum_peers::NodeName;
-use keyrum_runtime::World;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
 use crate::admin_client::{AdminClient, AdminError};
-use crate::discovery::RunningCluster;
 use crate::status::best_informed;
 use crate::supervisor::error::{Leaderless, SupervisorError};
 
@@ -32,7 +30,7 @@ use crate::supervisor::error::{Leaderless, SupervisorError};
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for a majority of a Region's nodes to respond. This is long enough for a node to restart.
-const MAJORITY_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const MAJORITY_WAIT: Duration = Duration::from_secs(5);
 
 /// The maximum wait for a majority to elect a leader. It covers two of the longest election timeouts.
 const ELECTION_WAIT: Duration = Duration::from_secs(65);
@@ -45,26 +43,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a change is checked again because another one came first.
 const RECHECKS_MAX: usize = 3;
 
-/// Returns the leader of each selected Region, or the reason why the Region has none. If an election is in progress,
-/// waits for its result.
-pub async fn leaders(
-    cluster: &RunningCluster,
-    is_selected: impl Fn(&Region) -> bool,
-) -> Vec<(Region, Result<AdminClient, String>)> {
-    let world = &World::real();
-    let leaders = cluster.order.iter().filter(|region| is_selected(region)).map(|region| async move {
-        let nodes = cluster.nodes_of(region);
-        let admins = || nodes.iter().filter_map(|node| cluster.admin(world, node)).collect();
-        let leaving = None;
-        let group = GroupStatus::with_leader(region, admins, leaving, Instant::now()).await;
-        let leader = group.and_then(GroupStatus::into_leader);
-        let leader = leader.map_err(|error| match error {
-            SupervisorError::Leaderless(cause) => cause.to_string(),
-            other => other.to_string(),
-        });
-        (region.clone(), leader)
-    });
-    join_all(leaders).await
+/// Returns how long to wait for a leader: four election timeouts, so that an election can fail and be repeated.
+pub(crate) fn election_wait(statuses: &[NodeStatus]) -> Duration {
+    let timeout = statuses.iter().filter_map(|status| status.election_timeout_ms).max();
+    Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT)
 }
 
 /// Waits up to `timeout` for a new Region to accept requests. Returns an empty string if it does, and otherwise a line
@@ -128,12 +110,6 @@ impl GroupStatus {
         &self.statuses
     }
 
-    /// Returns how long to wait for a leader: four election timeouts, so that an election can fail and be repeated.
-    pub(crate) fn election_wait(&self) -> Duration {
-        let timeout = self.statuses.iter().filter_map(|status| status.election_timeout_ms).max();
-        Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT)
-    }
-
     /// Guards a membership change. Polls the nodes of a Region until a probe shows that its leader reaches a quorum, and
     /// that it would still serve without the node `leaving`.
     pub async fn with_quorum(
@@ -172,18 +148,12 @@ impl GroupStatus {
     /// Returns whether the restart or the election that would end `error` has had enough time.
     fn has_waited_for(&self, error: &SupervisorError, started: Instant) -> bool {
         let limit = match error {
-            SupervisorError::Leaderless(Leaderless::NoLeader { .. }) => self.election_wait(),
+            SupervisorError::Leaderless(Leaderless::NoLeader { .. }) => election_wait(&self.statuses),
             // The addition has begun, so it is worth a longer wait.
             SupervisorError::QuorumLostWhileJoining { .. } => ELECTION_WAIT,
             _ => MAJORITY_WAIT,
         };
         started.elapsed() > limit
-    }
-
-    fn into_leader(mut self) -> Result<AdminClient, SupervisorError> {
-        let (_, leader) = self.leader_or_any_node()?;
-        let index = self.statuses.iter().position(|status| status.node == leader.node);
-        Ok(self.admins.swap_remove(index.unwrap_or(0)))
     }
 
     /// Returns a node's own status, if it responded.

@@ -8,7 +8,7 @@ use keyrum_types::Region;
 use tokio::time::{sleep, timeout};
 
 use crate::Failure;
-use crate::admin_client::AdminClient;
+use crate::region_client::RegionClient;
 
 /// How long the Regions may take to deliver their messages.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,9 +25,9 @@ pub trait Provision: Send + Sync {
     /// Fails if a cluster of these Regions cannot be provisioned.
     fn check(&self, regions: &[Region]) -> Result<(), Failure>;
 
-    /// Creates what is missing. `home` has the admin APIs of the Region that manages the identities, and `services` has at
+    /// Creates what is missing. `home` is a client for the Region that manages the identities, and `services` has at
     /// least one node of each Region if they are needed.
-    fn install<'a>(&'a self, home: &'a [AdminClient], services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>>;
+    fn install<'a>(&'a self, home: &'a RegionClient, services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>>;
 }
 
 /// Waits until these nodes have applied all messages that their Regions have sent to each other. Returns whether that

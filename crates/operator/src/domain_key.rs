@@ -10,10 +10,10 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use keyrum_control::admin_client::{AdminClient, AdminError};
+use keyrum_control::admin_client::AdminClient;
 use keyrum_control::discovery::RunningCluster;
-use keyrum_control::discovery::leader::leader;
 use keyrum_control::discovery::run_file::{NodeAddresses, RegionAddresses};
+use keyrum_control::region_client::{RegionClient, RegionError};
 use keyrum_runtime::World;
 use keyrum_server::admin::domain_key::{DomainKeyAction, DomainKeyReport, VersionReport};
 use keyrum_terminal::output;
@@ -37,11 +37,8 @@ enum DomainKeyError {
     NoSuchRegion { region: Region, available: String },
     #[error("nothing was changed: each Region ({available}) has its own domain key; choose one with --region")]
     RegionRequired { available: String },
-    #[error(
-        "no node of {region} responds, so nothing was changed in that Region; check the nodes with `keyrum cluster \
-         status`"
-    )]
-    NoNodeResponds { region: Region },
+    #[error("nothing was changed in {region}: {cause}")]
+    Unavailable { region: Region, cause: String },
     #[error("{region}: {cause}. Nothing was changed; check the state of each version with `keyrum domain-key status`")]
     Rejected { region: Region, cause: String },
     #[error("{region}: {cause}; check the state of each version with `keyrum domain-key status`")]
@@ -61,45 +58,34 @@ enum DomainKeyError {
 impl DomainKeyError {
     /// Returns the error for a failed request. Only the status 409, with which a node reports that the state machine has
     /// rejected a command, proves that nothing was changed. After a timeout, for example, the command may still commit.
-    fn of_request(region: &Region, error: &AdminError) -> Self {
+    fn of_request(region: &Region, error: &RegionError) -> Self {
         let region = region.clone();
         let cause = error.to_string();
         match error {
-            AdminError::Rejected { status, .. } if status.as_u16() == 409 => Self::Rejected { region, cause },
+            RegionError::NoNodeResponds(_) | RegionError::Leaderless(_) => Self::Unavailable { region, cause },
+            RegionError::Failed(error) if error.is_conflict() => Self::Rejected { region, cause },
             _ => Self::Failed { region, cause },
         }
     }
 }
 
-/// A client for one Region's domain key, which sends each request to the first node that responds.
-struct RegionClient<'r> {
+/// A client for one Region's domain key.
+struct DomainKeyClient<'r> {
     world: World,
     region: &'r Region,
     addresses: &'r RegionAddresses,
+    client: RegionClient,
 }
 
-impl RegionClient<'_> {
-    /// Returns the admin client of the first node that responds.
-    async fn responding_node(&self) -> Result<AdminClient, DomainKeyError> {
-        for node in &self.addresses.nodes {
-            let admin = AdminClient::for_node(&self.world, node);
-            if admin.status().await.is_ok() {
-                return Ok(admin);
-            }
-        }
-        Err(DomainKeyError::NoNodeResponds { region: self.region.clone() })
-    }
-
+impl DomainKeyClient<'_> {
     /// Executes an action, and returns the number of the affected version.
     async fn change(&self, action: DomainKeyAction) -> Result<u32, DomainKeyError> {
-        let admin = self.responding_node().await?;
-        let changed = admin.change_domain_key(&action).await;
+        let changed = self.client.write(|node| async move { node.change_domain_key(&action).await }).await;
         changed.map_err(|error| DomainKeyError::of_request(self.region, &error))
     }
 
     async fn status(&self) -> Result<DomainKeyReport, DomainKeyError> {
-        let status = self.responding_node().await?.domain_key().await;
-        status.map_err(|error| DomainKeyError::of_request(self.region, &error))
+        read_report(&self.client).await.map_err(|error| DomainKeyError::of_request(self.region, &error))
     }
 
     /// Waits until every node that responds has dropped `version`. Returns the nodes that do not respond.
@@ -192,7 +178,7 @@ impl RegionClient<'_> {
         loop {
             // Keep polling after an error. The leader may have just failed, and the next leader continues the
             // operation.
-            let progress = match self.status().await {
+            let progress = match read_report(&self.client).await {
                 Ok(status) if is_done(&status) => return Ok(status),
                 Ok(status) => describe_progress(&status, version),
                 Err(error) => format!("cannot be queried ({error})"),
@@ -219,9 +205,12 @@ impl RegionClient<'_> {
 /// Returns the active version of a Region's domain key, or `None` if the Region has no leader that responds.
 pub(crate) async fn active_version(directory: &Path, region: &Region) -> Option<u32> {
     let cluster = RunningCluster::find(directory).await.ok()?;
-    let leader = leader(&cluster, region).await.ok()?;
-    let admin = cluster.admin(&World::real(), &leader)?;
-    Some(admin.domain_key().await.ok()?.active_version)
+    Some(read_report(&RegionClient::of(&cluster, region)).await.ok()?.active_version)
+}
+
+/// Reads the versions of a Region's domain key linearizably.
+pub(crate) async fn read_report(client: &RegionClient) -> Result<DomainKeyReport, RegionError> {
+    client.read(|node| async move { node.domain_key().await }).await
 }
 
 /// Describes what a version is waiting for, as the rest of a sentence that starts with "version N".
@@ -286,7 +275,12 @@ pub enum Operation {
 pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Operation) -> Result<(), Failure> {
     let world = World::real();
     let regions = select_regions(&running, region)?;
-    let client = |(region, nodes)| RegionClient { world: world.clone(), region, addresses: nodes };
+    let client = |(region, nodes)| DomainKeyClient {
+        world: world.clone(),
+        region,
+        addresses: nodes,
+        client: RegionClient::of(&running, region),
+    };
     let only_client = || match &regions[..] {
         [one] => Ok(client(*one)),
         multiple => {
@@ -343,7 +337,7 @@ pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Op
 }
 
 /// Destroys an old version of one Region's domain key, and waits until every node that responds has dropped it.
-async fn destroy(client: &RegionClient<'_>, version: u32, wait: Duration) -> Result<(), Failure> {
+async fn destroy(client: &DomainKeyClient<'_>, version: u32, wait: Duration) -> Result<(), Failure> {
     let status = client.status().await?;
     let version_status = status.version(version);
     if let Some(at) = version_status.and_then(|version_status| version_status.destroyable_at_ms)
@@ -385,7 +379,7 @@ async fn destroy(client: &RegionClient<'_>, version: u32, wait: Duration) -> Res
 /// Rotates one Region's domain key, or resumes its unfinished rotation. When a command rotates several Regions,
 /// `progress` lets a rerun skip those that are finished.
 async fn rotate(
-    client: &RegionClient<'_>,
+    client: &DomainKeyClient<'_>,
     wait: Duration,
     mut progress: Option<&mut RotationProgress>,
 ) -> Result<(), Failure> {
@@ -503,6 +497,8 @@ fn table(region: &Region, status: &DomainKeyReport) -> String {
 
 #[cfg(test)]
 mod tests {
+    use keyrum_control::admin_client::AdminError;
+
     use super::*;
 
     /// Catches "Nothing was changed" after a command that may still commit, and that sentence twice in one error.
@@ -515,7 +511,7 @@ mod tests {
             (503, "the outcome is unknown", 0),
         ] {
             let error = AdminError::Rejected { status: status.try_into().unwrap(), message: message.to_owned() };
-            let text = DomainKeyError::of_request(&region, &error).to_string();
+            let text = DomainKeyError::of_request(&region, &RegionError::Failed(error)).to_string();
             assert_eq!(text.matches("Nothing was changed").count(), expected, "{text}");
         }
     }

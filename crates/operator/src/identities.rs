@@ -7,12 +7,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use keyrum_control::admin_client::{AdminClient, AdminError};
 use keyrum_control::discovery::RunningCluster;
+use keyrum_control::region_client::{RegionClient, RegionError};
 use keyrum_node::parse_errors;
 use keyrum_node::topology::line_of;
-use keyrum_runtime::World;
 use keyrum_server::IdentitiesForm;
 use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
 use keyrum_service::check_identities;
@@ -72,14 +71,13 @@ pub enum IdentitiesError {
         /// The error message of the failed request.
         cause: String,
     },
-    /// No node of the home Region responds.
-    #[error(
-        "no node of {region} responds, and identities can be changed only in that Region; check the nodes with \
-         `keyrum cluster status`"
-    )]
-    HomeRegionUnreachable {
+    /// The home Region cannot serve.
+    #[error("nothing was changed, because identities can be changed only in {region}: {cause}")]
+    HomeRegionUnavailable {
         /// The home Region.
         region: Region,
+        /// Why it cannot serve.
+        cause: String,
     },
     /// No node of any Region responds.
     #[error("no node of the cluster responds; check the nodes with `keyrum cluster status`")]
@@ -144,9 +142,13 @@ impl IdentitiesFile {
         })
     }
 
-    /// Has `node` apply the file, and shows the progress. With `replace`, existing identities that differ from the file
-    /// are overwritten.
-    pub async fn apply(&self, node: &AdminClient, replace: bool) -> Result<IdentityChange, AdminError> {
+    /// Applies the file, and shows the progress. With `replace`, existing identities that differ from the file are
+    /// overwritten.
+    pub async fn apply(&self, home: &RegionClient, replace: bool) -> Result<IdentityChange, RegionError> {
+        home.write(|node| self.apply_on(node, replace)).await
+    }
+
+    async fn apply_on(&self, node: AdminClient, replace: bool) -> Result<IdentityChange, AdminError> {
         let label = format!("identities in {} processed", self.file.display());
         let progress = Progress::new(self.count, label);
         let request = IdentityAction::Apply { identities: self.contents.clone(), replace };
@@ -167,36 +169,23 @@ impl IdentitiesFile {
         progress.report_during(applying).await
     }
 
-    /// Creates the identities that do not exist yet, through the first of `home_nodes` that responds. Returns the
-    /// summary to print. Does nothing if that node's Region is not the home Region yet.
-    pub async fn declare(&self, home_nodes: &[AdminClient]) -> Result<String, IdentitiesError> {
-        let mut failure = "no node responds".to_owned();
-        for node in home_nodes {
-            let region = match node.status().await {
-                Ok(status) => status.region,
-                Err(error) => {
-                    failure = error.to_string();
-                    continue;
-                }
-            };
-            if let Ok(IdentityList { home: home_region, .. }) = node.identities().await
-                && home_region != region
-            {
-                return Ok(format!(
-                    "keyrum: the identities file {} was not applied, because {region} does not manage the identities \
-                     yet. If {home_region} was removed, finish that with `keyrum cluster remove-region {home_region} --lost`\n",
-                    self.file.display()
-                ));
-            }
-
-            let replace = false;
-            let applied = self
-                .apply(node, replace)
-                .await
-                .map_err(|error| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() })?;
-            return Ok(startup_summary(&self.file, &applied));
+    /// Creates the identities that do not exist yet, and returns the summary to print. Does nothing if the client's
+    /// Region is not the home Region yet.
+    pub async fn declare(&self, first: &RegionClient) -> Result<String, IdentitiesError> {
+        let failed =
+            |error: RegionError| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() };
+        let region = first.region();
+        let home_region = list(first).await.map_err(failed)?.home;
+        if home_region != region.as_str() {
+            return Ok(format!(
+                "keyrum: the identities file {} was not applied, because {region} does not manage the identities \
+                 yet. If {home_region} was removed, finish that with `keyrum cluster remove-region {home_region} --lost`\n",
+                self.file.display()
+            ));
         }
-        Err(IdentitiesError::ApplyFailed { file: self.file.clone(), cause: failure })
+
+        let replace = false;
+        Ok(startup_summary(&self.file, &self.apply(first, replace).await.map_err(failed)?))
     }
 }
 
@@ -271,67 +260,33 @@ fn describe_replication(change: &IdentityChange) -> String {
     }
 }
 
-/// Returns all identities, from the home Region or, if it does not respond, from another Region.
+async fn list(client: &RegionClient) -> Result<IdentityList, RegionError> {
+    client.read(|node| async move { node.identities().await }).await
+}
+
+/// Returns all identities, from the home Region or, if it cannot serve, from another Region.
 pub async fn fetch_identities(running: &RunningCluster) -> Result<IdentityList, Failure> {
-    let world = World::real();
-    let (_, identities) = find_home_region(&world, running).await?;
-    Ok(identities)
-}
-
-/// Returns the home Region and all identities. The identities come from a node of the home Region if one responds, and
-/// otherwise from another Region.
-async fn find_home_region(world: &World, running: &RunningCluster) -> Result<(Region, IdentityList), Failure> {
-    // The latest response from outside the home Region: the home Region, the identities and the responding Region.
     let mut fallback = None;
-    let mut last_error = None;
-
-    let nodes = running
-        .regions
-        .iter()
-        .flat_map(|(region, nodes)| nodes.nodes.iter().map(move |node| (region, AdminClient::for_node(world, node))));
-    // Probe all nodes concurrently, so that the timeouts of paused nodes do not add up.
-    let responding = join_all(nodes.map(async |(region, admin)| {
-        admin.status().await.ok()?;
-        Some((region, admin))
-    }));
-    for (region, admin) in responding.await.into_iter().flatten() {
-        // This Region is not the home Region, and one response from it is enough.
-        if matches!(&fallback, Some((_, _, from)) if *from == region) {
-            continue;
-        }
-        match admin.identities().await {
-            Ok(identities) => {
-                let home: Region = identities.home.parse().unwrap_or_else(|_| region.clone());
-                if home == *region {
-                    return Ok((home, identities));
-                }
-                fallback = Some((home, identities, region));
-            }
-            Err(error) => last_error = Some(error),
+    let mut failure = Failure::from(IdentitiesError::ClusterUnreachable);
+    for region in &running.order {
+        match list(&RegionClient::of(running, region)).await {
+            Ok(identities) if identities.home == region.as_str() => return Ok(identities),
+            Ok(identities) => fallback = Some(identities),
+            Err(RegionError::NoNodeResponds(_)) => {}
+            Err(error) => failure = error.into(),
         }
     }
-
-    let fallback = fallback.map(|(home, identities, _)| (home, identities));
-    match (fallback, last_error) {
-        (Some(fallback), _) => Ok(fallback),
-        (None, Some(error)) => Err(error.into()),
-        (None, None) => Err(IdentitiesError::ClusterUnreachable.into()),
-    }
+    fallback.ok_or(failure)
 }
 
-/// Returns the admin client of the first node of the home Region that responds. That node forwards changes to its
-/// leader.
-pub async fn home_region_node(running: &RunningCluster) -> Result<AdminClient, Failure> {
-    let world = World::real();
-    let (region, _) = find_home_region(&world, running).await?;
-    let nodes = running.regions.get(&region).map(|nodes| &nodes.nodes);
-    for node in nodes.into_iter().flatten() {
-        let admin = AdminClient::for_node(&world, node);
-        if admin.status().await.is_ok() {
-            return Ok(admin);
-        }
+/// Returns a client for the home Region. Fails if that Region cannot serve.
+pub async fn home_region(running: &RunningCluster) -> Result<RegionClient, Failure> {
+    let region: Region = fetch_identities(running).await?.home.parse()?;
+    let client = RegionClient::of(running, &region);
+    match client.serving_node().await {
+        Ok(_) => Ok(client),
+        Err(cause) => Err(IdentitiesError::HomeRegionUnavailable { region, cause: cause.to_string() }.into()),
     }
-    Err(IdentitiesError::HomeRegionUnreachable { region }.into())
 }
 
 #[cfg(test)]

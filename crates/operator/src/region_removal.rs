@@ -9,7 +9,7 @@
 //!
 //! Every step is idempotent, so running the command again finishes an interrupted removal.
 //!
-//! The `Reconciler` holds an admin client for each participating Region. A Region's *view* is its report of its own
+//! The `Reconciler` holds a client for each participating Region. A Region's *view* is its report of its own
 //! state, in which `removed` lists the Regions that it has fenced. A Region that is being drained lists itself. The
 //! cluster's *first* Region is the default home Region.
 
@@ -20,11 +20,11 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use keyrum_control::ControlError;
-use keyrum_control::admin_client::AdminClient;
 use keyrum_control::discovery::RunningCluster;
-use keyrum_control::membership::{leaders, multi_host};
+use keyrum_control::membership::multi_host;
 use keyrum_control::recovery::backup::responding_nodes;
 use keyrum_control::recovery::reconcile::{ReconcileOutcome, Reconciler, list_keys};
+use keyrum_control::region_client::{RegionClient, serving_regions};
 use keyrum_control::supervisor::protocol::Request;
 use keyrum_node::data::{DataDir, is_locked};
 use keyrum_runtime::World;
@@ -249,23 +249,23 @@ impl Removal {
         Ok((reconciler, drains_to_cancel))
     }
 
-    /// Returns the leader of each participating Region. All Regions except the lost ones participate, and each needs a
+    /// Returns a client for each participating Region. All Regions except the lost ones participate, and each needs a
     /// leader.
-    async fn find_participants(&self, cluster: &RunningCluster) -> Result<BTreeMap<Region, AdminClient>, Failure> {
+    async fn find_participants(&self, cluster: &RunningCluster) -> Result<BTreeMap<Region, RegionClient>, Failure> {
         let mut participants = BTreeMap::new();
         let participates = |region: &Region| !self.is_lost || !self.regions.contains(region);
-        for (region, leader) in leaders(cluster, participates).await {
+        for (region, client) in serving_regions(cluster, participates).await {
             let advice = "If that Region is permanently lost, stop its nodes, and remove it with --lost";
-            let leader = leader.map_err(|cause| nothing_changed_error(format_args!("{cause}. {advice}")))?;
+            let client = client.map_err(|cause| nothing_changed_error(format_args!("{cause}. {advice}")))?;
             // The feature level selects a Region's state machine rules. Identities can be merged only from this level
             // on.
-            if leader.status().await?.feature_level < Some(Feature::IdentityMerge.level()) {
+            if client.status().await?.feature_level < Some(Feature::IdentityMerge.level()) {
                 return Err(nothing_changed_error(format_args!(
                     "{region} is below feature level {}; upgrade its nodes, and remove those that are lost",
                     Feature::IdentityMerge.level()
                 )));
             }
-            participants.insert(region, leader);
+            participants.insert(region, client);
         }
         Ok(participants)
     }

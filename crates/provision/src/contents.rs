@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use keyrum_control::Failure;
-use keyrum_control::admin_client::AdminClient;
 use keyrum_control::provision::Provision;
+use keyrum_control::region_client::RegionClient;
 use keyrum_node::deployment::{DEPLOYMENT, Deployment};
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_runtime::{BoxFuture, lock};
@@ -165,7 +165,7 @@ impl Provision for InitialContents {
         self.require_regions(regions, "remove the key from the seed files, and start again")
     }
 
-    fn install<'a>(&'a self, home: &'a [AdminClient], services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn install<'a>(&'a self, home: &'a RegionClient, services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             if let Some(identities) = &self.identities {
                 self.print(&identities.declare(home).await?);

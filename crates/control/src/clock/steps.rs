@@ -13,7 +13,7 @@
 //! Trade-off: a key that rotates until the year 9999 would need 32,000 steps. After [`STEPS_MAX`] steps or the caller's
 //! time limit, the advance no longer stops at rotation dates, and its report has a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,7 +23,7 @@ use keyrum_types::{Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::admin_client::{AdminClient, AdminError};
+use crate::region_client::{RegionClient, RegionError};
 
 /// The number of steps after which rotation dates are skipped. A century has 406 dates with the shortest period.
 const STEPS_MAX: usize = 2000;
@@ -52,8 +52,11 @@ const BACKOFF_MAX: Duration = Duration::from_millis(25);
 pub struct ClockReport {
     /// The Regions whose clock was advanced.
     pub moved: BTreeMap<Region, ClockAdvanceResult>,
-    /// The Regions whose clock was not advanced, each with the error message.
+    /// The Regions whose advance did not finish, each with the error message.
     pub failed: BTreeMap<Region, String>,
+    /// Those of the failed Regions whose clock has moved part of the way, or may have moved.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub may_have_moved: BTreeSet<Region>,
     /// A message for the user, if the advance was too long to perform every rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -65,7 +68,16 @@ pub struct ClockReport {
 impl ClockReport {
     /// Returns the error message, if any Region failed.
     pub fn error(&self) -> Option<String> {
-        let describe = |(region, cause)| format!("the clock of {region} was not moved: {cause}");
+        let describe = |(region, cause): (&Region, &String)| {
+            if self.may_have_moved.contains(region) {
+                format!(
+                    "the clock of {region} may have moved, so check `clock_offset_ms` in `keyrum cluster status --json` \
+                     before you repeat the advance: {cause}"
+                )
+            } else {
+                format!("the clock of {region} was not moved: {cause}")
+            }
+        };
         let mut lines: Vec<String> = self.failed.iter().map(describe).collect();
         if !self.moved.is_empty() {
             lines.push(
@@ -80,11 +92,8 @@ impl ClockReport {
 
 /// One Region's part in an advance.
 pub struct ClockMove {
-    /// The Region whose clock advances.
-    pub region: Region,
-    /// The client for one of its nodes, or the reason why there is none. A failed request is not retried on another
-    /// node, because it may still have taken effect.
-    pub admin: Result<AdminClient, String>,
+    /// The client for the Region whose clock advances.
+    pub client: RegionClient,
     /// How far to advance the clock, in milliseconds. With 0, the Region only exchanges messages, and is not reported.
     pub by_ms: u64,
 }
@@ -101,6 +110,10 @@ struct RegionClock {
     /// The number of the last message to each other Region that is no longer awaited.
     abandoned: BTreeMap<Region, u64>,
     result: ClockAdvanceResult,
+    /// Why the Region is excluded from the rest of the advance.
+    failure: Option<String>,
+    /// Whether a step has succeeded, or has an unknown outcome.
+    may_have_moved: bool,
 }
 
 /// Advances the clocks from one due date to the next. Stops at rotation dates for at most `rotation_time_limit`.
@@ -147,7 +160,7 @@ pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Durati
 
     for clock in &clocks {
         for (to, _) in clock.abandoned.iter().filter(|(_, through)| **through == ALL_MESSAGES) {
-            report.stalled.entry(clock.plan.region.clone()).or_default().push(to.clone());
+            report.stalled.entry(clock.region().clone()).or_default().push(to.clone());
         }
     }
     for clock in clocks.into_iter().filter(|clock| clock.plan.by_ms > 0) {
@@ -225,9 +238,9 @@ struct BusyChannel {
 /// Returns the pairs of responding Regions between which awaited messages are in flight.
 fn busy_channels(clocks: &[RegionClock]) -> Vec<BusyChannel> {
     let channel = |from: usize, receiver: &RegionClock| {
-        let (sender, to) = (&clocks[from], &receiver.plan.region);
+        let (sender, to) = (&clocks[from], receiver.region());
         let sent = *sender.connected_outlook()?.sent.get(to)?;
-        let received = receiver.connected_outlook()?.received.get(&sender.plan.region);
+        let received = receiver.connected_outlook()?.received.get(sender.region());
         let received = received.copied().unwrap_or(0);
         let abandoned = sender.abandoned.get(to).copied().unwrap_or(0);
         (sent > received.max(abandoned)).then(|| BusyChannel { from, to: to.clone(), sent, received })
@@ -245,11 +258,17 @@ impl RegionClock {
             outlook: None,
             abandoned: BTreeMap::new(),
             result: ClockAdvanceResult::default(),
+            failure: None,
+            may_have_moved: false,
         }
     }
 
+    fn region(&self) -> &Region {
+        self.plan.client.region()
+    }
+
     fn is_moving(&self) -> bool {
-        self.remaining_ms > 0 && self.plan.admin.is_ok()
+        self.remaining_ms > 0 && self.failure.is_none()
     }
 
     /// Returns the latest reading, unless an outage keeps the Region from exchanging messages.
@@ -260,28 +279,33 @@ impl RegionClock {
     /// Reads the outlook. The first reading also checks that the whole advance is allowed, and the readings after the
     /// last step count the rotations.
     async fn refresh(&mut self) {
-        let Ok(admin) = &self.plan.admin else { return };
-        let query = ClockOutlookQuery {
+        if self.failure.is_some() {
+            return;
+        }
+        let query = &ClockOutlookQuery {
             planned_ms: self.start_ms.map_or(self.remaining_ms, |_| 0),
             rotations_since_ms: self.start_ms.filter(|_| self.remaining_ms == 0),
         };
-        match admin.clock_outlook(&query).await {
+        match self.plan.client.read(|node| async move { node.clock_outlook(query).await }).await {
             Ok(outlook) => {
                 let clock_ms = outlook.as_ref().map(|outlook| outlook.clock_ms);
                 (self.start_ms, self.outlook) = (self.start_ms.or(clock_ms), outlook);
             }
-            Err(error) => self.fail(&error),
+            Err(error) => self.fail(error),
         }
     }
 
     /// Advances the clock by at most `step_ms`, and runs the Region's due work.
     async fn step(&mut self, step_ms: u64) {
-        let by_ms = step_ms.min(self.remaining_ms);
-        let (Ok(admin), 1..) = (&self.plan.admin, by_ms) else {
+        if !self.is_moving() {
             return;
-        };
+        }
+        let by_ms = step_ms.min(self.remaining_ms);
         let request = AdvanceClockRequest { by_ms, is_step: true };
-        match admin.advance_clock(request).await {
+        let response = self.plan.client.write(|node| async move { node.advance_clock(request).await }).await;
+
+        self.may_have_moved |= matches!(response, Ok(_) | Err(RegionError::OutcomeUnknown(_)));
+        match response {
             Ok(step) => {
                 self.remaining_ms -= by_ms;
                 self.result.region_clock_ms = step.region_clock_ms;
@@ -289,14 +313,14 @@ impl RegionClock {
                 self.result.keys_rotated += step.keys_rotated;
                 self.result.rotations_waiting = step.rotations_waiting;
             }
-            Err(error) => self.fail(&error),
+            Err(error) => self.fail(error),
         }
     }
 
     /// Excludes the Region from the rest of the advance.
-    fn fail(&mut self, error: &AdminError) {
+    fn fail(&mut self, error: impl std::fmt::Display) {
         self.outlook = None;
-        self.plan.admin = Err(match self.plan.by_ms - self.remaining_ms {
+        self.failure = Some(match self.plan.by_ms - self.remaining_ms {
             0 => error.to_string(),
             ms => format!("{error} (earlier steps had already moved it by {} hours)", ms / 3_600_000),
         });
@@ -304,8 +328,12 @@ impl RegionClock {
 
     /// Adds the Region's result or error to the report.
     fn add_to(mut self, report: &mut ClockReport) {
-        if let (Err(cause), 1..) = (self.plan.admin, self.remaining_ms) {
-            report.failed.insert(self.plan.region, cause);
+        let region = self.region().clone();
+        if let (Some(cause), 1..) = (self.failure, self.remaining_ms) {
+            if self.may_have_moved {
+                report.may_have_moved.insert(region.clone());
+            }
+            report.failed.insert(region, cause);
             return;
         }
         // Unlike the steps' results, the last outlook counts each key once, and knows which rotations have completed.
@@ -313,7 +341,7 @@ impl RegionClock {
             self.result.keys_rotated = outlook.keys_rotated;
             self.result.rotations_waiting = outlook.rotations_waiting;
         }
-        report.moved.insert(self.plan.region, self.result);
+        report.moved.insert(region, self.result);
     }
 }
 
@@ -340,7 +368,7 @@ mod tests {
                 has_outage,
                 ..ClockOutlook::default()
             }),
-            ..RegionClock::new(ClockMove { region: region.parse().unwrap(), admin: Err(String::new()), by_ms: 0 })
+            ..RegionClock::new(ClockMove { client: RegionClient::new(region.parse().unwrap(), Vec::new()), by_ms: 0 })
         };
         for (has_outage, busy_count) in [(false, 2), (true, 0)] {
             let clocks = [sender("us-east-1", "eu-west-1", false), sender("eu-west-1", "us-east-1", has_outage)];

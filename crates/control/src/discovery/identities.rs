@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use keyrum_runtime::World;
 use keyrum_server::admin::identities::IdentityList;
 use keyrum_state::Stacks;
 use tokio::time::timeout;
 
 use super::RunningCluster;
+use crate::region_client::RegionClient;
 
 /// How long to wait for one Region. A paused node never responds, and neither does one without a quorum.
 const REGION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,17 +20,11 @@ impl RunningCluster {
 
     /// Returns the identities of the first Region that responds, starting with the home Region.
     pub async fn identities(&self) -> Option<IdentityList> {
-        let world = World::real();
         for region in &self.order {
-            let mut requests = FuturesUnordered::new();
-            for node in self.nodes_of(region) {
-                let admin = self.admin(&world, &node);
-                requests.push(async move { timeout(REGION_TIMEOUT, admin?.identities()).await.ok()?.ok() });
-            }
-            while let Some(identities) = requests.next().await {
-                if identities.is_some() {
-                    return identities;
-                }
+            let client = RegionClient::of(self, region);
+            let read = client.read(|node| async move { node.identities().await });
+            if let Ok(Ok(identities)) = timeout(REGION_TIMEOUT, read).await {
+                return Some(identities);
             }
         }
         None

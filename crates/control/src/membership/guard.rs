@@ -14,7 +14,7 @@ use crate::supervisor::error::{Leaderless, SupervisorError};
 
 /// Fails unless the responding nodes form a quorum that has a leader, both with and without `leaving`. Returns the
 /// leader's status.
-pub(super) fn check_majority<'s>(
+pub(crate) fn check_majority<'s>(
     region: &Region,
     statuses: &'s [NodeStatus],
     leaving: Option<&NodeName>,

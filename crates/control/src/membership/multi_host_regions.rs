@@ -143,7 +143,7 @@ async fn align_clock(cluster: &RunningCluster, region: &Region) -> String {
     if clock::align(cluster, Some(region)).await.failed.is_empty() {
         return String::new();
     }
-    "\nThe new Region's clock is behind the other Regions' clocks, which were advanced manually; run `keyrum clock \
+    "\nThe new Region's clock may be behind the other Regions' clocks, if those were advanced manually; run `keyrum clock \
      level` to align it"
         .to_owned()
 }

@@ -9,7 +9,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use keyrum_runtime::{lock, spawn};
+use keyrum_runtime::{World, lock, spawn};
 use keyrum_types::NodeId;
 use serde_json::{Value, json};
 

@@ -23,7 +23,7 @@ use keyrum_types::Region;
 use crate::Failure;
 use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;
-use crate::membership::leaders;
+use crate::region_client::serving_regions;
 
 /// The number of attempts to pin a consistent cut. An attempt fails if a delivery was already being committed when the
 /// pause began.
@@ -52,8 +52,9 @@ pub async fn read(
 
     // Find the leaders, and pin their states. For a partial backup, a Region without a leader is read further below.
     let mut leaders_by_region = BTreeMap::new();
-    for (region, leader) in leaders(cluster, |_| true).await {
-        match leader {
+    for (region, client) in serving_regions(cluster, |_| true).await {
+        let leader = async { client?.serving_node().await };
+        match leader.await {
             Ok(leader) => drop(leaders_by_region.insert(region, leader)),
             Err(_) if may_be_partial => {}
             Err(cause) => record_gap_or_fail(

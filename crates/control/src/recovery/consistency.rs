@@ -1,18 +1,20 @@
 //! Compares the Regions with each other and reports their differences, for `keyrum cluster status` and the control API.
 //! It changes nothing.
 
+use std::collections::BTreeMap;
+
 use keyrum_node::data::DataDir;
+use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_state::Feature;
-use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
 use crate::discovery::RunningCluster;
-use crate::membership::leaders;
 use crate::recovery::blocked_channels;
 use crate::recovery::reconcile::Reconciler;
-use crate::status::NodeReport;
+use crate::region_client::RegionClient;
+use crate::status::{NodeReport, leader_with_quorum, statuses_in};
 
 /// The maximum number of multi-Region keys that a report lists individually.
 const KEYS_SHOWN_MAX: usize = 20;
@@ -29,16 +31,31 @@ pub struct ConsistencyReport {
 /// It checks, in this order, for blocked channels, for Regions that have *diverged* (one has lost writes that another
 /// has seen), for frozen IAM writes, for unfinished Region removals, and for identities and multi-Region keys that differ.
 pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<ConsistencyReport, Failure> {
-    // The reconciler compares the Regions through their leaders, so give it a client for each leader.
+    let mut problems = Vec::new();
+    let mut leaders = BTreeMap::new();
     let mut reconciler = Reconciler::default();
     let mut has_broken_channel = false;
     let mut has_identity_versions = true;
-    for report in nodes {
-        // Skip the leaders of old binaries, which report no version.
-        let leader = report.status.as_ref().filter(|status| status.leads_quorum() && status.version.is_some());
-        let Some(leader) = leader else { continue };
-        let node = report.node.clone();
-        reconciler.regions.extend(cluster.admin(&World::real(), &node).map(|admin| (node.region, admin)));
+    for region in &cluster.order {
+        let client = RegionClient::of(cluster, region);
+        let statuses = statuses_in(nodes, region);
+        let leader = match leader_with_quorum(statuses.iter().copied()) {
+            // Skip the leaders of old binaries, which report no version.
+            Some(leader) if leader.version.is_some() => leader.clone(),
+            // A Region's nodes stay ready during a short election.
+            None if statuses.iter().any(|status| status.ready == Some(true)) => match client.status().await {
+                Ok(status) => status,
+                Err(cause) => {
+                    problems.push(format!("{region} was not compared with the other Regions: {cause}"));
+                    continue;
+                }
+            },
+            _ => continue,
+        };
+
+        let node = NodeName { region: region.clone(), id: leader.leader.unwrap_or(leader.node) };
+        leaders.extend(cluster.admin(&World::real(), &node).map(|admin| (node.region, admin)));
+        reconciler.regions.insert(region.clone(), client);
         // A channel, which carries the messages between two Regions, breaks when those Regions have diverged.
         has_broken_channel |= leader.channels.iter().any(|channel| channel.broken.is_some());
         // Identities can be compared only if every leader's binary supports the feature level that added their
@@ -49,9 +66,8 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
 
-    let mut problems = add_elected_leaders(&mut reconciler, cluster, nodes).await;
     let (blocked, differences) = tokio::join!(
-        blocked_channels::find(&reconciler.regions),
+        blocked_channels::find(&leaders),
         differences(cluster, &reconciler, has_broken_channel, has_identity_versions)
     );
     problems.extend(blocked.into_iter().chain(differences?));
@@ -92,29 +108,6 @@ async fn differences(
     }
     problems.extend(key_problems(reconciler, is_diverged).await?);
     Ok(problems)
-}
-
-/// Waits for the new leader of each Region that is in an election, and adds it to the reconciler. Returns a message for
-/// each such Region that gets no leader.
-async fn add_elected_leaders(
-    reconciler: &mut Reconciler,
-    cluster: &RunningCluster,
-    nodes: &[NodeReport],
-) -> Vec<String> {
-    let mut problems = Vec::new();
-    // A Region's nodes stay ready during a short election.
-    let is_electing = |region: &Region| {
-        let mut statuses = nodes.iter().filter_map(|node| node.status.as_ref());
-        !reconciler.regions.contains_key(region)
-            && statuses.any(|status| status.region == region.as_str() && status.ready == Some(true))
-    };
-    for (region, leader) in leaders(cluster, is_electing).await {
-        match leader {
-            Ok(leader) => drop(reconciler.regions.insert(region, leader)),
-            Err(cause) => problems.push(format!("{region} was not compared with the other Regions: {cause}")),
-        }
-    }
-    problems
 }
 
 /// Returns the messages about the multi-Region keys that need repair.

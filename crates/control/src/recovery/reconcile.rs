@@ -22,7 +22,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
-use crate::admin_client::{AdminClient, AdminError};
+use crate::admin_client::AdminClient;
+use crate::region_client::{RegionClient, RegionError};
 
 mod identities;
 
@@ -44,8 +45,8 @@ type KeyViews = BTreeMap<KeyRef, BTreeMap<Region, KeyView>>;
 /// Compares and repairs the state of a set of Regions.
 #[derive(Default)]
 pub struct Reconciler {
-    /// A client for one node of each reachable Region.
-    pub regions: BTreeMap<Region, AdminClient>,
+    /// A client for each reachable Region.
+    pub regions: BTreeMap<Region, RegionClient>,
     /// The removed Regions. All remaining Regions have *fenced* them, and so exchange no more messages with them.
     pub removed: BTreeSet<Region>,
     /// The Region whose replica becomes the primary if a key has lost its primary.
@@ -88,8 +89,14 @@ impl Reconciler {
     }
 
     async fn request<T: DeserializeOwned>(&self, region: &Region, request: &RecoveryRequest) -> Result<T, Failure> {
-        let admin = self.regions.get(region).ok_or_else(|| format!("{region} is unreachable"))?;
-        let response = admin.recovery(request).await;
+        let client = self.regions.get(region).ok_or_else(|| format!("{region} is unreachable"))?;
+        let send = |node: AdminClient| async move { node.recovery(request).await };
+        let response = match request {
+            RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions => {
+                client.read(send).await
+            }
+            _ => client.write(send).await,
+        };
         Ok(response.map_err(|error| format!("{region}: {error}"))?)
     }
 
@@ -112,16 +119,15 @@ impl Reconciler {
 
     /// Renumbers the messages between two Regions, so that they accept each other's messages again after one has lost
     /// part of its log. With `resend`, `other` then resends the records of the keys that both Regions have.
-    pub async fn reconnect(&self, region: &Region, other: &Region, resend: bool) -> Result<(), AdminError> {
+    pub async fn reconnect(&self, region: &Region, other: &Region, resend: bool) -> Result<(), RegionError> {
         // The modes of `AdminClient::resume_channel`.
         const RENUMBER: bool = false;
         const RESEND: bool = true;
 
-        let (admin, other_admin) = (&self.regions[region], &self.regions[other]);
-        admin.resume_channel(other, RENUMBER).await?;
-        other_admin.resume_channel(region, RENUMBER).await?;
+        self.regions[region].write(|node| async move { node.resume_channel(other, RENUMBER).await }).await?;
+        self.regions[other].write(|node| async move { node.resume_channel(region, RENUMBER).await }).await?;
         if resend {
-            other_admin.resume_channel(region, RESEND).await?;
+            self.regions[other].write(|node| async move { node.resume_channel(region, RESEND).await }).await?;
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ use super::error::START_TIMEOUT;
 use super::private_network::PrivateNetwork;
 use crate::Failure;
 use crate::provision::wait_for_deliveries;
+use crate::region_client::RegionClient;
 
 /// How many election timeouts a Region may take to elect a leader, in addition to [`START_TIMEOUT`].
 const ELECTION_TIMEOUTS_MAX: u32 = 4;
@@ -95,7 +96,7 @@ impl Supervisor {
             services.push(node.service.clone());
         }
 
-        self.settings.provision.install(&home_admins, &services).await?;
+        self.settings.provision.install(&RegionClient::new(home_region, home_admins), &services).await?;
         if !wait_for_deliveries(&services).await {
             output::print_stderr(
                 "keyrum: warning: messages between the Regions are still undelivered, so a Region may lack seeded \

@@ -25,6 +25,7 @@ use super::{Listeners, POLL_INTERVAL, READY_TIMEOUT, Supervisor};
 use crate::Failure;
 use crate::discovery::run_file::{ClusterAddresses, remove_ready_file};
 use crate::host::ProcessState;
+use crate::region_client::RegionClient;
 use crate::supervisor::protocol::ApiFaultRequest;
 
 /// How long a Region may lack a leader during startup before that is reported.
@@ -306,14 +307,15 @@ impl Supervisor {
 
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) && !self.seeds_in_private() {
             // Provisioning goes through the nodes of the first Region.
-            let nodes = regions.first().map(|region| self.nodes_of(region));
-            let admins: Vec<_> = nodes.iter().flatten().map(|node| self.admin(node)).collect();
+            let first = regions.first().ok_or("the cluster has no Region")?;
+            let home =
+                RegionClient::new(first.clone(), self.nodes_of(first).iter().map(|node| self.admin(node)).collect());
             let services = self.host.local_services();
             let waits = services.first().and_then(|service| service.faults().required_waits());
             if let Some(waits) = waits {
                 waits.suspend();
             }
-            let installed = self.settings.provision.install(&admins, &services).await;
+            let installed = self.settings.provision.install(&home, &services).await;
             if let Some(waits) = waits {
                 waits.end_current();
             }

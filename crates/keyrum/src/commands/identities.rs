@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use keyrum_control::admin_client::AdminClient;
+use keyrum_control::region_client::RegionClient;
 use keyrum_control::role_session::{RoleSession, SessionRequest};
 use keyrum_operator::identities::{self, IdentitiesError, IdentitiesFile, change_notes};
 use keyrum_server::admin::identities::{
@@ -36,9 +36,9 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         }
         Identity::Apply { file, cluster } => {
             let identities_file = IdentitiesFile::read(&file)?;
-            let node = home_region_node(&cluster).await?;
+            let home = home_region(&cluster).await?;
             let replace_existing = true;
-            return print_change(&identities_file.apply(&node, replace_existing).await?);
+            return print_change(&identities_file.apply(&home, replace_existing).await?);
         }
         Identity::CreateSession(args) => return create_session(args).await,
         Identity::Delete { name, cluster } => (cluster, IdentityAction::Delete { name }),
@@ -55,8 +55,8 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         Identity::DeletePolicy { name, policy, cluster } => (cluster, IdentityAction::DeletePolicy { name, policy }),
     };
 
-    let node = home_region_node(&cluster).await?;
-    print_change(&node.change_identities(&request).await?)
+    let home = home_region(&cluster).await?;
+    print_change(&home.write(|node| async move { node.change_identities(&request).await }).await?)
 }
 
 async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
@@ -165,9 +165,9 @@ async fn fetch_identities(cluster: &ClusterSelector) -> Result<IdentityList, Fai
     identities::fetch_identities(&selection::running_cluster(cluster).await?).await
 }
 
-/// Returns the admin client of a node in the home Region, the only Region that accepts changes to identities.
-async fn home_region_node(cluster: &ClusterSelector) -> Result<AdminClient, Failure> {
-    identities::home_region_node(&selection::running_cluster(cluster).await?).await
+/// Returns a client for the home Region, the only Region that accepts changes to identities.
+async fn home_region(cluster: &ClusterSelector) -> Result<RegionClient, Failure> {
+    identities::home_region(&selection::running_cluster(cluster).await?).await
 }
 
 #[cfg(test)]

@@ -159,7 +159,7 @@ impl NodeSetup {
         async move {
             let file = self.topology.identities.clone().filter(|_| declares_identities);
             if let Some((admin_client, file)) = admin_client.zip(file) {
-                declare_initial_identities(admin_client, file).await;
+                declare_initial_identities(self.name.region.clone(), admin_client, file).await;
             }
             std::future::pending().await
         }

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use keyrum_consensus::readiness::Cause;
 use keyrum_control::admin_client::AdminClient;
+use keyrum_control::region_client::RegionClient;
 use keyrum_terminal::output;
+use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
 use super::IdentitiesFile;
@@ -25,8 +27,9 @@ const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(15);
 const ATTEMPTS_MAX: u32 = 5;
 
 /// Declares the identities in `file` if the cluster is new, or finishes an interrupted declaration. `node` must belong
-/// to the cluster's first Region. Errors are printed instead of returned.
-pub async fn declare_initial_identities(node: AdminClient, file: PathBuf) {
+/// to `region`, the cluster's first Region. Errors are printed instead of returned.
+pub async fn declare_initial_identities(region: Region, node: AdminClient, file: PathBuf) {
+    let client = RegionClient::new(region, vec![node.clone()]);
     let loaded = IdentitiesFile::read(&file);
     let mut failed_attempts = 0;
     let mut waiting_since = None;
@@ -48,7 +51,7 @@ pub async fn declare_initial_identities(node: AdminClient, file: PathBuf) {
         }
 
         match &loaded {
-            Ok(identities) => match identities.declare(std::slice::from_ref(&node)).await {
+            Ok(identities) => match identities.declare(&client).await {
                 Ok(summary) => return output::print_best_effort(&summary),
                 Err(error) => {
                     failed_attempts += 1;

@@ -5,14 +5,14 @@
 //! reconnects the Region, and any other one that has lost writes, with each other Region, and reconciles the
 //! multi-Region keys. It is safe to rerun.
 //!
-//! The `Reconciler` holds an admin client for each reachable Region. A *fence* is a log entry after which a Region
+//! The `Reconciler` holds a client for each reachable Region. A *fence* is a log entry after which a Region
 //! exchanges no more messages with a removed Region.
 
 use std::fmt::Display;
 
 use keyrum_control::discovery::RunningCluster;
-use keyrum_control::membership::leaders;
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
+use keyrum_control::region_client::serving_regions;
 use keyrum_node::data::DataDir;
 use keyrum_state::Feature;
 use keyrum_terminal::output;
@@ -26,11 +26,11 @@ const RERUN_HINT: &str = "Fix the cause, and run the same command again to finis
 /// Reconciles `region` with every other Region that is reachable. Each unreachable Region is reported in the error.
 pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure> {
     cluster.check_region(region)?;
-    // Find the leader of every Region. Only the leader of `region` itself is required.
+    // Only `region` itself must serve.
     let (mut reconciler, mut failures) = (Reconciler::default(), Vec::<Failure>::new());
-    for (other, leader) in leaders(&cluster, |_| true).await {
-        match leader {
-            Ok(leader) => drop(reconciler.regions.insert(other, leader)),
+    for (other, client) in serving_regions(&cluster, |_| true).await {
+        match client {
+            Ok(client) => drop(reconciler.regions.insert(other, client)),
             Err(cause) if other == *region => {
                 return Err(format!("nothing was changed: {cause}").into());
             }
@@ -61,8 +61,8 @@ pub async fn reconcile(
     // A Region's feature level selects the state machine rules that it supports. The lowest level decides which steps
     // can run.
     let mut lowest_feature_level = u32::MAX;
-    for admin in reconciler.regions.values() {
-        lowest_feature_level = lowest_feature_level.min(admin.status().await?.feature_level.unwrap_or(0));
+    for client in reconciler.regions.values() {
+        lowest_feature_level = lowest_feature_level.min(client.status().await?.feature_level.unwrap_or(0));
     }
 
     // The planted bug, which only tests enable, skips the reconciliation.

@@ -18,6 +18,7 @@ use std::time::Duration;
 use keyrum_control::clock::{ClockMove, advance_in_steps};
 use keyrum_control::fault_tolerance::check_region;
 use keyrum_control::propagation::settle_nodes;
+use keyrum_control::region_client::RegionClient;
 use keyrum_lab::scenario::effect::{Effect, node_faults};
 use keyrum_lab::scenario::{Event, FaultPlan, Origin};
 use keyrum_lab::script::interpreter::ScriptRun;
@@ -204,11 +205,11 @@ impl Run {
     /// milliseconds by which to advance each Region's clock.
     fn advance_clocks(&mut self, moves: Vec<(Region, u64)>, reply: ControlReply) {
         let to_move = |(region, by_ms): (Region, u64)| {
-            let leader = cluster::region_index(region.as_str()).and_then(|index| self.leader_of(index));
-            let admin = leader
-                .map(|leader| admin(&self.operator.world, leader))
-                .ok_or_else(|| "the Region has no leader".to_owned());
-            ClockMove { region, admin, by_ms }
+            let client = match cluster::region_index(region.as_str()) {
+                Some(index) => self.region_client(index),
+                None => RegionClient::new(region, Vec::new()),
+            };
+            ClockMove { client, by_ms }
         };
         let moves = moves.into_iter().map(to_move).collect();
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use keyrum_consensus::{ReadMode, Timing};
 use keyrum_control::Failure;
 use keyrum_control::provision::{Provision, wait_for_deliveries};
+use keyrum_control::region_client::RegionClient;
 use keyrum_lab::names::default_regions;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::workload::{Route, Workload};
@@ -236,14 +237,15 @@ impl Installation {
         let services = self.run_until(|| self.services())?;
         let home_region = 0;
         let home_nodes = self.cluster.inventory.nodes_in(home_region);
-        let home: Vec<_> = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node)).collect();
+        let admins = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node));
+        let home = RegionClient::new(crate::cluster::region(home_region), admins.collect());
 
         // Install, and wait until the other Regions have applied the resulting messages, such as those that create
         // replicas. Each wait has a timeout, so it is repeated until `run_until` gives up.
         let mut result = self.operator.start(&mut self.hosts, async move {
             provision.install(&home, &services).await?;
             while !wait_for_deliveries(&services).await {}
-            Ok::<_, Failure>(home[0].identities().await?)
+            Ok::<_, Failure>(home.serving_node().await?.identities().await?)
         });
         // The `?` is for the time limit. The value is the task's own result.
         self.run_until(|| result.try_recv().ok())?

@@ -6,6 +6,7 @@ use std::path::Path;
 use keyrum_consensus::force_single_member;
 use keyrum_control::Failure;
 use keyrum_control::recovery::reconcile::Reconciler;
+use keyrum_control::region_client::RegionClient;
 use keyrum_lab::names;
 use keyrum_lab::state_checks::Finding;
 use keyrum_operator::recovery::reconcile;
@@ -66,12 +67,17 @@ impl Run {
         Ok(())
     }
 
-    /// Returns a reconciler with an admin client for the first node of each Region that has nodes.
+    /// Returns the operator's client for a Region.
+    pub(crate) fn region_client(&self, region: usize) -> RegionClient {
+        let nodes = self.inventory.nodes_in(region).into_iter().map(|node| admin(&self.operator.world, node));
+        RegionClient::new(cluster::region(region), nodes.collect())
+    }
+
+    /// Returns a reconciler with a client for each Region that has nodes.
     fn reconciler(&self) -> Reconciler {
-        let admin_client =
-            |region| (cluster::region(region), admin(&self.operator.world, self.inventory.nodes_in(region)[0]));
+        let client = |region| (cluster::region(region), self.region_client(region));
         Reconciler {
-            regions: self.inventory.regions_with_nodes().into_iter().map(admin_client).collect(),
+            regions: self.inventory.regions_with_nodes().into_iter().map(client).collect(),
             is_quiet: true,
             ..Reconciler::default()
         }
