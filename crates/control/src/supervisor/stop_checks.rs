@@ -3,8 +3,9 @@
 //! *Key files* store a Region's domain key, which encrypts all of its secrets, and its Region key, with which other
 //! Regions wrap key material for it. `cluster.json` is the cluster's *record* of its Regions and nodes. If one of these
 //! files is deleted or corrupted while the cluster runs, the only good copy is in memory. The supervisor has such files
-//! rewritten, and rejects a stop or restart while that fails.
+//! rewritten, and rejects a stop or restart while that fails, or while a silent node may hold the only copy.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,9 +19,26 @@ use tokio::time::timeout;
 use super::Supervisor;
 use super::error::SupervisorError;
 use crate::Failure;
+use crate::host::ProcessState;
 
-/// How long a node may take to check and rewrite its Region's key files.
+/// How long a node may take to check and rewrite its Region's key files, before the supervisor checks them itself.
 const KEY_FILES_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a node may take if the supervisor has found the key files unusable.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What one node, or all nodes of a Region, know about the key files. The greatest value decides for the Region.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum KeyCheck {
+    /// The node is down, so it has no keys to lose.
+    Down,
+    /// The files have this node's keys. Another node may have a version that this one lacks.
+    Saved,
+    /// This node is paused or does not respond.
+    Unknown(NodeName),
+    /// The node has keys that it cannot save, for this reason.
+    Unsaved(String),
+}
 
 /// Returns the instructions for the operator while a Region's keys are not in any usable file.
 pub fn keys_in_memory_message(region: &str, reason: &str) -> String {
@@ -101,23 +119,48 @@ impl Supervisor {
             ));
         }
 
-        let nodes = self.node_names();
-        let is_selected = |node: &NodeName| region.is_none_or(|region| node.region == *region);
-        let check_node = |node: NodeName| async move {
-            // The supervisor holds a node's lock while it starts the node, so the timeout must also cover the wait for
-            // that lock.
-            let ensure_saved = async {
-                if !self.should_run(&node).await {
-                    return None;
-                }
-                self.admin(&node).ensure_key_files().await.ok()?
-            };
-            // A node that is down, does not respond in time or has saved its keys yields no message.
-            let problem = timeout(KEY_FILES_TIMEOUT, ensure_saved).await.ok()??;
-            Some(keys_in_memory_message(node.region.as_str(), &problem.reason))
-        };
+        let mut regions = BTreeSet::from_iter(self.node_names().into_iter().map(|node| node.region));
+        regions.retain(|other| region.is_none_or(|region| region == other));
+        let risks = join_all(regions.iter().map(|region| self.keys_at_risk_in(region))).await;
+        risks.into_iter().flatten().next()
+    }
 
-        let results = join_all(nodes.into_iter().filter(is_selected).map(check_node)).await;
-        results.into_iter().flatten().next()
+    async fn keys_at_risk_in(&self, region: &Region) -> Option<String> {
+        let mut unknown = None;
+        for limit in [KEY_FILES_TIMEOUT, SILENCE_TIMEOUT] {
+            let checks = self.nodes_of(region).into_iter().map(|node| async move {
+                timeout(limit, self.check_keys_of(&node)).await.unwrap_or(KeyCheck::Unknown(node))
+            });
+            let silent = match join_all(checks).await.into_iter().max()? {
+                KeyCheck::Down | KeyCheck::Saved => return None,
+                KeyCheck::Unsaved(reason) => return Some(keys_in_memory_message(region.as_str(), &reason)),
+                KeyCheck::Unknown(node) => node,
+            };
+
+            let problem = match self.data_dir().check_key_files_complete(region) {
+                Ok(None) => return None,
+                Ok(Some(version)) => format!("the domain key file lacks version {version}"),
+                Err(error) => error.to_string(),
+            };
+            unknown = Some(format!(
+                "{silent} does not respond, and may hold the only copy of its Region's keys: {problem}. Resume the node \
+                 with `keyrum cluster resume {silent}` or wait for it, and try again"
+            ));
+        }
+        unknown
+    }
+
+    /// Makes a node rewrite any missing key files. This waits for the node's slot, which is locked while it starts.
+    async fn check_keys_of(&self, node: &NodeName) -> KeyCheck {
+        let response = match self.process_state(node).await {
+            Some(ProcessState::Running) => self.admin(node).ensure_key_files().await,
+            Some(ProcessState::Paused) => return KeyCheck::Unknown(node.clone()),
+            _ => return KeyCheck::Down,
+        };
+        match response {
+            Ok(None) => KeyCheck::Saved,
+            Ok(Some(problem)) => KeyCheck::Unsaved(problem.reason),
+            Err(_) => KeyCheck::Unknown(node.clone()),
+        }
     }
 }

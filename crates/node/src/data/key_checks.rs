@@ -25,14 +25,14 @@ impl DataDir {
         Ok(keyrum_crypto::missing_active_version(&self.domain_key_file(region))?)
     }
 
-    /// Checks that both key files exist and hold the Region's keys. A copy would be useless without them.
-    pub(super) fn check_key_files_complete(&self, region: &Region) -> Result<(), DataError> {
-        self.check_key_files(region)?;
+    /// Works like [`check_key_files`](Self::check_key_files), but both key files must exist.
+    pub fn check_key_files_complete(&self, region: &Region) -> Result<Option<u32>, DataError> {
+        let missing_version = self.check_key_files(region)?;
         // A cluster that predates Region keys has none until its next start.
         if self.pinned_key(region).is_some() {
             keyrum_crypto::read_region_public_key(&self.region_key_file(region))?;
         }
-        Ok(())
+        Ok(missing_version)
     }
 
     /// Returns the public Region key that `cluster.json` has recorded (pinned) for a Region.
