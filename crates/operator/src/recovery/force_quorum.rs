@@ -3,7 +3,7 @@
 //!
 //! Keyrum cannot distinguish a lost node from an unreachable one, so the operator names the lost nodes. The command
 //! fails if any evidence speaks against it: a supposedly lost node responds or has data on this host, a quorum
-//! may remain, or another survivor has a more recent log.
+//! may remain, or the log of another node is more recent or cannot be checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -54,6 +54,11 @@ enum ForceQuorumError {
          instead"
     )]
     NewerLogExists { node: NodeName, last: LogIndex },
+    #[error(
+        "nothing was changed: {node} has a more recent log (through entry {last}), but is not a voter. Save its writes \
+         with `keyrum cluster backup --partial`. To discard them, stop it, move its data away, and add it to --lost"
+    )]
+    LearnerIsAhead { node: NodeName, last: LogIndex },
     #[error(
         "nothing was changed: {node} is not lost. An earlier version of Keyrum marked its log as diverged, which a \
          network partition could cause by mistake. Run `keyrum cluster unmark-diverged`, then start the nodes again"
@@ -176,8 +181,8 @@ impl QuorumLoss<'_> {
         self.check_none_recoverable(&other_voters)?;
         // Forcing a quorum removes every other node of the Region.
         let discarded = [&other_voters[..], &possible_new_voters].concat();
-        let log_ends = fetch_log_ends(world, data_dir, &discarded).await?;
-        self.check_really_lost(&log_ends)?;
+        let logs = fetch_logs(world, data_dir, &discarded).await?;
+        self.check_really_lost(&logs)?;
 
         // A Region that still has a quorum must keep it.
         let voters = voters.len();
@@ -187,15 +192,18 @@ impl QuorumLoss<'_> {
             return Err(ForceQuorumError::QuorumRemains { remaining, voters }.into());
         }
 
-        // Each remaining voter must be available, and must not have a more recent log than the survivor.
-        for other in other_voters.iter().filter(|other| !lost.contains(other)) {
-            let Some(end) = log_ends.get(other) else {
-                let node = other.clone();
-                return Err(ForceQuorumError::Unresponsive { node }.into());
-            };
-            self.check_not_newer(other, end)?;
+        // No node that is not lost may have a more recent log. On one host, a new node without data never had a log.
+        let may_have_log =
+            |other| other_voters.contains(other) || data_dir.record().is_multi_host() || has_data(data_dir, other);
+        for other in discarded.iter().filter(|other| !lost.contains(other)) {
+            match logs.get(other) {
+                Some(log) => self.check_not_newer(other, log)?,
+                None if may_have_log(other) => {
+                    return Err(ForceQuorumError::Unresponsive { node: other.clone() }.into());
+                }
+                None => {}
+            }
         }
-        self.check_new_voters(world, &possible_new_voters, &log_ends).await?;
         Ok(discarded)
     }
 
@@ -212,51 +220,30 @@ impl QuorumLoss<'_> {
     }
 
     /// Fails if a node that responds or has data on this host is listed as lost.
-    fn check_really_lost(&self, log_ends: &BTreeMap<NodeName, LogEnd>) -> Result<(), Failure> {
+    fn check_really_lost(&self, logs: &BTreeMap<NodeName, NodeLog>) -> Result<(), Failure> {
         let (node, lost) = (self.survivor, &self.lost);
         if lost.contains(node) {
             let (node, reason) = (node.clone(), "its data is in this data directory");
             return Err(ForceQuorumError::NotLost { node, reason }.into());
         }
-        if let Some(node) = lost.iter().find(|node| log_ends.contains_key(node)) {
+        if let Some(node) = lost.iter().find(|node| logs.contains_key(node)) {
             let reason = "it responds or its data is in this data directory";
             return Err(ForceQuorumError::NotLost { node: node.clone(), reason }.into());
         }
         Ok(())
     }
 
-    /// Fails if a node that became a voter without the survivor's knowledge has a more recent log.
-    async fn check_new_voters(
-        &self,
-        world: &World,
-        possible_new_voters: &[NodeName],
-        log_ends: &BTreeMap<NodeName, LogEnd>,
-    ) -> Result<(), Failure> {
-        let cluster = RunningCluster::standalone(self.data_dir)?;
-        for (other, end) in log_ends.iter().filter(|(other, _)| possible_new_voters.contains(other)) {
-            let voters = match cluster
-                .admin(world, other)
-                .expect("the node comes from the data directory's list of nodes")
-                .status()
-                .await
-            {
-                Ok(status) => status.voter_sets(),
-                Err(_) => read_group_info(&open_store(self.data_dir, other)?)?.voters,
-            };
-            if voters.all().contains(&other.id) {
-                self.check_not_newer(other, end)?;
-            }
+    /// Fails if the log of `other` is more recent than the survivor's.
+    fn check_not_newer(&self, other: &NodeName, log: &NodeLog) -> Result<(), ForceQuorumError> {
+        if !log.end.is_newer_than(&LogEnd::from(&self.survivor_group)) {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    /// Fails if the log of `other`, which ends at `end`, is more recent than the survivor's.
-    fn check_not_newer(&self, other: &NodeName, end: &LogEnd) -> Result<(), Failure> {
-        if end.is_newer_than(&LogEnd::from(&self.survivor_group)) {
-            let (node, last) = (other.clone(), end.index.unwrap_or(0));
-            return Err(ForceQuorumError::NewerLogExists { node, last }.into());
-        }
-        Ok(())
+        let (node, last) = (other.clone(), log.end.index.unwrap_or(0));
+        Err(if log.voters.contains(&node.id) || self.voters().contains(&node) {
+            ForceQuorumError::NewerLogExists { node, last }
+        } else {
+            ForceQuorumError::LearnerIsAhead { node, last }
+        })
     }
 }
 
@@ -277,27 +264,40 @@ pub(crate) fn open_store(data_dir: &DataDir, node: &NodeName) -> Result<Store, F
     Ok(store)
 }
 
-/// Returns the last log entry of each node that responds or whose data is on this host. Other nodes are omitted.
-async fn fetch_log_ends(
+/// Returns the log of each node that responds or has intact data on this host. Fails if a node hangs on this host.
+async fn fetch_logs(
     world: &World,
     data_dir: &DataDir,
     nodes: &[NodeName],
-) -> Result<BTreeMap<NodeName, LogEnd>, Failure> {
+) -> Result<BTreeMap<NodeName, NodeLog>, Failure> {
     let cluster = RunningCluster::standalone(data_dir)?;
-    let queries = nodes.iter().map(async |node| {
-        let admin = cluster.admin(world, node)?;
-        let status = admin.status().await.ok();
-        let last = match status {
-            Some(status) => Some(LogEnd { leader: status.last_log_leader, index: status.last_log }),
-            None if has_data(data_dir, node) => {
-                let store = open_store(data_dir, node).ok()?;
-                read_group_info(&store).ok().as_ref().map(LogEnd::from)
+    let statuses = join_all(nodes.iter().map(async |node| cluster.admin(world, node)?.status().await.ok())).await;
+
+    let mut logs = BTreeMap::new();
+    for (node, status) in nodes.iter().zip(statuses) {
+        if let Some(status) = status {
+            let end = LogEnd { leader: status.last_log_leader, index: status.last_log };
+            logs.insert(node.clone(), NodeLog { end, voters: status.voter_sets().all() });
+        } else if has_data(data_dir, node) {
+            match open_store(data_dir, node).and_then(|store| Ok(read_group_info(&store)?)) {
+                Ok(group) => {
+                    drop(logs.insert(node.clone(), NodeLog { end: LogEnd::from(&group), voters: group.voters.all() }))
+                }
+                Err(error) if matches!(error.downcast_ref(), Some(ForceQuorumError::NodeRunning { .. })) => {
+                    return Err(error);
+                }
+                // The data is corrupt, so the node may be declared lost.
+                Err(_) => {}
             }
-            None => None,
-        };
-        Some((node.clone(), last?))
-    });
-    Ok(join_all(queries).await.into_iter().flatten().collect())
+        }
+    }
+    Ok(logs)
+}
+
+/// The end of another node's log, and the voters that the log names.
+struct NodeLog {
+    end: LogEnd,
+    voters: BTreeSet<NodeId>,
 }
 
 /// The last entry of a node's log.
