@@ -7,7 +7,6 @@
 //!
 //! The Region does this work itself. The commands only start it and wait, so they are safe to rerun.
 
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_control::admin_client::AdminClient;
@@ -200,12 +199,6 @@ impl DomainKeyClient<'_> {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Returns the active version of a Region's domain key, or `None` if the Region has no leader that responds.
-pub(crate) async fn active_version(directory: &Path, region: &Region) -> Option<u32> {
-    let cluster = RunningCluster::find(directory).await.ok()?;
-    Some(read_report(&RegionClient::of(&cluster, region)).await.ok()?.active_version)
 }
 
 /// Reads the versions of a Region's domain key linearizably.

@@ -31,6 +31,7 @@ use keyrum_types::{Region, SealedMaterial};
 use crate::unlock::{self, UnlockSource};
 use crate::{Failure, ownership};
 
+mod active_version;
 mod error;
 mod lock_options;
 mod other_hosts;
@@ -414,8 +415,7 @@ async fn read_from_files(
         Ok(_) => format!("{error}. Use --running to back up the keys from the memory of the running nodes").into(),
         Err(_) => error,
     })?;
-    // This host's files do not show a rotation that happened while its nodes were down.
-    let active = crate::domain_key::active_version(data_dir.root(), region).await;
+    let active = active_version::find(data_dir, region).await?;
     let versions = file.versions()?;
     let missing_version = active.filter(|active| !versions.contains_key(active));
     if let Some(version) = missing_version.or(keyrum_crypto::missing_active_version(file.path())?) {
@@ -428,6 +428,8 @@ async fn read_from_files(
 /// Fetches the in-memory keys from a running node that has the active domain key version.
 async fn fetch_from_running_nodes(world: &World, data_dir: &DataDir, region: &Region) -> Result<Backup, Failure> {
     let running = RunningCluster::find(data_dir.root()).await?;
+    let confirmed_version = active_version::find(data_dir, region).await?;
+
     // The nodes wrap the keys for this temporary key pair, so only this process can read them.
     let key = RegionKey::generate(&*world.entropy);
     let mut candidates = Vec::new();
@@ -456,6 +458,7 @@ async fn fetch_from_running_nodes(world: &World, data_dir: &DataDir, region: &Re
             None => KeyFilesError::NoNodeResponds { region }.into(),
         });
     };
+    let version = version.max(confirmed_version.unwrap_or(0));
     let mut backups = candidates.into_iter().map(|(_, backup)| backup);
     let complete = backups.find(|backup| backup.versions().contains_key(&version));
     complete.ok_or_else(|| KeyFilesError::VersionMissingFromNodes { region, version }.into())

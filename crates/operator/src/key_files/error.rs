@@ -29,6 +29,11 @@ pub(super) enum KeyFilesError {
              domain-key backup --running` to fetch the domain key from the nodes' memory. Otherwise, look for the \
              version in an earlier backup", file.display())]
     VersionMissingFromFile { region: Region, file: PathBuf, version: u32 },
+    #[error(
+        "nothing was changed: this host's key files of {region} may be outdated, and nothing can check them ({cause}). \
+         Start a node of the Region, or run the command on a host that has a node's data"
+    )]
+    VersionUnknown { region: Region, cause: String },
     #[error("nothing was changed: no node of {region} responds; check the nodes with `keyrum cluster status`")]
     NoNodeResponds { region: Region },
     #[error(

@@ -1,0 +1,62 @@
+//! Finds the active version of a Region's domain key, which a backup must contain.
+//!
+//! A host's files do not show a rotation that happened while its nodes were down, so only a quorum knows the version for
+//! certain. Without one, the highest version that a responding node or a store on this host knows takes its place.
+
+use futures_util::future::join_all;
+use keyrum_control::discovery::RunningCluster;
+use keyrum_control::region_client::RegionClient;
+use keyrum_crypto::RegionKey;
+use keyrum_node::data::DataDir;
+use keyrum_runtime::World;
+use keyrum_terminal::output;
+use keyrum_types::Region;
+
+use super::error::KeyFilesError;
+use crate::Failure;
+use crate::domain_key::read_report;
+
+/// Returns the active version, and warns unless a quorum has confirmed it. Returns `None` if only this host's key files
+/// can name it. Fails if nothing can.
+pub(super) async fn find(data_dir: &DataDir, region: &Region) -> Result<Option<u32>, Failure> {
+    // On one host, all nodes share the key files, whose marker names the active version.
+    let has_shared_files = !data_dir.record().is_multi_host();
+    let (cause, reported) = match RunningCluster::find(data_dir.root()).await {
+        Ok(cluster) => match read_report(&RegionClient::of(&cluster, region)).await {
+            Ok(report) => return Ok(Some(report.active_version)),
+            Err(cause) => (cause.to_string(), highest_in_memory(&cluster, region).await),
+        },
+        Err(_) if has_shared_files => return Ok(None),
+        Err(cause) => (cause.to_string(), None),
+    };
+
+    let version = if has_shared_files { reported } else { reported.max(newest_stored(data_dir, region)) };
+    if version.is_none() && !has_shared_files {
+        return Err(KeyFilesError::VersionUnknown { region: region.clone(), cause }.into());
+    }
+
+    output::print_stderr(&format!(
+        "keyrum: warning: no quorum has confirmed the active version of the domain key ({cause}). Make another backup \
+         once {region} has a quorum"
+    ));
+    Ok(version)
+}
+
+/// Returns the highest version that a responding node regards as active.
+async fn highest_in_memory(cluster: &RunningCluster, region: &Region) -> Option<u32> {
+    // Only an export reports the version without a quorum. Its keys are discarded unopened.
+    let recipient = RegionKey::generate(&*World::real().entropy).public().to_string();
+    let versions = cluster.admins_of(region).into_iter().map(async |node| {
+        node.status().await.ok()?.applied?;
+        Some(node.export_keys(recipient.clone()).await.ok()?.active_version)
+    });
+    join_all(versions).await.into_iter().flatten().max()
+}
+
+/// Returns the active version according to the most recent log of this host's stopped nodes.
+fn newest_stored(data_dir: &DataDir, region: &Region) -> Option<u32> {
+    let (logs, _) = data_dir.stored_logs(region);
+    let (_, node) = logs.into_iter().max()?;
+    let outline = data_dir.stored_state(&node).ok()?.outline(region).ok()?;
+    Some(outline.state.active_domain_key_version())
+}
