@@ -32,6 +32,9 @@ pub use crate::process_state::ProcessState;
 /// A consistent cut of all Regions, to which running nodes can return.
 pub type RewindPoints = BTreeMap<Region, RewindPoint>;
 
+/// Replaces the files that belong to a rewound state, while no node uses them.
+pub type ReplaceFiles<'a> = &'a (dyn Fn() -> Result<(), Failure> + Sync);
+
 /// Runs a cluster's nodes, and routes the endpoint's requests to them.
 pub trait NodeHost: Send + Sync + 'static {
     /// Returns a node that is not started yet.
@@ -70,7 +73,7 @@ pub trait NodeHost: Send + Sync + 'static {
 
     /// Returns all Regions to earlier points without restarting their nodes. The endpoint must be closed. Returns
     /// `None` if that is not possible, after which the caller must stop all nodes and replace their data.
-    fn rewind<'a>(&'a self, _points: &'a RewindPoints) -> BoxFuture<'a, Option<()>> {
+    fn rewind<'a>(&'a self, _points: &'a RewindPoints, _replace_files: ReplaceFiles<'a>) -> BoxFuture<'a, Option<()>> {
         Box::pin(std::future::ready(None))
     }
 

@@ -384,9 +384,9 @@ impl DataDir {
         self.reset_key_stores()
     }
 
-    /// Resets the users of the mock HSMs. The mock key stores keep their keys.
+    /// Empties the mock HSMs, whose keys would block their KMS keys' IDs. The mock XKS proxy keeps its keys.
     pub fn reset_key_stores(&self) -> Result<(), DataError> {
-        for path in crate::key_stores::mock_hsm_user_files(&self.root) {
+        for path in crate::key_stores::mock_hsm_contents(&self.root) {
             files::remove_all(&path).map_err(io_at(&path))?;
         }
         Ok(())

@@ -201,10 +201,10 @@ pub fn mock_hsms(data_dir: &Path) -> [(&'static str, PathBuf); 2] {
     [(MOCK_CLUSTER_ID, cluster_dir(data_dir)), (UNRELATED_CLUSTER, unrelated_cluster_dir(data_dir))]
 }
 
-/// Returns the files that hold the passwords and lockouts of the mock HSMs' users. Resetting a cluster deletes them.
-pub(crate) fn mock_hsm_user_files(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+/// Returns the files that hold the keys, passwords and lockouts of the mock HSMs. Resetting a cluster deletes them.
+pub(crate) fn mock_hsm_contents(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     let hsms = mock_hsms(data_dir).into_iter();
-    hsms.flat_map(|(_, hsm)| ["user.json", "passwords"].map(|name| hsm.join(name)))
+    hsms.flat_map(|(_, hsm)| ["keys", "user.json", "passwords"].map(|name| hsm.join(name)))
 }
 
 impl KeyStoresPlan {

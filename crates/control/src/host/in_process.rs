@@ -32,7 +32,7 @@ use keyrum_types::Region;
 use serde_json::{Map, Value};
 
 use super::freezer::Freezer;
-use super::{HostedNode, NodeHost, ProcessState, RewindPoints};
+use super::{HostedNode, NodeHost, ProcessState, ReplaceFiles, RewindPoints};
 use crate::Failure;
 use crate::admin_client::AdminClient;
 
@@ -217,8 +217,8 @@ impl NodeHost for InProcessHost {
         Box::pin(self.consistent_cut())
     }
 
-    fn rewind<'a>(&'a self, points: &'a RewindPoints) -> BoxFuture<'a, Option<()>> {
-        Box::pin(self.rewind_nodes(points))
+    fn rewind<'a>(&'a self, points: &'a RewindPoints, replace_files: ReplaceFiles<'a>) -> BoxFuture<'a, Option<()>> {
+        Box::pin(self.rewind_nodes(points, replace_files))
     }
 
     fn startup_config(&self) -> Result<(Topology, Arc<Unlock>), Failure> {

@@ -65,6 +65,9 @@ pub async fn read(
         }
     }
     let pinned = pin_consistent_cut(&leaders_by_region, nodes).await?;
+    // A mock HSM has a key before the log creates it, and until after the log deletes it. The files from before and
+    // after the cut together therefore have every key of the pinned states.
+    image.files.extend(data_dir.shared_files()?);
 
     let diverged = inconsistent_channel(&pinned);
     if let Some((from, to)) = diverged {

@@ -128,7 +128,7 @@ impl Supervisor {
             }
         }
 
-        if self.rewind(mode).await? {
+        if self.rewind(mode).await {
             return Ok(());
         }
 
@@ -155,32 +155,32 @@ impl Supervisor {
     }
 
     /// Resets or restores the running nodes from the cache, and opens the endpoint. Returns whether that was possible.
-    async fn rewind(&self, mode: RestartMode<'_>) -> Result<bool, Failure> {
+    async fn rewind(&self, mode: RestartMode<'_>) -> bool {
         let (handle, snapshot) = match mode {
-            RestartMode::Keep | RestartMode::Save(_) => return Ok(false),
+            RestartMode::Keep | RestartMode::Save(_) => return false,
             RestartMode::Erase => (None, None),
             RestartMode::Restore(handle, snapshot) => (Some(handle), Some(snapshot)),
         };
         let Some(points) = self.rewind_cache.get(handle, &self.data_dir()) else {
-            return Ok(false);
+            return false;
         };
-        if self.host.rewind(&points).await.is_none() {
-            return Ok(false);
-        }
 
-        {
+        let replace_key_stores = || -> Result<(), Failure> {
             let data_dir = self.data_dir();
             match snapshot {
                 None => data_dir.reset_key_stores()?,
                 Some(snapshot) => data_dir.restore_key_stores(snapshot)?,
             }
-            MockKeyStores::prepare_files(&self.world, data_dir.root())?;
+            Ok(MockKeyStores::prepare_files(&self.world, data_dir.root())?)
+        };
+        if self.host.rewind(&points, &replace_key_stores).await.is_none() {
+            return false;
         }
 
         self.host.end_propagation_delay().await;
         self.clear_calls();
         self.host.open().await;
-        Ok(true)
+        true
     }
 
     /// Clears the endpoint's log of calls, which refers to data that was replaced.
@@ -347,7 +347,14 @@ impl Supervisor {
             RestartMode::Erase => None,
             RestartMode::Save(handle) | RestartMode::Restore(handle, _) => Some(handle),
         };
-        if let Some(points) = self.host.rewind_points().await {
+        let Some(points) = self.host.rewind_points().await else {
+            return;
+        };
+
+        // A rewind combines the points with the snapshot's key stores. The nodes may have changed those since their
+        // start, for example by setting the password of a store that was connecting.
+        let saved = snapshot.and_then(|handle| lock(&self.snapshots).get(handle).cloned());
+        if saved.is_none_or(|saved| self.data_dir().has_key_stores_of(&saved)) {
             self.rewind_cache.insert(snapshot, points, &self.data_dir());
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! In the encoding, each file is a line with its path and length, followed by its bytes.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use zeroize::Zeroizing;
@@ -25,8 +26,10 @@ impl FileList {
         paths.into_iter().map(read).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Adds the files of another list.
+    /// Adds the files of another list, which replace those with the same path.
     pub fn extend(&mut self, other: Self) {
+        let replaced = BTreeSet::from_iter(other.0.iter().map(|(path, _)| path));
+        self.0.retain(|(path, _)| !replaced.contains(path));
         self.0.extend(other.0);
     }
 

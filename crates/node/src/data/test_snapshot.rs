@@ -95,6 +95,14 @@ impl DataDir {
         saved.try_for_each(|(path, bytes)| write(path, bytes).map_err(io_at(path)))
     }
 
+    /// Returns whether the files of the mock key stores are exactly those of a snapshot.
+    pub fn has_key_stores_of(&self, snapshot: &DataSnapshot) -> bool {
+        let directory = self.root.join("key-stores");
+        let saved = || snapshot.files.iter().filter(|(path, _)| path.starts_with(&directory));
+        saved().count() == files_below(&self.root, &directory).len()
+            && saved().all(|(path, bytes)| has_contents(path, bytes))
+    }
+
     /// Reads the domain key and the Region key of every Region.
     pub fn key_file_contents(&self) -> KeyFileContents {
         let regions = self.record.regions.iter().map(|region| &region.name);
@@ -124,10 +132,14 @@ pub(super) fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
     files.collect()
 }
 
+fn has_contents(path: &Path, bytes: &[u8]) -> bool {
+    fs::read(path).is_ok_and(|present| *Zeroizing::new(present) == bytes)
+}
+
 /// Writes a file durably, unless it already has these contents. Follows a symbolic link instead of replacing it,
 /// because users may keep a key file elsewhere.
 fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    if fs::read(path).is_ok_and(|present| *Zeroizing::new(present) == bytes) {
+    if has_contents(path, bytes) {
         return Ok(());
     }
     let directory = path.parent().unwrap_or(path);

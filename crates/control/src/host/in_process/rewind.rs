@@ -14,7 +14,7 @@ use keyrum_runtime::lock;
 use keyrum_types::durability;
 use tokio::time::{sleep, timeout};
 
-use super::{InProcessHost, InstanceState, NodeInstance, ProcessState, RewindPoints};
+use super::{InProcessHost, InstanceState, NodeInstance, ProcessState, ReplaceFiles, RewindPoints};
 
 /// How long a rewind waits for earlier work to end. If that takes longer, a restart is the quicker way.
 const IDLE_WAIT: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ impl InProcessHost {
     }
 
     /// Rewinds all nodes. Returns `None` if that is not possible, in which case they may have been stopped.
-    pub(super) async fn rewind_nodes(&self, points: &RewindPoints) -> Option<()> {
+    pub(super) async fn rewind_nodes(&self, points: &RewindPoints, replace_files: ReplaceFiles<'_>) -> Option<()> {
         let instances: Vec<_> = lock(&self.instances).values().filter_map(Weak::upgrade).collect();
         let groups = self.groups();
         let can_rewind = |nodes: &[Group]| {
@@ -74,6 +74,7 @@ impl InProcessHost {
                 rewinds.push(Group::rewind(nodes, &points[nodes[0].region()]));
             }
             join_all(rewinds).await.into_iter().collect::<Option<()>>()?;
+            replace_files().ok()?;
             self.resume(&instances, &nodes).await
         };
         let rewound = rewound.await;
