@@ -12,6 +12,7 @@ use keyrum_types::Region;
 
 use crate::Failure;
 use crate::admin_client::AdminClient;
+use crate::command_lock::{CommandLock, next_reset};
 use crate::discovery::RunningCluster;
 use crate::region_client::{RegionClient, RegionError};
 
@@ -22,10 +23,10 @@ mod steps;
 /// How long an advance keeps stopping at rotation dates. Clients of the control API wait only a few minutes.
 const ROTATION_TIME_LIMIT: Duration = Duration::from_mins(1);
 
-/// Advances every Region's clock by `by_ms` milliseconds.
-pub async fn advance(cluster: &RunningCluster, by_ms: u64) -> ClockReport {
+/// Advances every Region's clock by `by_ms` milliseconds, until `reset` completes.
+pub(crate) async fn advance(cluster: &RunningCluster, by_ms: u64, reset: impl Future<Output = ()>) -> ClockReport {
     let moves = cluster.regions.keys().map(|region| (region.clone(), by_ms));
-    advance_regions(cluster, moves.collect()).await
+    advance_until(cluster, moves.collect(), reset).await
 }
 
 /// Advances each clock that is behind to match the clock that is furthest ahead. If `only` names a Region, the other
@@ -79,6 +80,7 @@ async fn offset_ms(client: &RegionClient, target_ms: u64) -> Result<u64, RegionE
 /// message for the user.
 pub async fn accept_jump(cluster: &RunningCluster, region: &Region) -> Result<String, Failure> {
     cluster.check_region(region)?;
+    let _turn = CommandLock::acquire(cluster.directory(), "clock accept").await?;
     let client = RegionClient::of(cluster, region);
     let Some(jump_ms) = client.status().await?.unconfirmed_clock_jump_ms else {
         return Ok(format!("{region}: there is no clock jump to accept; nothing was changed"));
@@ -93,10 +95,18 @@ pub async fn accept_jump(cluster: &RunningCluster, region: &Region) -> Result<St
 /// Advances the clocks of several Regions together, each by its own number of milliseconds. A Region with 0 keeps its
 /// time, but the advance waits for its messages.
 pub async fn advance_regions(cluster: &RunningCluster, moves: Vec<(Region, u64)>) -> ClockReport {
+    advance_until(cluster, moves, next_reset(cluster.directory())).await
+}
+
+async fn advance_until(
+    cluster: &RunningCluster,
+    moves: Vec<(Region, u64)>,
+    reset: impl Future<Output = ()>,
+) -> ClockReport {
     if moves.iter().all(|(_, by_ms)| *by_ms == 0) {
         return ClockReport::default();
     }
     let moves =
         moves.into_iter().map(|(region, by_ms)| ClockMove { client: RegionClient::of(cluster, &region), by_ms });
-    advance_in_steps(moves.collect(), ROTATION_TIME_LIMIT).await
+    advance_in_steps(moves.collect(), ROTATION_TIME_LIMIT, reset).await
 }

@@ -22,6 +22,7 @@ use serde_json::json;
 use crate::ControlError;
 use crate::api_client::EndpointUrl;
 use crate::clock::{self, ClockReport};
+use crate::command_lock::{CommandLock, next_reset};
 use crate::discovery::RunningCluster;
 use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
@@ -75,6 +76,41 @@ impl LocalCluster {
             Err(_) => return Ok(cluster),
         }
         self.find().await
+    }
+
+    /// Takes the command lock, and finds the nodes that the cluster then has.
+    pub async fn lock(&self, command: &str) -> Result<(CommandLock, RunningCluster), ControlError> {
+        match CommandLock::acquire(&self.directory, command).await {
+            Ok(turn) => Ok((turn, self.find_joined().await?)),
+            // A missing directory has a more helpful error.
+            Err(error) => self.find().await.and(Err(error)),
+        }
+    }
+
+    /// Finds the cluster's nodes, and waits until none of their Regions is still starting on first use.
+    pub async fn find_joined(&self) -> Result<RunningCluster, ControlError> {
+        let cluster = self.find().await?;
+        if cluster.has_reachable_supervisor() && FaultRules::of(&self.directory).joining_region().is_some() {
+            cluster.execute(Request::UseRegions { regions: Vec::new() }).await?;
+        }
+        Ok(cluster)
+    }
+
+    async fn advance_clock(&self, by_ms: u64) -> Result<ClockReport, ControlError> {
+        let reset = next_reset(&self.directory);
+        let (_turn, before) = self.lock("clock advance").await?;
+        let mut report = clock::advance(&before, by_ms, reset).await;
+
+        // A Region that has started on first use meanwhile has the time of an earlier step.
+        if let Ok(after) = self.find_joined().await {
+            for region in after.order.iter().filter(|region| !before.regions.contains_key(region)) {
+                let aligned = clock::align(&after, Some(region)).await;
+                report.moved.extend(aligned.moved);
+                report.failed.extend(aligned.failed);
+                report.may_have_moved.extend(aligned.may_have_moved);
+            }
+        }
+        Ok(report)
     }
 
     /// Sends a request to the supervisor.
@@ -408,7 +444,7 @@ impl Controller {
     /// Advances every Region's clock by `by_ms` milliseconds.
     pub async fn advance_clock(&self, by_ms: u64) -> Result<ClockReport, ControlError> {
         match self {
-            Self::Local(local) => Ok(clock::advance(&local.find().await?, by_ms).await),
+            Self::Local(local) => local.advance_clock(by_ms).await,
             Self::Remote(url) => {
                 let body = json!({ "by_ms": by_ms });
                 url.call(Method::POST, "clock/advance", Some(body)).await
@@ -419,7 +455,10 @@ impl Controller {
     /// Advances each clock that is behind to match the clock that is furthest ahead.
     pub async fn align_clocks(&self) -> Result<ClockReport, ControlError> {
         match self {
-            Self::Local(local) => Ok(clock::align(&local.find().await?, None).await),
+            Self::Local(local) => {
+                let (_turn, cluster) = local.lock("clock level").await?;
+                Ok(clock::align(&cluster, None).await)
+            }
             Self::Remote(url) => url.call(Method::POST, "clock/level", None).await,
         }
     }

@@ -24,12 +24,12 @@ use keyrum_runtime::{Blocking, World};
 use keyrum_types::Region;
 use keyrum_types::text::shell_quote;
 
-use crate::ControlError;
 use crate::admin_client::AdminClient;
 use crate::api_client::{QUERY_TIMEOUT, no_response_error};
 use crate::process_state::ProcessState;
 use crate::supervisor::protocol;
 use crate::supervisor::protocol::{ProcessInfo, Reply, Request, RequestHandler};
+use crate::{ControlError, command_lock};
 use run_file::{ClusterAddresses, NodeAddresses, NotRunning, RegionAddresses, RunFile, check_not_suspended};
 
 /// The reason why a request did not reach the cluster.
@@ -290,6 +290,9 @@ impl RunningCluster {
             SupervisorLink::Local(handler) => Ok(handler.clone().handle(request, CancelFlag::default()).await),
             SupervisorLink::Socket { path, pid } => {
                 check_not_suspended(*pid)?;
+                if request.exclusive_command().is_some() {
+                    command_lock::report_wait(&self.directory);
+                }
                 let sending = protocol::send(path, &request);
                 let reply = if request.is_query() {
                     let cluster = format!("the cluster on {}", self.directory.display());

@@ -10,6 +10,7 @@ pub mod admin_client;
 pub mod api;
 pub mod api_client;
 pub mod clock;
+pub mod command_lock;
 pub mod controller;
 pub mod discovery;
 mod error;

@@ -119,7 +119,7 @@ pub struct Supervisor {
     resume_lock: tokio::sync::Mutex<()>,
     /// Notified just before a fault is injected.
     fault_announced: Notify,
-    /// Serializes adding a Region, removing a Region and copying the cluster.
+    /// Keeps a Region's first use, which takes no command lock, apart from other changes of Regions and from a copy.
     region_change_lock: tokio::sync::Mutex<()>,
     /// A reset holds this lock exclusively. Other changes to nodes hold it shared.
     reset_lock: RwLock<()>,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use keyrum_control::command_lock::{self, CommandLock};
 use keyrum_control::discovery::run_file::{NotRunning, RunFile, check_not_suspended};
 use keyrum_control::discovery::{RunningCluster, supervisor_gone_error};
 use keyrum_control::recovery::backup;
@@ -116,7 +117,7 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
     };
 
     let image = tokio::select! {
-        image = read_running(&data_dir, may_be_partial) => image.map_err(|cause| format!("nothing was copied: {cause}"))?,
+        image = read_running(directory, may_be_partial) => image.map_err(|cause| format!("nothing was copied: {cause}"))?,
         () = signals.next() => return Err(DataError::CopyCancelled.into()),
     };
     // If no node responds, the cluster is stopped, so read its files instead.
@@ -204,7 +205,9 @@ async fn read_stopped(directory: &Path, may_be_partial: bool, signals: &mut Sign
 }
 
 /// Fetches an image from the running nodes, or returns `None` if no node responds.
-async fn read_running(data_dir: &DataDir, may_be_partial: bool) -> Result<Option<ClusterImage>, Failure> {
+async fn read_running(directory: &Path, may_be_partial: bool) -> Result<Option<ClusterImage>, Failure> {
+    let _turn = CommandLock::acquire(directory, "cluster backup").await?;
+    let data_dir = &DataDir::read(directory)?;
     let cluster = match RunningCluster::supervised(data_dir.root()) {
         Ok(cluster) => cluster,
         Err(_) => RunningCluster::standalone(data_dir)?,
@@ -233,6 +236,7 @@ async fn read_directory(
 
 /// Requests that the supervisor of `keyrum cluster up` pause its nodes and copy their files.
 async fn copy_paused(directory: &Path, socket: &Path, to: PathBuf, signals: &mut Signals) -> Result<(), Failure> {
+    command_lock::report_wait(directory);
     let reply = protocol::send_interruptibly(socket, &Request::Copy { to }, async || signals.next().await).await;
     let reply = reply.map_err(|cause| match cause.kind() {
         ErrorKind::Interrupted => {

@@ -7,9 +7,12 @@
 //!
 //! The Region does this work itself. The commands only start it and wait, so they are safe to rerun.
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_control::admin_client::AdminClient;
+use keyrum_control::command_lock::CommandLock;
+use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::discovery::run_file::{NodeAddresses, RegionAddresses};
 use keyrum_control::region_client::{RegionClient, RegionError};
@@ -28,6 +31,10 @@ use rotation_progress::RotationProgress;
 
 /// How often the progress of a rotation or destruction is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a command keeps the command lock while it waits for the nodes. A node that takes longer may have to be
+/// removed, or the version abandoned, and those commands need the lock.
+const LOCKED_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Why a domain key command failed.
 #[derive(Debug, thiserror::Error)]
@@ -166,15 +173,22 @@ impl DomainKeyClient<'_> {
     }
 
     /// Polls the status until it satisfies `is_done`, and prints each change in what `version` is waiting for.
+    /// Releases `turn` after [`LOCKED_WAIT_MAX`].
     async fn wait_for_status(
         &self,
+        turn: &mut Option<CommandLock>,
         version: u32,
         timeout: Duration,
         is_done: impl Fn(&DomainKeyReport) -> bool,
     ) -> Result<DomainKeyReport, DomainKeyError> {
         let deadline = Instant::now() + timeout;
+        let release_at = Instant::now() + LOCKED_WAIT_MAX;
         let mut last_progress = String::new();
         loop {
+            if Instant::now() > release_at {
+                *turn = None;
+            }
+
             // Keep polling after an error. The leader may have just failed, and the next leader continues the
             // operation.
             let progress = match read_report(&self.client).await {
@@ -263,9 +277,27 @@ pub enum Operation {
     },
 }
 
+impl Operation {
+    /// Returns the name under which the operation takes the command lock, if it changes anything.
+    fn exclusive_command(&self) -> Option<&'static str> {
+        match self {
+            Self::Status => None,
+            Self::Rotate { .. } => Some("domain-key rotate"),
+            Self::Abandon { .. } => Some("domain-key abandon"),
+            Self::Destroy { .. } => Some("domain-key destroy"),
+        }
+    }
+}
+
 /// Executes an operation in one Region of a running cluster, or in all Regions if `region` is `None`. Abandoning and
 /// destroying a version require a single Region.
-pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Operation) -> Result<(), Failure> {
+pub async fn run(directory: PathBuf, region: Option<&Region>, operation: Operation) -> Result<(), Failure> {
+    let cluster = LocalCluster::at(directory);
+    let (mut turn, running) = match operation.exclusive_command() {
+        Some(command) => cluster.lock(command).await.map(|(turn, running)| (Some(turn), running))?,
+        None => (None, cluster.find().await?),
+    };
+
     let world = World::real();
     let regions = select_regions(&running, region)?;
     let client = |(region, nodes)| DomainKeyClient {
@@ -305,7 +337,8 @@ pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Op
             let multiple = regions.len() > 1;
             let mut progress = multiple.then(|| RotationProgress::load(running.directory(), world.clock.now()));
             for (region, nodes) in regions {
-                let rotated = rotate(&client((region, nodes)), *wait, progress.as_mut()).await;
+                let rotated =
+                    rotate(&client((region, nodes)), running.directory(), &mut turn, *wait, progress.as_mut()).await;
                 failures.extend(rotated.err());
             }
             if let Some(progress) = progress.filter(|_| failures.is_empty()) {
@@ -323,14 +356,19 @@ pub async fn run(running: RunningCluster, region: Option<&Region>, operation: Op
         }
         Operation::Destroy { version, wait } => {
             let client = only_client()?;
-            destroy(&client, *version, *wait).await?;
+            destroy(&client, turn, *version, *wait).await?;
         }
     }
     Ok(())
 }
 
 /// Destroys an old version of one Region's domain key, and waits until every node that responds has dropped it.
-async fn destroy(client: &DomainKeyClient<'_>, version: u32, wait: Duration) -> Result<(), Failure> {
+async fn destroy(
+    client: &DomainKeyClient<'_>,
+    mut turn: Option<CommandLock>,
+    version: u32,
+    wait: Duration,
+) -> Result<(), Failure> {
     let status = client.status().await?;
     let version_status = status.version(version);
     if let Some(at) = version_status.and_then(|version_status| version_status.destroyable_at_ms)
@@ -348,7 +386,8 @@ async fn destroy(client: &DomainKeyClient<'_>, version: u32, wait: Duration) -> 
     let is_destroyed = |status: &DomainKeyReport| {
         status.version(version).is_some_and(|version_status| version_status.stage == "destroyed")
     };
-    client.wait_for_status(version, wait, is_destroyed).await?;
+    client.wait_for_status(&mut turn, version, wait, is_destroyed).await?;
+    drop(turn);
     let unresponsive = client.wait_until_removed(version, wait).await?;
 
     let region = client.region;
@@ -373,9 +412,15 @@ async fn destroy(client: &DomainKeyClient<'_>, version: u32, wait: Duration) -> 
 /// `progress` lets a rerun skip those that are finished.
 async fn rotate(
     client: &DomainKeyClient<'_>,
+    directory: &Path,
+    turn: &mut Option<CommandLock>,
     wait: Duration,
     mut progress: Option<&mut RotationProgress>,
 ) -> Result<(), Failure> {
+    if turn.is_none() {
+        *turn = Some(CommandLock::acquire(directory, "domain-key rotate").await?);
+    }
+
     let region = client.region;
     if let Some(version) = progress.as_ref().and_then(|recorded| recorded.version(region)) {
         let status = client.status().await?;
@@ -395,7 +440,7 @@ async fn rotate(
         recorded.record(region, version);
     }
     let is_done = |status: &DomainKeyReport| status.active_version >= version && status.secrets_to_reencrypt() == 0;
-    let status = client.wait_for_status(version, wait, is_done).await?;
+    let status = client.wait_for_status(turn, version, wait, is_done).await?;
 
     let version_status = status.version(version);
     let (count, fingerprint) =

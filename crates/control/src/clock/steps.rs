@@ -14,6 +14,7 @@
 //! time limit, the advance no longer stops at rotation dates, and its report has a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -117,16 +118,27 @@ struct RegionClock {
 }
 
 /// Advances the clocks from one due date to the next. Stops at rotation dates for at most `rotation_time_limit`.
-pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Duration) -> ClockReport {
+///
+/// Once `reset` completes, no further step begins. A step that has begun is awaited, so none takes effect afterwards.
+pub async fn advance_in_steps(
+    moves: Vec<ClockMove>,
+    rotation_time_limit: Duration,
+    reset: impl Future<Output = ()>,
+) -> ClockReport {
     let mut clocks: Vec<_> = moves.into_iter().map(RegionClock::new).collect();
     let started = Instant::now();
     let mut report = ClockReport::default();
-    wait_for_messages(&mut clocks, BACKLOG_ROUNDS, BACKLOG_TIMEOUT, |sent| sent).await;
+    let mut reset = pin!(reset);
+    let mut is_canceled =
+        interrupts(&mut reset, wait_for_messages(&mut clocks, BACKLOG_ROUNDS, BACKLOG_TIMEOUT, |sent| sent)).await;
     // On a slow link, the backlog's exchanges continue during the steps.
     let has_backlog = clocks.iter().any(|clock| !clock.abandoned.is_empty());
     let rounds = if has_backlog { BACKLOG_ROUNDS } else { STEP_ROUNDS };
 
     for steps in 0.. {
+        if is_canceled {
+            clocks.iter_mut().for_each(|clock| clock.fail("a reset or a restore has canceled the advance"));
+        }
         let moving = || clocks.iter().filter(|clock| clock.is_moving());
         let Some(remaining_ms) = moving().map(|clock| clock.remaining_ms).max() else {
             break;
@@ -155,7 +167,8 @@ pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Durati
 
         join_all(clocks.iter_mut().map(|clock| clock.step(step_ms))).await;
         // Wait only once for each stalled channel.
-        wait_for_messages(&mut clocks, rounds, STALL_TIMEOUT, |_| ALL_MESSAGES).await;
+        is_canceled =
+            interrupts(&mut reset, wait_for_messages(&mut clocks, rounds, STALL_TIMEOUT, |_| ALL_MESSAGES)).await;
     }
 
     for clock in &clocks {
@@ -167,6 +180,15 @@ pub async fn advance_in_steps(moves: Vec<ClockMove>, rotation_time_limit: Durati
         clock.add_to(&mut report);
     }
     report
+}
+
+/// Runs `work` until it ends or `signal` completes, and returns whether the signal came first.
+async fn interrupts(signal: impl Future<Output = ()>, work: impl Future<Output = ()>) -> bool {
+    tokio::select! {
+        biased;
+        () = signal => true,
+        () = work => false,
+    }
 }
 
 /// Returns the length of the step to the earliest of these due dates, extended to those that closely follow it.

@@ -17,6 +17,7 @@ use keyrum_runtime::World;
 
 use super::{GroupStatus, check_not_last};
 use crate::Failure;
+use crate::command_lock::CommandLock;
 use crate::discovery::RunningCluster;
 use crate::supervisor::error::SupervisorError;
 
@@ -51,6 +52,7 @@ async fn group_with_quorum(
 /// Registers a node, and adds it to its Raft group if it is running. Returns a message with the result or the next
 /// steps.
 pub async fn add(root: &Path, node: &NodeName, placement: Option<NodePlacement>) -> Result<String, Failure> {
+    let _turn = CommandLock::acquire(root, "cluster add").await?;
     let mut data_dir = DataDir::read(root)?;
     if data_dir.node(node).is_none() {
         data_dir.check_unused(node)?;
@@ -91,6 +93,7 @@ fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
 
 /// Removes a node from its Raft group and from the cluster. Returns a message for the operator.
 pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
+    let _turn = CommandLock::acquire(root, "cluster remove").await?;
     let data_dir = DataDir::read(root)?;
     let cluster = RunningCluster::standalone(&data_dir)?;
     if data_dir.node(node).is_none()

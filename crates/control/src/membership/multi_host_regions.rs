@@ -17,6 +17,7 @@ use keyrum_types::Region;
 
 use super::gossip::is_bootstrapped;
 use super::multi_host::broadcast_nodes;
+use crate::command_lock::CommandLock;
 use crate::discovery::RunningCluster;
 use crate::{Failure, clock};
 
@@ -37,6 +38,7 @@ enum AddRegionError {
 /// Registers a Region, or checks on one that is already registered. Returns a message with the result or the next
 /// steps.
 pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacement]) -> Result<String, Failure> {
+    let _turn = CommandLock::acquire(root, "cluster add-region").await?;
     let world = World::real();
     let mut data_dir = DataDir::read(root)?;
 

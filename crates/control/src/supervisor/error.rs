@@ -203,6 +203,10 @@ pub enum SupervisorError {
     NodeRollbackFailed { node: NodeName, cause: Box<SupervisorError>, removal: Box<SupervisorError> },
     #[error("{0}. The membership change may still take effect; check `keyrum cluster status`")]
     ChangeUnconfirmed(AdminError),
+    #[error("nothing was changed: {0}")]
+    Lock(#[from] crate::ControlError),
+    #[error("nothing was changed: the command was interrupted while it waited for another one")]
+    Abandoned,
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error(transparent)]

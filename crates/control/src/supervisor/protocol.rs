@@ -109,6 +109,21 @@ impl Request {
         matches!(self, Self::Processes | Self::ApiFaults { request: List | Calls(_) | OutageDefault })
     }
 
+    /// Returns the name of the command for which the supervisor takes the
+    /// [`CommandLock`](crate::command_lock::CommandLock). The sender of `RemoveRegion` holds that lock itself.
+    pub(crate) fn exclusive_command(&self) -> Option<&'static str> {
+        match self {
+            Self::Add { .. } => Some("cluster add"),
+            Self::Remove { .. } => Some("cluster remove"),
+            Self::AddRegion { .. } => Some("cluster add-region"),
+            Self::Copy { .. } => Some("cluster backup"),
+            Self::Reset => Some("test reset"),
+            Self::Snapshot => Some("test snapshot"),
+            Self::Restore { .. } => Some("test restore"),
+            _ => None,
+        }
+    }
+
     /// Returns whether a fault may take effect next. Every command, also one of an older version, queries the reserved
     /// fault numbers just before it injects a fault into a node.
     pub(super) fn precedes_fault(&self) -> bool {

@@ -5,16 +5,19 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_node::data::CancelFlag;
 use keyrum_peers::NodeName;
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_terminal::output;
+use keyrum_types::Region;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SupervisorError;
 use super::{SharedSlot, Supervisor};
+use crate::command_lock::{self, CommandLock};
 use crate::host::ProcessState;
 use crate::supervisor::protocol;
 use crate::supervisor::protocol::{ApiFaultRequest, ControlSocket, HealReport, Reply, Request, RequestHandler};
@@ -77,6 +80,9 @@ impl Supervisor {
             self.resume_after_full_disk().await?;
         }
 
+        self.check_allowed(&request)?;
+        let _turn = self.wait_for_turn(&request, abandoned).await?;
+
         // A reset, snapshot or restore takes this lock exclusively itself. The other exempt requests must work during a
         // reset.
         let _no_reset = match request {
@@ -89,11 +95,54 @@ impl Supervisor {
             _ => Some(self.reset_lock.try_read().map_err(|_| SupervisorError::Busy)?),
         };
 
-        self.check_allowed(&request)?;
         if request.precedes_fault() {
             self.announce_fault().await;
         }
         self.dispatch(request, abandoned).await
+    }
+
+    /// Takes the command lock, if the request needs it. A reset or a restore first ends what would keep it waiting.
+    pub(super) async fn wait_for_turn(
+        &self,
+        request: &Request,
+        abandoned: &CancelFlag,
+    ) -> Result<Option<CommandLock>, SupervisorError> {
+        let Some(command) = request.exclusive_command() else {
+            return Ok(None);
+        };
+        let root = self.data_dir().root().to_owned();
+        match CommandLock::try_acquire(&root, command) {
+            Ok(Some(turn)) => return Ok(Some(turn)),
+            Ok(None) if self.is_ready() => {}
+            Ok(None) => return Err(SupervisorError::Busy),
+            Err(error) => return self.check_directory_present().and(Err(error.into())),
+        }
+
+        let replaces_data = match request {
+            Request::Restore { snapshot } => {
+                let saved = lock(&self.snapshots).get(snapshot).cloned();
+                saved.is_some_and(|saved| self.data_dir().has_nodes_of(&saved))
+            }
+            request => matches!(request, Request::Reset),
+        };
+        if replaces_data {
+            command_lock::announce_reset(&root);
+            self.clear_node_faults().await;
+        }
+
+        let turn = CommandLock::acquire(&root, command).await?;
+        if abandoned.load(Ordering::Relaxed) {
+            return Err(SupervisorError::Abandoned);
+        }
+        Ok(Some(turn))
+    }
+
+    /// Adds a Region on its first use. A KMS request is waiting for it, so this does not wait for the command lock.
+    pub async fn add_region_on_first_use(self: &Arc<Self>, region: &Region, nodes: u64) -> Result<(), SupervisorError> {
+        self.resume_after_full_disk().await?;
+        self.check_allowed(&Request::AddRegion { region: region.to_string(), nodes })?;
+        let _no_reset = self.reset_lock.try_read().map_err(|_| SupervisorError::Busy)?;
+        self.add_region(region.as_str(), nodes).await.map(drop)
     }
 
     /// Rejects a request that this cluster does not allow.

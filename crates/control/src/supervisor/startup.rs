@@ -26,7 +26,7 @@ use crate::Failure;
 use crate::discovery::run_file::{ClusterAddresses, remove_ready_file};
 use crate::host::ProcessState;
 use crate::region_client::RegionClient;
-use crate::supervisor::protocol::ApiFaultRequest;
+use crate::supervisor::protocol::{ApiFaultRequest, Request};
 
 /// How long a Region may lack a leader during startup before that is reported.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
@@ -75,6 +75,8 @@ impl Supervisor {
 
     /// Clears all faults and restarts every node. With `erase`, the nodes lose all their data.
     pub async fn restart(self: &Arc<Self>, erase: bool) -> Result<(), Failure> {
+        let never_abandoned = Arc::default();
+        let _turn = self.wait_for_turn(&Request::Reset, &never_abandoned).await?;
         if !erase {
             let all_regions = None;
             let hint = "stop the cluster with Ctrl-C, pressed twice";
@@ -208,7 +210,7 @@ impl Supervisor {
     }
 
     /// Resumes paused nodes, and clears the network and disk faults of those that respond.
-    async fn clear_node_faults(&self) {
+    pub(super) async fn clear_node_faults(&self) {
         let _ = self.fault_rules().clear(None);
         let slots = self.slots().clone();
         let clears = slots.iter().map(|(node, slot)| async move {

@@ -68,7 +68,7 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
             force_quorum::run(selection::refreshed_data_dir(&args.cluster).await?, &args.node, &args.lost).await?
         }
         Cluster::Reconcile(args) => {
-            reconcile::run(selection::running_cluster(&args.cluster).await?, &args.region).await?
+            reconcile::run(selection::running_data_dir(&args.cluster).await?, &args.region).await?
         }
         Cluster::AddRegion(args) => {
             add_region(&args).await?;

@@ -52,8 +52,8 @@ pub(crate) async fn key_versions(command: KeyVersions) -> Result<ExitCode, Failu
         KeyVersions::Abandon { selector: place, version } => (place, Operation::Abandon { version }),
         KeyVersions::Destroy { selector: place, version, wait } => (place, Operation::Destroy { version, wait }),
     };
-    let cluster = selection::running_cluster(&selector.cluster).await?;
-    domain_key::run(cluster, selector.region.as_ref(), operation).await?;
+    let directory = selection::running_data_dir(&selector.cluster).await?;
+    domain_key::run(directory, selector.region.as_ref(), operation).await?;
     Ok(ExitCode::SUCCESS)
 }
 

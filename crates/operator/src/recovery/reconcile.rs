@@ -9,8 +9,9 @@
 //! exchanges no more messages with a removed Region.
 
 use std::fmt::Display;
+use std::path::PathBuf;
 
-use keyrum_control::discovery::RunningCluster;
+use keyrum_control::controller::LocalCluster;
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
 use keyrum_control::region_client::serving_regions;
 use keyrum_node::data::DataDir;
@@ -24,7 +25,8 @@ use crate::{Failure, region_removal};
 const RERUN_HINT: &str = "Fix the cause, and run the same command again to finish";
 
 /// Reconciles `region` with every other Region that is reachable. Each unreachable Region is reported in the error.
-pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure> {
+pub async fn run(directory: PathBuf, region: &Region) -> Result<(), Failure> {
+    let (_turn, cluster) = LocalCluster::at(directory).lock("cluster reconcile").await?;
     cluster.check_region(region)?;
     // Only `region` itself must serve.
     let (mut reconciler, mut failures) = (Reconciler::default(), Vec::<Failure>::new());

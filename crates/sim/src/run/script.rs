@@ -217,7 +217,8 @@ impl Run {
         drop(self.operator.start(&mut self.hosts, async move {
             // The clocks stop at each key rotation that falls due. `Duration::MAX` lifts the limit on the time spent on
             // those stops, because nobody waits for simulated time.
-            let report = advance_in_steps(moves, Duration::MAX).await;
+            let no_reset = std::future::pending();
+            let report = advance_in_steps(moves, Duration::MAX, no_reset).await;
             // A warning fails the script's line too.
             let problem = report.error().or(report.warning);
             reply.send(problem.map_or(Ok(Value::Null), Err))

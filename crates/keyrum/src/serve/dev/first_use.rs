@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::supervisor::Supervisor;
-use keyrum_control::supervisor::protocol::{Request, RequestHandler as _};
 use keyrum_endpoint::{LocalRegions, RegionGate};
-use keyrum_node::data::CancelFlag;
 use keyrum_provision::first_use::FirstUsePolicy;
 use keyrum_runtime::{BoxFuture, lock, spawn_in_place};
 use keyrum_terminal::output;
@@ -141,10 +139,7 @@ impl FirstUseGate {
     }
 
     async fn add(&self, region: &Region) -> Result<(), String> {
-        let request = Request::AddRegion { region: region.to_string(), nodes: self.policy.nodes };
-        let reply = self.supervisor.clone().handle(request, CancelFlag::default()).await;
-        reply.into_message()?;
-        Ok(())
+        self.supervisor.add_region_on_first_use(region, self.policy.nodes).await.map_err(|error| error.to_string())
     }
 }
 
