@@ -16,6 +16,7 @@ use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::discovery::run_file::{NodeAddresses, RegionAddresses};
 use keyrum_control::region_client::{RegionClient, RegionError};
+use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
 use keyrum_server::admin::domain_key::{DomainKeyAction, DomainKeyReport, VersionReport};
 use keyrum_terminal::output;
@@ -422,9 +423,11 @@ async fn rotate(
     }
 
     let region = client.region;
-    if let Some(version) = progress.as_ref().and_then(|recorded| recorded.version(region)) {
+    let removed = DataDir::read(directory)?.region(region).map(|record| record.removed.clone()).unwrap_or_default();
+    let started_version = progress.as_ref().and_then(|recorded| recorded.version(region, &removed));
+    if let Some(version) = started_version {
         let status = client.status().await?;
-        if status.active_version >= version && status.secrets_to_reencrypt() == 0 {
+        if is_rotated(&status, version) {
             return Ok(output::print(&format!(
                 "{region}: an earlier run of this command already rotated the domain key to version {version}; \
                  skipping this Region\n"
@@ -433,14 +436,18 @@ async fn rotate(
     }
 
     let version = match client.resumable_rotation().await? {
-        Some(version) => version,
+        Some(version) if removed.is_empty() || started_version == Some(version) => version,
+        Some(version) => {
+            client.wait_for_status(turn, version, wait, |status| is_rotated(status, version)).await?;
+            output::print_stderr(&format!("{region}: a removed node may have version {version}; rotating again"));
+            client.change(DomainKeyAction::Rotate).await?
+        }
         None => client.change(DomainKeyAction::Rotate).await?,
     };
     if let Some(recorded) = &mut progress {
-        recorded.record(region, version);
+        recorded.record(region, version, &removed);
     }
-    let is_done = |status: &DomainKeyReport| status.active_version >= version && status.secrets_to_reencrypt() == 0;
-    let status = client.wait_for_status(turn, version, wait, is_done).await?;
+    let status = client.wait_for_status(turn, version, wait, |status| is_rotated(status, version)).await?;
 
     let version_status = status.version(version);
     let (count, fingerprint) =
@@ -462,6 +469,11 @@ async fn rotate(
     }
     text += "  back up the domain key now, because earlier backups do not contain the new version\n";
     Ok(output::print(&text)?)
+}
+
+/// Returns whether all secrets are encrypted under `version` or a later one.
+fn is_rotated(status: &DomainKeyReport, version: u32) -> bool {
+    status.active_version >= version && status.secrets_to_reencrypt() == 0
 }
 
 /// Returns the named Region, or all Regions if none is named.
