@@ -1,6 +1,7 @@
 //! `keyrum cluster remove-region`: removes Regions permanently, whether they are still running or lost.
 //!
-//! 1. A running Region is *drained*: it rejects writes and delivers its outstanding messages.
+//! 1. A running Region is *drained*: it rejects writes and delivers its outstanding messages. Only now is the loss
+//!    certain. If it exceeds the preview that the operator confirmed, the drain is canceled.
 //! 2. Every remaining Region *fences* it, by committing a log entry after which it accepts no messages from that
 //!    Region.
 //! 3. The multi-Region keys are reconciled, and the identities move to a new *home Region*, the only Region that
@@ -20,7 +21,9 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use keyrum_control::ControlError;
+use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::RunningCluster;
+use keyrum_control::host::ProcessState;
 use keyrum_control::membership::multi_host;
 use keyrum_control::recovery::backup::responding_nodes;
 use keyrum_control::recovery::reconcile::{ReconcileOutcome, Reconciler, list_keys};
@@ -34,6 +37,9 @@ use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::Failure;
+use preview::AffectedKeys;
+
+const COMMAND: &str = "cluster remove-region";
 
 /// The parameters of a Region removal.
 pub struct Removal {
@@ -49,6 +55,19 @@ pub struct Removal {
     pub is_confirmed: bool,
 }
 
+/// A removal that has passed its checks.
+struct RemovalPlan {
+    reconciler: Reconciler,
+    /// The cluster's first Region after the removal.
+    first_region: Region,
+    /// The remaining Regions whose own unfinished removal must be canceled first.
+    drains_to_cancel: Vec<Region>,
+}
+
+fn unfinished_error(cause: impl std::fmt::Display) -> Failure {
+    format!("the removal is unfinished: {cause}. Run the same command again to finish it").into()
+}
+
 /// Returns an error that also says that nothing was changed.
 fn nothing_changed_error(problem: impl std::fmt::Display) -> Failure {
     format!("nothing was changed: {problem}").into()
@@ -57,45 +76,71 @@ fn nothing_changed_error(problem: impl std::fmt::Display) -> Failure {
 /// Removes the Regions, after showing what will be lost.
 pub async fn run(removal: &Removal) -> Result<(), Failure> {
     let data_dir = DataDir::read(&removal.directory)?;
-    let first_region = removal.check_names(&data_dir)?;
-    let cluster = match RunningCluster::find(data_dir.root()).await {
-        Ok(cluster) => cluster,
+    removal.check_names(&data_dir)?;
+    let local = LocalCluster::at(data_dir.root().to_owned());
+    let (mut turn, mut cluster) = match local.lock(COMMAND).await {
+        Ok(locked) => locked,
         Err(error) if removal.is_lost && is_stopped(&data_dir, &error) => {
             return removal.deregister_while_stopped(&data_dir).await;
         }
         Err(error) => return Err(error.into()),
     };
 
-    let (reconciler, drains_to_cancel) = removal.prepare(&cluster).await?;
-    output::print(&preview::describe(&reconciler, removal, &first_region).await?)?;
-    for region in &drains_to_cancel {
+    let mut plan = removal.prepare(&cluster).await?;
+    let shown = AffectedKeys::find(&plan.reconciler, &removal.regions).await?;
+    output::print(&preview::describe(&shown, removal, &plan.first_region)?)?;
+    for region in &plan.drains_to_cancel {
         output::print(&format!(
             "- The unfinished removal of {region} is canceled, so that it accepts writes again.\n"
         ))?;
     }
-    removal.confirm().await?;
 
-    // From here on, an error leaves the removal unfinished.
-    let removed = async {
-        for region in &drains_to_cancel {
-            reconciler.commit_step(region, RecoveryStep::CancelDrain).await?;
+    if !removal.is_confirmed {
+        // Other commands may run while the question is open, so the checks are repeated afterwards.
+        drop(turn);
+        removal.confirm().await?;
+        (turn, cluster) = local.lock(COMMAND).await?;
+        plan = removal.prepare(&cluster).await?;
+    }
+
+    if !removal.drain_within_preview(&plan, &shown).await.map_err(unfinished_error)? {
+        return Err(
+            "the removal was stopped, because it would now lose more than you confirmed; review the new preview, \
+                    and run the command again"
+                .into(),
+        );
+    }
+    fence_and_reconcile(plan.reconciler, &removal.regions, &plan.first_region).await.map_err(unfinished_error)?;
+    removal.deregister(&cluster).await.map_err(unfinished_error)?;
+
+    // A Region that has started on first use meanwhile may have exchanged messages with a removed one.
+    if cluster.is_single_process() {
+        let current = local.find_joined().await.map_err(unfinished_error)?;
+        if current.order.iter().any(|region| !cluster.regions.contains_key(region)) {
+            let plan = removal.prepare(&current).await.map_err(unfinished_error)?;
+            fence_and_reconcile(plan.reconciler, &removal.regions, &plan.first_region)
+                .await
+                .map_err(unfinished_error)?;
         }
-        remove(reconciler, &removal.regions, &first_region).await?;
-        removal.deregister(&cluster).await
-    };
-    let removed: Result<(), Failure> = removed.await;
-    Ok(removed
-        .map_err(|cause| format!("the removal is unfinished: {cause}. Run the same command again to finish it"))?)
+    }
+    drop(turn);
+    Ok(())
 }
 
 /// Drains and fences the Regions, reconciles the keys and moves the identities. `first_region` is the cluster's first
 /// Region after the removal.
-pub async fn remove(
+pub async fn remove(reconciler: Reconciler, regions: &BTreeSet<Region>, first_region: &Region) -> Result<(), Failure> {
+    drain(&reconciler, regions, first_region).await?;
+    fence_and_reconcile(reconciler, regions, first_region).await
+}
+
+/// Takes the steps of a removal that cannot be undone.
+async fn fence_and_reconcile(
     mut reconciler: Reconciler,
     regions: &BTreeSet<Region>,
     first_region: &Region,
 ) -> Result<(), Failure> {
-    drain(&mut reconciler, regions, first_region).await?;
+    reconciler.regions.retain(|region, _| !regions.contains(region));
     reconciler.fence(first_region).await?;
     for region in reconciler.regions.keys() {
         reconciler.report(format_args!("{region}: fenced {}", join_names(regions)))?;
@@ -115,7 +160,7 @@ pub async fn remove(
 }
 
 /// Makes the running Regions among those to remove reject writes, and waits for their messages.
-async fn drain(reconciler: &mut Reconciler, regions: &BTreeSet<Region>, first_region: &Region) -> Result<(), Failure> {
+async fn drain(reconciler: &Reconciler, regions: &BTreeSet<Region>, first_region: &Region) -> Result<(), Failure> {
     let views = reconciler.views().await?;
     for region in regions.iter().filter(|region| views.contains_key(region)) {
         // When a Region commits its own removal, it starts to reject writes.
@@ -129,7 +174,6 @@ async fn drain(reconciler: &mut Reconciler, regions: &BTreeSet<Region>, first_re
         }
         reconciler.report(format_args!("{region}: has delivered its messages"))?;
     }
-    reconciler.regions.retain(|region, _| !regions.contains(region));
     Ok(())
 }
 
@@ -198,9 +242,36 @@ impl Removal {
         first_region.cloned().ok_or_else(|| nothing_changed_error("a cluster needs at least one Region"))
     }
 
-    /// Finds the leaders of the participating Regions, and checks that the removal can finish. Also returns the
-    /// remaining Regions whose own unfinished removal must be canceled first.
-    async fn prepare(&self, cluster: &RunningCluster) -> Result<(Reconciler, Vec<Region>), Failure> {
+    /// Drains the Regions, and returns whether the removal may continue. If the loss has grown since it was `shown`,
+    /// prints it, and cancels the drain unless `--yes` was passed.
+    async fn drain_within_preview(&self, plan: &RemovalPlan, shown: &AffectedKeys) -> Result<bool, Failure> {
+        let RemovalPlan { reconciler, first_region, drains_to_cancel } = plan;
+        for region in drains_to_cancel {
+            reconciler.commit_step(region, RecoveryStep::CancelDrain).await?;
+        }
+        drain(reconciler, &self.regions, first_region).await?;
+
+        let affected = AffectedKeys::find(reconciler, &self.regions).await?;
+        if !affected.exceeds(shown) {
+            return Ok(true);
+        }
+        output::print(&format!("The loss has grown. {}", preview::describe(&affected, self, first_region)?))?;
+        if self.is_confirmed {
+            return Ok(true);
+        }
+
+        // A Region that an earlier run has fenced cannot return.
+        let views = reconciler.views().await?;
+        for region in self.regions.iter().filter(|region| views.contains_key(region) && !is_fenced(&views, region)) {
+            reconciler.commit_step(region, RecoveryStep::CancelDrain).await?;
+            reconciler.report(format_args!("{region}: accepts writes again"))?;
+        }
+        Ok(false)
+    }
+
+    /// Connects to the participating Regions, and checks that the removal can finish.
+    async fn prepare(&self, cluster: &RunningCluster) -> Result<RemovalPlan, Failure> {
+        let first_region = self.check_names(&DataDir::read(cluster.directory())?)?;
         let mut reconciler =
             Reconciler { removed: self.regions.clone(), preferred: self.promote.clone(), ..Reconciler::default() };
         // Unless the nodes are standalone, a supervisor process runs them. Have it validate the removal without
@@ -211,11 +282,14 @@ impl Removal {
             }
         }
 
-        // With --lost, no node of the Regions to remove may respond.
-        let mut running = responding_nodes(cluster).await.into_keys();
+        // With --lost, no node of the Regions to remove may respond, or be merely paused.
+        let mut paused = cluster.processes().await?;
+        paused.retain(|_, process| process.condition == ProcessState::Paused);
+        let mut running = responding_nodes(cluster).await.into_keys().chain(paused.into_keys());
         if let Some(node) = running.find(|node| self.is_lost && self.regions.contains(&node.region)) {
             return Err(nothing_changed_error(format_args!(
-                "{node} responds, so its Region is not lost. Omit --lost to drain the Region, or stop all of its nodes first"
+                "{node} responds or is paused, so its Region is not lost. Omit --lost to drain the Region, or \
+                 stop all of its nodes first"
             )));
         }
 
@@ -246,7 +320,7 @@ impl Removal {
                 )));
             }
         }
-        Ok((reconciler, drains_to_cancel))
+        Ok(RemovalPlan { reconciler, first_region, drains_to_cancel })
     }
 
     /// Returns a client for each participating Region. All Regions except the lost ones participate, and each needs a

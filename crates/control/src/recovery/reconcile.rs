@@ -194,23 +194,22 @@ impl Reconciler {
         RepairPlanner { views, removed: &self.removed, preferred: self.preferred.as_ref(), is_steady }.plan()
     }
 
-    /// Returns the keys that appear inconsistent, with their views. Most of them usually just have a message in flight.
-    pub async fn suspects(&self) -> Result<Vec<(KeyRef, BTreeMap<Region, KeyView>)>, Failure> {
-        let (mut suspects, mut after) = (Vec::new(), None);
+    /// Returns the multi-Region keys whose views satisfy `is_selected`, with those views.
+    pub async fn find_keys(
+        &self,
+        is_selected: impl Fn(&BTreeMap<Region, KeyView>) -> bool,
+    ) -> Result<KeyViews, Failure> {
+        let (mut found, mut after) = (KeyViews::new(), None);
         loop {
             let (listed, end) = self.read_key_views(KeyQuery::After(after)).await?;
             // A Region does not list a primary key that has no known replica, so query every Region for all listed
             // keys.
             for keys in listed.into_keys().collect::<Vec<_>>().chunks(KEY_VIEWS_MAX) {
                 let (views, _) = self.read_key_views(KeyQuery::These(keys.to_vec())).await?;
-                // One reading cannot show that the views are steady.
-                let is_steady = false;
-                suspects.extend(
-                    views.into_iter().filter(|(_, views)| self.plan(views, is_steady) != RepairPlan::Consistent),
-                );
+                found.extend(views.into_iter().filter(|(_, views)| is_selected(views)));
             }
             match end {
-                None => return Ok(suspects),
+                None => return Ok(found),
                 end => after = end,
             }
         }
@@ -233,8 +232,12 @@ impl Reconciler {
         Ok(plans.collect())
     }
 
+    /// Returns the keys that appear inconsistent. Most of them usually just have a message in flight.
     async fn suspect_keys(&self) -> Result<Vec<KeyRef>, Failure> {
-        Ok(self.suspects().await?.into_iter().map(|(key, _)| key).collect())
+        // One reading cannot show that the views are steady.
+        let is_steady = false;
+        let suspects = self.find_keys(|views| self.plan(views, is_steady) != RepairPlan::Consistent).await?;
+        Ok(suspects.into_keys().collect())
     }
 
     /// Returns the keys that need repair, and changes nothing. `is_diverged` means that queued messages will never be

@@ -3,11 +3,12 @@
 //! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. A *view* is one Region's report of its
 //! own state, or of one key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
 use keyrum_state::KeyRef;
+use keyrum_state::recovery::{KeyView, MemberView};
 use keyrum_types::{KeyState, Region};
 
 use super::Removal;
@@ -15,13 +16,10 @@ use crate::Failure;
 
 /// Returns the text that lists the lost keys and the affected multi-Region keys. `first` is the cluster's first Region
 /// after the removal.
-pub(super) async fn describe(reconciler: &Reconciler, removal: &Removal, first: &Region) -> Result<String, Failure> {
-    let views = reconciler.views().await?;
-    let affected = affected_keys(reconciler, removal).await?;
-
+pub(super) fn describe(affected: &AffectedKeys, removal: &Removal, first: &Region) -> Result<String, Failure> {
     let mut text = format!("Removing {} cannot be undone:\n", super::join_names(&removal.regions));
     for region in &removal.regions {
-        let count = views.get(region).map_or_else(|| "an unknown number".to_owned(), |view| view.own_keys.to_string());
+        let count = affected.own_keys.get(region).map_or_else(|| "an unknown number".to_owned(), u64::to_string);
         writeln!(
             text,
             "- The keys that exist only in {region} ({count}) are lost, with everything that they encrypted."
@@ -33,16 +31,16 @@ pub(super) async fn describe(reconciler: &Reconciler, removal: &Removal, first: 
         .as_ref()
         .map_or_else(|| "a replica".to_owned(), |region| format!("their replica in {region}, or else another"));
     for (keys, effect) in [
-        (affected.lost, "exist only in these Regions, and are lost".to_owned()),
-        (affected.losing_primary, format!("lose their primary, and promote {promoted}")),
-        (affected.losing_replica, "lose a replica".to_owned()),
+        (&affected.lost, "exist only in these Regions, and are lost".to_owned()),
+        (&affected.losing_primary, format!("lose their primary, and promote {promoted}")),
+        (&affected.losing_replica, "lose a replica".to_owned()),
         (
-            affected.unusable,
-            "cannot decrypt until you import their material or cancel their deletion in a remaining Region".to_owned(),
+            &affected.unusable,
+            "cannot decrypt until you enable them, import their material or cancel their deletion in a remaining Region".to_owned(),
         ),
     ] {
         if !keys.is_empty() {
-            writeln!(text, "- Multi-Region keys that {effect} ({}): {}", keys.len(), list_keys(&keys))?;
+            writeln!(text, "- Multi-Region keys that {effect} ({}): {}", keys.len(), list_keys(keys))?;
         }
     }
 
@@ -58,53 +56,66 @@ pub(super) async fn describe(reconciler: &Reconciler, removal: &Removal, first: 
     Ok(text)
 }
 
-/// The multi-Region keys that a removal affects, by its effect on them.
+/// The keys that a removal affects, by its effect on them.
 #[derive(Default)]
-struct AffectedKeys {
+pub(super) struct AffectedKeys {
+    /// How many keys of each running Region to be removed have no other member. The sets below omit these keys.
+    own_keys: BTreeMap<Region, u64>,
     lost: BTreeSet<KeyRef>,
     losing_primary: BTreeSet<KeyRef>,
     losing_replica: BTreeSet<KeyRef>,
     unusable: BTreeSet<KeyRef>,
 }
 
-/// Finds the multi-Region keys that have a member in a Region to be removed.
-async fn affected_keys(reconciler: &Reconciler, removal: &Removal) -> Result<AffectedKeys, Failure> {
-    let mut affected = AffectedKeys::default();
-    // The suspects are the keys that appear inconsistent, which includes every key with a member in a Region to be
-    // removed.
-    for (key, key_views) in reconciler.suspects().await? {
-        let members = key_views.values().filter_map(|view| view.member.as_ref());
-        // Use the newest version of the family that any Region reports.
-        let Some(family) = members.map(|member| &member.family).max_by_key(|family| family.stamp) else {
-            continue;
-        };
+impl AffectedKeys {
+    /// Finds the keys that have a member in one of the `removed` Regions.
+    pub(super) async fn find(reconciler: &Reconciler, removed: &BTreeSet<Region>) -> Result<Self, Failure> {
+        let views = reconciler.views().await?.into_iter().filter(|(region, _)| removed.contains(region));
+        let mut affected =
+            Self { own_keys: views.map(|(region, view)| (region, view.own_keys)).collect(), ..Self::default() };
 
-        let is_removed = |region: &Region| removal.regions.contains(region);
-        let mut remaining = key_views
-            .iter()
-            .filter(|(region, _)| !is_removed(region))
-            .filter_map(|(_, view)| view.member.as_ref())
-            .peekable();
-        let loses_any_member = family.roster.keys().any(is_removed);
-        let loses_all_members = family.roster.keys().all(is_removed);
-        // A key is unusable if it loses a member, and none of its remaining members can decrypt.
-        if loses_any_member
-            && remaining.peek().is_some()
-            && remaining.all(|member| matches!(member.state, KeyState::PendingImport | KeyState::PendingDeletion))
-        {
-            affected.unusable.insert(key);
+        let loses_member = |views: &BTreeMap<Region, KeyView>| {
+            let members = views.values().filter_map(|view| view.member.as_ref());
+            members.flat_map(|member| member.family.roster.keys()).any(|region| removed.contains(region))
+        };
+        for (key, views) in reconciler.find_keys(loses_member).await? {
+            affected.add(key, &views, removed);
+        }
+        Ok(affected)
+    }
+
+    /// Classifies a key by the members that the remaining Regions really have. A roster may still list a deleted one.
+    fn add(&mut self, key: KeyRef, views: &BTreeMap<Region, KeyView>, removed: &BTreeSet<Region>) {
+        let families = || views.values().filter_map(|view| Some(&view.member.as_ref()?.family));
+        let remaining_views = views.iter().filter(|(region, _)| !removed.contains(region));
+        let remaining = Vec::from_iter(remaining_views.filter_map(|(_, view)| view.member.as_ref()));
+        if remaining.is_empty() {
+            if families().any(|family| family.roster.len() > 1) {
+                self.lost.insert(key);
+            }
+            return;
         }
 
-        if loses_all_members {
-            // A key with a single member is already counted among the keys that exist only in its Region.
-            if family.roster.len() > 1 {
-                affected.lost.insert(key);
-            }
-        } else if loses_any_member && is_removed(&family.primary) {
-            affected.losing_primary.insert(key);
-        } else if loses_any_member {
-            affected.losing_replica.insert(key);
+        if !remaining.into_iter().any(can_decrypt) {
+            self.unusable.insert(key);
+        }
+        if families().max_by_key(|family| family.stamp).is_some_and(|newest| removed.contains(&newest.primary)) {
+            self.losing_primary.insert(key);
+        } else {
+            self.losing_replica.insert(key);
         }
     }
-    Ok(affected)
+
+    /// Returns whether this removal loses a key, or makes one unusable, that the `shown` preview did not.
+    pub(super) fn exceeds(&self, shown: &Self) -> bool {
+        let lost_count = |keys: &Self| keys.own_keys.values().sum::<u64>() + keys.lost.len() as u64;
+        lost_count(self) > lost_count(shown)
+            || !self.lost.is_subset(&shown.lost)
+            || !self.unusable.is_subset(&(&shown.unusable | &shown.lost))
+    }
+}
+
+/// Returns whether a member decrypts, or will without an operator's help.
+fn can_decrypt(member: &MemberView) -> bool {
+    matches!(member.state, KeyState::Enabled | KeyState::Updating | KeyState::Creating)
 }
