@@ -5,6 +5,7 @@ mod api;
 mod audit;
 mod authorization;
 mod cluster;
+mod commands;
 mod conformance;
 mod console;
 mod control;

@@ -376,7 +376,7 @@ async fn dev_unlocks_domain_keys_too() {
 }
 
 /// A pseudoterminal. The test acts as the user on one end, and the command runs on the other.
-struct Terminal {
+pub(crate) struct Terminal {
     user_end: fs::File,
     program_end: fs::File,
     screen: String,
@@ -385,7 +385,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let user_end = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         rustix::io::ioctl_fionbio(&user_end, true).unwrap();
         // A command that inherited this end too would never see the terminal close, and would outlive the test.
@@ -398,14 +398,14 @@ impl Terminal {
         Self { user_end: user_end.into(), program_end, screen: String::new(), consumed: 0 }
     }
 
-    fn run(&self, mut command: Command) -> std::process::Child {
+    pub(crate) fn run(&self, mut command: Command) -> std::process::Child {
         let end = || Stdio::from(OwnedFd::from(self.program_end.try_clone().unwrap()));
         command.stdin(end()).stdout(end()).stderr(end());
         command.spawn().unwrap()
     }
 
     /// Waits for the next occurrence of `text` in the terminal's output.
-    async fn expect_text(&mut self, text: &str) {
+    pub(crate) async fn expect_text(&mut self, text: &str) {
         let deadline = tokio::time::Instant::now() + wait::LONG;
         let at = loop {
             if let Some(at) = self.screen[self.consumed..].find(text) {
@@ -424,7 +424,7 @@ impl Terminal {
         self.consumed += at + text.len();
     }
 
-    fn type_text(&mut self, line: &str) {
+    pub(crate) fn type_text(&mut self, line: &str) {
         self.user_end.write_all(line.as_bytes()).unwrap();
     }
 }

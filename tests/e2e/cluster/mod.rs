@@ -16,7 +16,7 @@ mod faults;
 mod force_quorum;
 mod history;
 pub(crate) mod history_queries;
-mod key_files;
+pub(crate) mod key_files;
 mod key_stores;
 mod lost_files;
 mod lost_keys;

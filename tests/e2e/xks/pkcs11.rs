@@ -7,7 +7,7 @@ use std::{fs, time::Duration};
 use keyrum_runtime::{World, spawn};
 use keyrum_tests::{SoftHsm, keyrum, wait};
 use keyrum_types::{ConnectionError, KeyStoreType};
-use keyrum_xks::{CallError, Client, Hsm, ProxyError};
+use keyrum_xks::{CallError, Client, Hsm, MOCK_INITIAL_PASSWORD, MockKeyStore, ProxyError};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::xks::{KEY_ARN, call_context};
@@ -107,6 +107,49 @@ async fn a_module_stores_and_protects_keys() {
     let other = new_client(&program, Path::new("/nowhere.so"), "cluster");
     let missing = other.log_in(PASSWORD, &call_context()).await.unwrap_err();
     assert!(missing.to_string().contains("/nowhere.so"), "{missing}");
+}
+
+/// Catches two requests that both create a key of one name, so that the one whose CreateKey fails destroys the other's.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_loser_of_a_race_leaves_the_winners_key() {
+    let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
+    let mock = || Client::for_hsm(&world, Hsm::Mock(MockKeyStore::open(&world, dir.path()).unwrap()));
+    assert_eq!(race_creations("mock", [&mock(), &mock()], MOCK_INITIAL_PASSWORD).await, RACES);
+
+    let Some(HsmFixture { client, hsm }) = HsmFixture::new() else {
+        return;
+    };
+    let other = new_client(&hsm.dir().join("keyrum"), &hsm.library, "cluster");
+    let on_one_node = race_creations("one-node", [&client, &client], PASSWORD).await;
+    let on_two_nodes = race_creations("two-nodes", [&client, &other], PASSWORD).await;
+    assert_eq!(on_one_node + on_two_nodes, hsm.key_count());
+}
+
+const RACES: usize = 20;
+
+/// Has two clients create each of several keys at once, and returns how many races had a winner. If both succeed, the
+/// second discards its key, as it would once the log has rejected its CreateKey.
+async fn race_creations(name: &str, clients: [&Client; 2], password: &str) -> usize {
+    let call = call_context();
+    for client in clients {
+        client.log_in(password, &call).await.unwrap();
+    }
+
+    let mut winners = 0;
+    for race in 0..RACES {
+        let key = format!("{name}-{race}");
+        let results: [_; 2] =
+            tokio::join!(clients[0].create_key(&key, &call), clients[1].create_key(&key, &call)).into();
+        let Some(winner) = results.iter().position(Result::is_ok) else { continue };
+        winners += 1;
+
+        let ciphertext = clients[winner].encrypt(&key, b"a", b"", &call).await.expect(&key);
+        if results.iter().all(Result::is_ok) {
+            clients[1].destroy_key(&key, &call).await.expect(&key);
+        }
+        clients[winner].decrypt(&key, &ciphertext, b"", &call).await.expect(&key);
+    }
+    winners
 }
 
 /// Catches a node that hangs or needs manual recovery if the module's process dies during a request. Also catches a

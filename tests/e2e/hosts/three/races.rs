@@ -1,0 +1,79 @@
+//! Tests commands whose host knows less than the cluster does.
+
+use keyrum_runtime::Blocking;
+use keyrum_tests::combined_output;
+
+use super::*;
+
+/// Runs a command in a host's data directory, and returns its standard output or its error.
+async fn run_in(data: &Path, line: &str) -> Result<String, String> {
+    let line = format!("{line} --data {}", data.display());
+    let output = Blocking::Threads.run(move || run_keyrum(&Vec::from_iter(line.split(' ')), "")).await;
+    if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(combined_output(&output)) }
+}
+
+async fn start_all(site: &mut Site) {
+    (1..=3).for_each(|host| site.start(host));
+    wait::until_ok(wait::LONG, async || run_in(&site.hosts[0].data, "cluster status --check").await).await;
+}
+
+/// Catches two removals from different hosts that are each safe, and together lose the quorum. No lock covers both.
+#[test]
+fn removals_from_two_hosts_keep_the_quorum() {
+    if enter_private_network() {
+        tokio::runtime::Runtime::new().unwrap().block_on(race_removals());
+    }
+}
+
+async fn race_removals() {
+    let mut site = Site::new();
+    start_all(&mut site).await;
+    let first = &site.hosts[0].data;
+
+    // Add a fourth voter, which then fails.
+    let mut fourth = Host::new(4, site.dir.path());
+    let data = fourth.data.clone();
+    run_in(first, "cluster add us-east-1/4 --address 10.77.0.4").await.unwrap();
+    let code = run_in(first, &format!("cluster bundle us-east-1/4 --output {}", site.bundle(4).display())).await;
+    std::fs::write(site.path("code4"), code.unwrap()).unwrap();
+    site.unpack(4, &data);
+    fourth.start_node("us-east-1/4", &data.join("topology.toml"), &data);
+    let is_added = async || run_in(first, "cluster add us-east-1/4").await.unwrap().contains("is now a voter");
+    wait::until_true("the fourth voter", wait::LONG, is_added).await;
+    // Both commands wait for the probe of the slow follower, after the leader has reported its membership.
+    run_in(first, "fault slow-disk 600ms us-east-1/follower").await.unwrap();
+    fourth.cut_power();
+
+    let results = tokio::join!(
+        run_in(&site.hosts[1].data, "cluster remove us-east-1/2"),
+        run_in(&site.hosts[2].data, "cluster remove us-east-1/3"),
+    );
+    let ((Ok(_), Err(rejection)) | (Err(rejection), Ok(_))) = &results else { panic!("{results:?}") };
+    assert!(rejection.contains("us-east-1/4 would be needed"), "{rejection}");
+    wait_for_leader(&Site::clients(0)).await;
+}
+
+/// Catches a backup of outdated key files that succeeds because no leader contradicts it, and a rejected backup on the
+/// host of a stopped node.
+#[test]
+fn a_key_backup_is_checked_without_a_quorum() {
+    if enter_private_network() {
+        tokio::runtime::Runtime::new().unwrap().block_on(back_up_keys());
+    }
+}
+
+async fn back_up_keys() {
+    let mut site = Site::new();
+    let outdated = site.path("outdated");
+    site.unpack(2, &outdated);
+    start_all(&mut site).await;
+    run_in(&outdated, "domain-key rotate").await.unwrap();
+    let backup = format!("domain-key backup --plain --region us-east-1 --output {}", site.path("keys").display());
+
+    for (host, cause) in site.hosts.iter_mut().zip(["lacks version 2", "lacks version 2", "nothing can check"]) {
+        host.cut_power();
+        let error = run_in(&outdated, &backup).await.unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+    assert!(run_in(&site.hosts[1].data, &backup).await.unwrap().contains("versions 1, 2"));
+}
