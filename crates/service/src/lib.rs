@@ -14,6 +14,7 @@ mod domain_key;
 mod error;
 mod faults;
 mod identities;
+mod key_stores;
 mod log;
 mod multi_region;
 mod operations;
@@ -41,6 +42,7 @@ pub use identities::{
     AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityReplication,
     IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, undeclared_role_of,
 };
+pub use key_stores::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
 pub use multi_region::backup::PinnedState;
@@ -66,10 +68,7 @@ pub use operations::import::{
     DeleteImportedKeyMaterialInput, GetParametersForImportInput, GetParametersForImportOutput, ImportKeyMaterialInput,
     ImportedKeyMaterialOutput,
 };
-pub use operations::key_store::{
-    DescribeCustomKeyStoresInput, HsmClusterConfig, KeyStoreBackends, KeyStoreEntry, KeyStoreInput, ProxyCredential,
-    XksProxyConfig,
-};
+pub use operations::key_store::{DescribeCustomKeyStoresInput, KeyStoreEntry, KeyStoreInput, ProxyCredential};
 pub use operations::key_use_checks::check_state;
 pub use operations::last_use::GetKeyLastUsageOutput;
 pub use operations::lifecycle::{
@@ -105,10 +104,10 @@ pub use domain_key::DomainKeyRotation;
 pub use faults::FaultEffects;
 pub use faults::hold::RequiredWaits;
 pub use identities::IdentityManager;
+pub use key_stores::KeyStoreClients;
 pub use log::LogClient;
 pub use multi_region::Replication;
 use multi_region::courier::{Couriers, DeliveryReceiver};
-pub use operations::key_store::KeyStoreClients;
 pub use operations::last_use::UseRecorder;
 use request::attestation::Recipients;
 pub use request::quota::Quotas;

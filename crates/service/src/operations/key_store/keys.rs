@@ -16,7 +16,7 @@ use keyrum_types::{KeyId, KeyStoreId, Origin, key_arn};
 use keyrum_xks::{ExternalCiphertext, KeyCheckError, ProxyError};
 use zeroize::Zeroizing;
 
-use super::backend::{BackendCall, BackendError};
+use crate::key_stores::backend::{BackendCall, BackendError};
 use crate::operations::lifecycle::{KEY_ID_ATTEMPTS_MAX, missing_event};
 use crate::operations::metadata::KeyMetadata;
 use crate::{CreateKeyInput, RequestContext, Service, ServiceError};
@@ -227,7 +227,7 @@ impl Service {
                 let Some(defect) = metadata.defect() else {
                     return Ok(());
                 };
-                self.key_stores().backend_clients.failures.log_unusable_response(store, &call, defect);
+                self.key_stores().failures().log_unusable_response(store, &call, defect);
                 Err(ServiceError::ExternalKeyFailed {
                     kind: KeyCheckError::InvalidConfiguration,
                     text: UNSUITABLE_KEY_MESSAGE,

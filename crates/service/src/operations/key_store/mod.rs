@@ -1,20 +1,13 @@
 //! Implements the operations on custom key stores, whose *backend* is a CloudHSM cluster or an external key store (XKS)
 //! proxy.
 //!
-//! The `backend` submodule calls the backends, `preflight` validates a backend before a store is created or updated,
-//! `connection` connects and disconnects stores, and `keys` creates and uses their keys.
+//! `keys` creates and uses their keys, and `crate::key_stores` calls the backends.
 //!
 //! A backend is called before a command is proposed, never while it is applied. It is also called only after a check
 //! that the state machine would accept the command, so an unauthorized caller cannot trigger requests to a proxy.
 
-mod backend;
-mod connection;
-mod failure_log;
 mod keys;
-mod preflight;
 
-use keyrum_consensus::Group;
-use keyrum_runtime::World;
 use keyrum_state::{
     CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, NoConditions, Refusal,
     VpcService, XksProxyBackend, command, decide, key_store_secret_name, permit_account,
@@ -22,18 +15,11 @@ use keyrum_state::{
 use keyrum_types::{
     ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis, XksProxyConnectivity,
 };
-use std::sync::Arc;
-use std::time::Duration;
 use zeroize::Zeroizing;
 
-pub(crate) use self::backend::BackendClients;
-pub use self::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub(crate) use self::keys::BackendKey;
-use crate::faults::FaultEffects;
-use crate::log::LogClient;
 use crate::request::pagination::{DESCRIBE_CUSTOM_KEY_STORES, Markers, Page, PageRequest};
-use crate::secrets::Secrets;
-use crate::{RequestContext, Service, ServiceError, Settings};
+use crate::{RequestContext, Service, ServiceError};
 
 /// The credential for an XKS proxy, as a request supplies it.
 pub struct ProxyCredential {
@@ -111,33 +97,6 @@ impl KeyStoreEntry {
             },
             backend: store.backend.clone(),
         }
-    }
-}
-
-/// Connects to the HSM clusters and XKS proxies that back custom key stores.
-pub struct KeyStoreClients {
-    pub(crate) group: Group,
-    pub(crate) world: World,
-    pub(crate) faults: Arc<FaultEffects>,
-    pub(crate) secrets: Arc<Secrets>,
-    pub(crate) log: Arc<LogClient>,
-    backends: Arc<KeyStoreBackends>,
-    hold_transient: Duration,
-    backend_clients: BackendClients,
-}
-
-impl KeyStoreClients {
-    pub(crate) fn new(group: &Group, world: &World, settings: &Settings, log: &Arc<LogClient>) -> Arc<Self> {
-        Arc::new(Self {
-            group: group.clone(),
-            world: world.clone(),
-            faults: log.faults.clone(),
-            secrets: log.secrets.clone(),
-            log: log.clone(),
-            backends: settings.key_stores.clone(),
-            hold_transient: settings.hold_transient,
-            backend_clients: BackendClients::default(),
-        })
     }
 }
 

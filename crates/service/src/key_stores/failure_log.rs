@@ -16,7 +16,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The recent warnings of one node, each with the end of its quiet period, so that a broken store under load does not
 /// flood the log.
 #[derive(Default)]
-pub(super) struct FailureLog(Mutex<BTreeMap<String, Instant>>);
+pub(crate) struct FailureLog(Mutex<BTreeMap<String, Instant>>);
 
 impl FailureLog {
     /// Logs a request to a backend that failed.
@@ -32,7 +32,7 @@ impl FailureLog {
     }
 
     /// Logs a well-formed response that makes the operation fail.
-    pub(super) fn log_unusable_response(&self, store: &KeyStore, call: &CallContext<'_>, cause: &str) {
+    pub(crate) fn log_unusable_response(&self, store: &KeyStore, call: &CallContext<'_>, cause: &str) {
         self.log(store, call, &cause, &cause);
     }
 

@@ -18,7 +18,7 @@ use keyrum_xks::{CallContext, CallError, Client, Credential, Health, Hsm, MockKe
 use zeroize::Zeroizing;
 
 use super::failure_log::FailureLog;
-use crate::operations::key_store::KeyStoreClients;
+use crate::key_stores::KeyStoreClients;
 use crate::{RequestContext, ServiceError};
 
 /// The timeout of a call to a CloudHSM cluster, whose helper process may have to start first.
@@ -115,7 +115,7 @@ fn client_of_proxy(
 }
 
 /// The request metadata and the timeout for calls to a backend.
-pub(super) struct BackendCall<'a> {
+pub(crate) struct BackendCall<'a> {
     request_id: String,
     operation: &'a str,
     principal: Option<&'a str>,
@@ -125,7 +125,7 @@ pub(super) struct BackendCall<'a> {
 
 impl<'a> BackendCall<'a> {
     /// Creates the context for a caller's operation.
-    pub(super) fn for_caller(ctx: &'a RequestContext, operation: &'a str, store: &KeyStore) -> Self {
+    pub(crate) fn for_caller(ctx: &'a RequestContext, operation: &'a str, store: &KeyStore) -> Self {
         // The backend gets the short name, such as `s3` for `s3.us-east-1.amazonaws.com`.
         let service_names = ctx.caller.conditions.get(keyrum_authz::VIA_SERVICE);
         let via_service = service_names.and_then(|names| names.first()?.split('.').next());
@@ -148,7 +148,7 @@ impl<'a> BackendCall<'a> {
     }
 
     /// Returns the metadata of one call. `key_arn` is the KMS key that the call concerns, if any.
-    pub(super) fn metadata<'c>(&'c self, key_arn: Option<&'c str>) -> CallContext<'c> {
+    pub(crate) fn metadata<'c>(&'c self, key_arn: Option<&'c str>) -> CallContext<'c> {
         CallContext {
             principal: self.principal,
             via_service: self.via_service,
@@ -160,7 +160,7 @@ impl<'a> BackendCall<'a> {
 }
 
 /// The reason why a call to a store's backend failed.
-pub(super) enum BackendError {
+pub(crate) enum BackendError {
     /// The backend returned an error, or could not be reached.
     Remote(CallError),
     /// This node failed before it could make the call.
@@ -181,12 +181,12 @@ impl From<ServiceError> for BackendError {
 
 impl BackendError {
     /// Converts the error for a cryptographic operation with a key.
-    pub(super) fn into_use_error(self, store: &KeyStore) -> ServiceError {
+    pub(crate) fn into_use_error(self, store: &KeyStore) -> ServiceError {
         self.into_service_error(store, |text, _| ServiceError::KeyStoreBackendFailed { text })
     }
 
     /// Converts the error to a service error. For a backend's error, `build` receives the API message and the cause.
-    pub(super) fn into_service_error(
+    pub(crate) fn into_service_error(
         self,
         store: &KeyStore,
         build: impl FnOnce(&'static str, &CallError) -> ServiceError,
@@ -205,8 +205,12 @@ impl BackendError {
 }
 
 impl KeyStoreClients {
+    pub(crate) fn failures(&self) -> &FailureLog {
+        &self.backend_clients.failures
+    }
+
     /// Decrypts a custom key store's password or proxy secret with the Region's domain key.
-    pub(super) fn unseal_store_secret(
+    pub(crate) fn unseal_store_secret(
         &self,
         store: KeyStoreRef,
         sealed: &SealedMaterial,
@@ -261,7 +265,7 @@ impl KeyStoreClients {
     }
 
     /// Calls a store's backend. If a cluster reports that this node is not logged in, logs in and retries once.
-    pub(super) async fn call_backend<T, F>(
+    pub(crate) async fn call_backend<T, F>(
         &self,
         store: &KeyStore,
         call_context: &BackendCall<'_>,

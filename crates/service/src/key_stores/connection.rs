@@ -18,7 +18,7 @@ use keyrum_types::{ConnectionError, key_arn};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backend::{BackendCall, BackendError};
-use crate::operations::key_store::KeyStoreClients;
+use crate::key_stores::KeyStoreClients;
 
 /// The minimum time between two checks of the state, so that a busy Region is not slowed down.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -5,7 +5,7 @@ use keyrum_types::XksProxyConnectivity;
 use keyrum_xks::{CallError, FaultyResponse, Health, ProxyError, TrustAnchor};
 
 use super::backend::{BackendCall, BackendError, host_of};
-use crate::operations::key_store::KeyStoreClients;
+use crate::key_stores::KeyStoreClients;
 use crate::{RequestContext, ServiceError};
 
 /// The lines of an empty certificate, which is also accepted for a cluster that has no configured trust anchor. Some
@@ -14,7 +14,7 @@ const EMPTY_CERTIFICATE: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END C
 
 impl KeyStoreClients {
     /// Fails if a store's backend is unreachable or unsuitable.
-    pub(super) async fn preflight_backend(
+    pub(crate) async fn preflight_backend(
         &self,
         ctx: &RequestContext,
         operation: &'static str,
