@@ -319,7 +319,8 @@ impl PendingRecord<'_> {
         resources.extend(trace_data.ciphertext_key.map(resource));
         let key_parameters = ["sourceKeyId", "destinationKeyId", "keyId", "targetKeyId"];
         let key_identifiers = key_parameters.into_iter().filter_map(text);
-        let keys = key_identifiers.filter_map(|text| self.audit.0.service.log().resolve_key_for_audit(context, text));
+        let own_state = self.audit.0.service.group().state();
+        let keys = key_identifiers.filter_map(|text| trace_data.named_key(&own_state, context.caller.account, text));
         resources.extend(keys.map(resource));
         resources
     }

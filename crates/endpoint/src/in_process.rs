@@ -7,6 +7,7 @@
 //! can watch. The *gate* delays a request until its Region runs. Read modes are ordered from strongest to weakest, so a
 //! greater [`ReadMode`] is a weaker one.
 
+mod authentication;
 mod iam;
 mod kms;
 mod sts;
@@ -14,16 +15,12 @@ mod sts;
 use std::sync::Arc;
 
 use keyrum_consensus::ReadMode;
-use keyrum_server::http::{IncomingRequest, RequestFacts, error_response, json_response};
+use keyrum_server::http::{IncomingRequest, error_response, json_response};
 use keyrum_server::metrics::{self, NodeMetricsSource, RequestMetrics};
 use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use keyrum_server::protocol::validate;
-use keyrum_server::service_call::{self, ServiceCall};
-use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim, Verifier};
-use keyrum_server::sts::StsAction;
-use keyrum_server::{ApiAction, ApiError, ApiRequest, ApiService, RequestFeed, role_url};
-use keyrum_service::{AuditTrace, RequestContext};
-use keyrum_state::Caller;
+use keyrum_server::sigv4::{AcceptedCredentials, SignatureClaim, Verifier};
+use keyrum_server::{ApiError, ApiRequest, ApiService, RequestFeed};
 use keyrum_types::{AccountId, Region};
 
 use crate::api_faults::KeyAndCallerNames;
@@ -34,7 +31,6 @@ use crate::front_end::FrontEnd;
 use crate::hooks::{HookResponse, Hooks, RegionGate};
 use crate::local_kms::RequestScope;
 use crate::local_regions::{ChosenNode, LocalRegions};
-use crate::request_headers::{CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER};
 use crate::{health, unverified_caller};
 
 /// An endpoint's defaults and limits for requests.
@@ -114,13 +110,6 @@ impl Endpoint {
     }
 }
 
-/// The result of authenticating a request.
-struct Authenticated {
-    context: RequestContext,
-    /// Whether a role URL has replaced the root user with its role.
-    role_from_url: bool,
-}
-
 impl LocalNodes {
     /// Authenticates and validates a request without executing it, and returns the names of its keys and caller.
     async fn resolve_names(&self, request: &ApiRequest<'_>) -> Result<KeyAndCallerNames, ApiError> {
@@ -162,96 +151,6 @@ impl LocalNodes {
         }
         chosen
     }
-
-    /// Authenticates the caller, and builds the context for executing the request.
-    async fn authenticate(
-        &self,
-        request: &ApiRequest<'_>,
-        chosen: &ChosenNode,
-        mode: ReadMode,
-    ) -> Result<Authenticated, ApiError> {
-        let claim = request.checked_claim()?;
-        // The holder of a web identity token presents no credentials that a role could replace.
-        let has_caller = request.action != Some(ApiAction::Sts(StsAction::AssumeRoleWithWebIdentity));
-        let request = request.http;
-        let headers = &request.parts.headers;
-
-        // A new Region must wait until it can authorize requests.
-        if let Some(admission) = chosen.node.admission() {
-            admission.await?;
-        }
-
-        let accepted = self.settings.credentials;
-        let selection = role_url::selection(&request.parts.uri);
-        if selection.is_some() && accepted == AcceptedCredentials::Declared {
-            return Err(role_url::not_allowed());
-        }
-
-        let signer = self.verifier.identify(request, claim, accepted, chosen.node.credentials());
-        let mut caller = match signer.await? {
-            Some(signer) => signer,
-            None if let (Some(upstream), Some(claim)) = (&self.upstream, claim)
-                && upstream.has_issued(claim.access_key()) =>
-            {
-                return Err(CredentialError::Unknown.into());
-            }
-            // The signature was not verified, so the caller is whoever the request claims to be.
-            None => {
-                let scope = request.parts.extensions.get::<RequestScope>();
-                let default = scope.map_or(self.settings.default_account, |scope| scope.account);
-                let mut root = unverified_caller::root(claim, default, &chosen.region);
-                match claim.and_then(SignatureClaim::unverified_token) {
-                    Some(token) => {
-                        add_request_details(&mut root, request, claim);
-                        chosen.node.credentials().unverified_session(&root, token).await?
-                    }
-                    None => root,
-                }
-            }
-        };
-
-        add_request_details(&mut caller, request, claim);
-        let selection = selection.filter(|_| has_caller && role_url::replaces(&caller));
-        if let Some(selection) = selection {
-            caller = Box::pin(role_url::caller(selection, &caller, chosen.node.credentials())).await?;
-            add_request_details(&mut caller, request, claim);
-        }
-
-        if let Some(call) = ServiceCall::from_headers(headers) {
-            caller = match accepted {
-                AcceptedCredentials::Any => call.apply_to(caller, &chosen.region).map_err(ApiError::validation)?,
-                AcceptedCredentials::Declared => return Err(service_call::not_allowed()),
-            };
-        }
-
-        // An injected lag makes the node serve stale reads, unless the client chose the read mode itself.
-        let is_lagging = chosen.node.is_lagging()
-            && (!headers.contains_key(CONSISTENCY_HEADER) || headers.contains_key(CONSISTENCY_IS_DEFAULT_HEADER));
-        let context = RequestContext {
-            caller,
-            mode: if is_lagging { ReadMode::Eventual } else { mode },
-            request_id: request.id.bytes(),
-            trace: AuditTrace::default(),
-            dry_run: false,
-        };
-        Ok(Authenticated { context, role_from_url: selection.is_some() })
-    }
-}
-
-/// Gives a caller the ID, time and connection of its request.
-fn add_request_details(caller: &mut Caller, request: &IncomingRequest, claim: Option<&SignatureClaim<'_>>) {
-    let access_key = claim.map(SignatureClaim::access_key);
-    let client = RequestFacts::from_request(request, access_key);
-    let details = &mut caller.details;
-    details.request = request.id.bytes();
-    // A caller with a verified signature already has the access key.
-    if details.access_key.is_empty() {
-        details.access_key = access_key.unwrap_or_default().to_owned();
-    }
-    details.at = Some(request.received_at);
-    details.source_ip = client.source;
-    details.user_agent = client.user_agent.map(str::to_owned);
-    details.secure = client.tls.is_some();
 }
 
 impl Executor for LocalNodes {

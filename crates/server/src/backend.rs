@@ -4,7 +4,9 @@
 use std::future::ready;
 
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, TemporaryCredentials};
+use keyrum_service::{
+    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, Retry, TemporaryCredentials,
+};
 use keyrum_state::KeyRef;
 use keyrum_types::NodeId;
 
@@ -59,8 +61,13 @@ pub trait Backend: Send + Sync + 'static {
         input: Fields<'a>,
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>>;
 
-    /// Returns this node's view of the declared access keys.
-    fn credentials(&self) -> &dyn CredentialSource;
+    /// Returns the credentials in this node's own state, or in the view of a retry.
+    fn credentials(&self, retry: Option<&Retry>) -> Box<dyn CredentialSource + '_>;
+
+    /// Gives a retry a view of the Region's latest state.
+    fn read_for_retry<'a>(&'a self, _retry: &'a Retry) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(ready(Ok(())))
+    }
 
     /// Returns all names of the keys that a request refers to, by identifier or by ciphertext.
     fn key_names(&self, _context: &RequestContext, _identifiers: &[&str], _ciphertext: Option<&[u8]>) -> Vec<String> {

@@ -110,7 +110,7 @@ impl CallFacts {
     ) -> Self {
         let (view, mut key) = (trace.view(), trace.authorization.key);
         if !operation.id.is_read_only() {
-            // A write without events has still named its key by ID, which means the same in every state.
+            // A write that failed before its log entry has still named its key by ID, which means the same in every state.
             let named = || resolve(&key_identifier(body).filter(|name| !name.contains("alias/"))?);
             key = trace.written_key().or_else(named).or(key);
         }

@@ -24,7 +24,7 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use keyrum_service::{IdentityError, RequestContext, Service, ServiceError};
+use keyrum_service::{IdentityError, Operations, RequestContext, ServiceError};
 use keyrum_state::{IdentityName, Refusal};
 use keyrum_types::{AccountId, Region};
 
@@ -157,7 +157,7 @@ pub struct Output(Members);
 
 /// Executes a request. `other` converts the errors that are not specific to IAM.
 pub(crate) async fn execute(
-    service: &Service,
+    service: &Operations,
     context: &RequestContext,
     request: &Request,
     other: impl FnOnce(ServiceError) -> ApiError,

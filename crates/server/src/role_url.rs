@@ -48,22 +48,22 @@ pub fn replaces(caller: &Caller) -> bool {
 }
 
 /// Returns the session that takes the place of `root` at the role URL with this [`selection`].
-pub async fn caller(selection: &str, root: &Caller, node: &dyn CredentialSource) -> Result<Caller, ApiError> {
+pub fn caller(selection: &str, root: &Caller, node: &dyn CredentialSource) -> Result<Caller, ApiError> {
     let role = decode(selection).ok_or_else(|| {
         ApiError::validation(
             "The path of this endpoint URL does not name a role. Use the URL unchanged, as the test package provides it.",
         )
     })?;
-    node.selected_session(root, &role).await.map_err(|error| match error {
+    node.selected_session(root, &role).map_err(|error| match error {
         CredentialError::Unknown => {
-            let ApiError { code, message, .. } = unrecognized();
+            let error = unrecognized();
             let cause = format!(
                 "This endpoint URL selects the role {:.64} of the account {}, which does not exist, or whose trust policy \
                  no longer allows the session. Create the role again.",
                 role.name.escape_debug().to_string(),
                 role.account
             );
-            ApiError::client(code, format!("{message} {cause}"))
+            ApiError { message: format!("{} {cause}", error.message).into(), ..error }
         }
         error => error.into(),
     })

@@ -48,7 +48,7 @@ pub struct CallerIdentity {
 }
 
 /// A parsed STS request.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Returns the caller's identity.
     GetCallerIdentity,

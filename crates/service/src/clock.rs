@@ -155,7 +155,7 @@ pub struct ClockAdvanced {
 
 /// Runs the work that becomes due by the Region's clock, and advances that clock in a test cluster.
 pub struct Scheduler {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     pub(crate) faults: Arc<FaultEffects>,
     pub(crate) secrets: Arc<Secrets>,
@@ -220,6 +220,16 @@ impl Scheduler {
                 return;
             }
         }
+    }
+
+    /// Returns the time by the Region's clock.
+    pub(crate) fn region_time(&self) -> UnixMillis {
+        self.group.state().region_time(self.world.clock.now())
+    }
+
+    /// Returns whether the system clock has jumped, and the Region's clock has not followed it yet.
+    pub(crate) fn has_unconfirmed_jump(&self) -> bool {
+        self.group.unconfirmed_clock_jump().is_some()
     }
 
     /// Waits until this node has applied the latest feature level. Gives up after 2 seconds, because another node's
@@ -403,10 +413,10 @@ impl Scheduler {
     /// the rotations that were due. Does not wait for rotations while the injected `hold` fault delays their messages.
     async fn wait_until_settled(&self, before: &State, after: &State) -> Result<(), ServiceError> {
         let group = &self.group;
-        let index = *group.applied().borrow();
         for region in after.peer_regions() {
             if after.channel(region).sent > before.channel(region).sent {
-                self.replication.wait_until_received(region, index).await?;
+                let sent = group.state().channel(region).sent;
+                self.replication.wait_until_received(region, sent).await;
             }
         }
         let mut applied = group.applied();

@@ -92,7 +92,7 @@ pub struct DomainKeyStatus {
 
 /// Rotates the domain key, and keeps this node's versions of it in step with the log.
 pub struct DomainKeyRotation {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) log: Arc<LogClient>,

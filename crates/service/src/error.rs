@@ -20,6 +20,11 @@ pub enum ServiceError {
     #[error(transparent)]
     Refused(#[from] Refusal),
 
+    /// The caller's credentials or identities differ from those with which it was authenticated. Nothing was changed, and
+    /// the endpoint authenticates the request again. If that keeps happening, DependencyTimeoutException.
+    #[error("the caller's identity has changed since the request was authenticated")]
+    StaleCaller,
+
     /// This node lacks the domain key version under which a key's material is sealed. DependencyTimeoutException.
     #[error("this node does not have version {version} of the domain key")]
     DomainKeyMissing {

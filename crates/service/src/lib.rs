@@ -24,6 +24,7 @@ mod seed;
 #[cfg(test)]
 mod testing;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ use keyrum_consensus::{Group, ReadMode};
 use keyrum_crypto::{DomainKeyStore, DomainKeyring};
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::World;
-use keyrum_state::{Caller, Enforcement, Key, KeyRef, State, permit_key};
+use keyrum_state::{Caller, Enforcement, IdentityName, Key, KeyRef, State, permit_key};
 use keyrum_types::Region;
 
 pub use clock::{CLOCK_MAX, CLOCK_STEP_WINDOW_MS, ClockAdvanced, ClockOutlook, ClockOutlookQuery};
@@ -92,10 +93,13 @@ pub use operations::sts::{
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
 pub use request::attestation::{RecipientInput, SecretOutput};
 pub use request::audit_trace::{AuditTrace, AuditTraceData};
+pub use request::authenticator::Authenticator;
 pub use request::call_trace::{CallTrace, UsedView, note_error};
 pub use request::dry_run::{HypotheticalCallers, with_evidence};
 pub use request::pagination::{Page, PageRequest};
 pub use request::quota::RequestQuotas;
+pub use request::resolve::named_key;
+pub use request::retry::Retry;
 pub use secrets::ExportedKeys;
 pub use seed::{KeySeed, RegionalSettings, RotationSeed, SeedError, check_seeds};
 
@@ -150,10 +154,14 @@ pub struct Settings {
 }
 
 /// The per-request data that every operation needs, such as the caller and the read mode.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct RequestContext {
     /// The authenticated caller.
     pub caller: Caller,
+    /// The identities from which the caller was built, with their revisions. Every view and command checks them.
+    pub based_on: Vec<(IdentityName, u64)>,
+    /// Present if the caller was authenticated again, because this node's own state was not enough.
+    pub retry: Option<Arc<Retry>>,
     /// How recent the state that the request reads must be.
     pub mode: ReadMode,
     /// The request ID, as the bytes of a UUID. A key's last-use record refers to it.
@@ -165,15 +173,31 @@ pub struct RequestContext {
     pub dry_run: bool,
 }
 
-/// The KMS operations of one node. This is a cheap handle: all clones share the same data.
+/// One node's [`Operations`] and its Raft group. This is a cheap handle: all clones share the same data.
 #[derive(Clone)]
 pub struct Service {
     inner: Arc<Inner>,
 }
 
-/// The parts that all clones of a [`Service`] share. A part keeps its state private, and uses only parts above it.
 struct Inner {
     group: Group,
+    operations: Operations,
+}
+
+impl Deref for Service {
+    type Target = Operations;
+
+    fn deref(&self) -> &Operations {
+        &self.inner.operations
+    }
+}
+
+/// The KMS and STS operations, and the parts that they use. A part keeps its state private, and uses only parts above it.
+///
+/// This type has no `Group`, so an operation cannot read its node's own state, which may be stale. It gets a view from
+/// [`LogClient`], which also checks the request's caller against that view.
+pub struct Operations {
+    region: Region,
     world: World,
     custom_tags: bool,
     faults: Arc<FaultEffects>,
@@ -236,8 +260,8 @@ impl Service {
         let uses = UseRecorder::new(&world, &log);
         let scheduler = Scheduler::new(&group, &world, &settings, &log, &replication, &uses);
 
-        let inner = Arc::new(Inner {
-            group,
+        let operations = Operations {
+            region: group.region().clone(),
             world,
             custom_tags: settings.custom_tags,
             faults,
@@ -251,81 +275,17 @@ impl Service {
             key_stores,
             uses,
             scheduler,
-        });
+        };
+        let inner = Arc::new(Inner { group, operations });
 
         let receiver = DeliveryReceiver(Arc::downgrade(&inner));
         inner.group.set_receiver(Arc::new(receiver));
         Self { inner }
     }
 
-    /// Returns the Region that this node belongs to.
-    pub fn region(&self) -> &Region {
-        self.inner.group.region()
-    }
-
-    /// Returns whether LocalStack's tags choose a new key's ID and material.
-    pub fn has_custom_tags(&self) -> bool {
-        self.inner.custom_tags
-    }
-
     /// Returns the Region's Raft group, for administration.
     pub fn group(&self) -> &Group {
         &self.inner.group
-    }
-
-    /// Returns the part that applies injected faults.
-    pub fn faults(&self) -> &Arc<FaultEffects> {
-        &self.inner.faults
-    }
-
-    /// Returns the part that holds this node's keys.
-    pub fn secrets(&self) -> &Arc<Secrets> {
-        &self.inner.secrets
-    }
-
-    /// Returns the part that reads from and writes to the Raft log.
-    pub fn log(&self) -> &Arc<LogClient> {
-        &self.inner.log
-    }
-
-    /// Returns the part that enforces request quotas.
-    pub fn quotas(&self) -> &Arc<Quotas> {
-        &self.inner.quotas
-    }
-
-    /// Returns the part that serves attested enclaves.
-    pub(crate) fn recipients(&self) -> &Arc<Recipients> {
-        &self.inner.recipients
-    }
-
-    /// Returns the part that rotates the domain key.
-    pub fn domain_key(&self) -> &Arc<DomainKeyRotation> {
-        &self.inner.domain_key
-    }
-
-    /// Returns the part that exchanges messages with other Regions.
-    pub fn replication(&self) -> &Arc<Replication> {
-        &self.inner.replication
-    }
-
-    /// Returns the part that manages identities and authenticates callers.
-    pub fn identities(&self) -> &Arc<IdentityManager> {
-        &self.inner.identities
-    }
-
-    /// Returns the part that connects to custom key stores.
-    pub fn key_stores(&self) -> &Arc<KeyStoreClients> {
-        &self.inner.key_stores
-    }
-
-    /// Returns the part that records the last uses of keys.
-    pub fn uses(&self) -> &Arc<UseRecorder> {
-        &self.inner.uses
-    }
-
-    /// Returns the part that runs the work that the Region's clock makes due.
-    pub fn scheduler(&self) -> &Arc<Scheduler> {
-        &self.inner.scheduler
     }
 
     /// Returns the node's status, including its channels to other Regions and any problem with its domain key.
@@ -337,7 +297,7 @@ impl Service {
     /// on, no request or task of this service can use its Raft group.
     pub fn into_drop_check(self) -> impl Fn() -> bool + Send + Sync + 'static {
         // Every part that can write to the log holds the secrets.
-        let secrets = Arc::downgrade(&self.inner.secrets);
+        let secrets = Arc::downgrade(&self.secrets);
         move || secrets.strong_count() == 0
     }
 
@@ -345,7 +305,81 @@ impl Service {
     /// requests.
     pub async fn inspect_state<T: Send + 'static>(&self, work: impl FnOnce(&State) -> T + Send + 'static) -> T {
         let state = self.inner.group.state();
-        self.inner.world.blocking.run(move || work(&state)).await
+        self.world.blocking.run(move || work(&state)).await
+    }
+
+    /// Returns the authenticator for one attempt of a request. It reads this node's own state, or the view of a retry.
+    pub fn authenticator(&self, retry: Option<&Retry>) -> Authenticator<'_> {
+        let latest = retry.and_then(Retry::view);
+        let is_latest = latest.is_some();
+        Authenticator::new(self.identities(), latest.unwrap_or_else(|| self.group().state()), is_latest)
+    }
+}
+
+impl Operations {
+    /// Returns the Region that this node belongs to.
+    pub fn region(&self) -> &Region {
+        &self.region
+    }
+
+    /// Returns whether LocalStack's tags choose a new key's ID and material.
+    pub fn has_custom_tags(&self) -> bool {
+        self.custom_tags
+    }
+
+    /// Returns the part that applies injected faults.
+    pub fn faults(&self) -> &Arc<FaultEffects> {
+        &self.faults
+    }
+
+    /// Returns the part that holds this node's keys.
+    pub fn secrets(&self) -> &Arc<Secrets> {
+        &self.secrets
+    }
+
+    /// Returns the part that reads from and writes to the Raft log.
+    pub fn log(&self) -> &Arc<LogClient> {
+        &self.log
+    }
+
+    /// Returns the part that enforces request quotas.
+    pub fn quotas(&self) -> &Arc<Quotas> {
+        &self.quotas
+    }
+
+    /// Returns the part that serves attested enclaves.
+    pub(crate) fn recipients(&self) -> &Arc<Recipients> {
+        &self.recipients
+    }
+
+    /// Returns the part that rotates the domain key.
+    pub fn domain_key(&self) -> &Arc<DomainKeyRotation> {
+        &self.domain_key
+    }
+
+    /// Returns the part that exchanges messages with other Regions.
+    pub fn replication(&self) -> &Arc<Replication> {
+        &self.replication
+    }
+
+    /// Returns the part that manages identities and authenticates callers.
+    pub fn identities(&self) -> &Arc<IdentityManager> {
+        &self.identities
+    }
+
+    /// Returns the part that connects to custom key stores.
+    pub fn key_stores(&self) -> &Arc<KeyStoreClients> {
+        &self.key_stores
+    }
+
+    /// Returns the part that records the last uses of keys.
+    pub fn uses(&self) -> &Arc<UseRecorder> {
+        &self.uses
+    }
+
+    /// Returns the part that runs the work that the Region's clock makes due.
+    pub fn scheduler(&self) -> &Arc<Scheduler> {
+        &self.scheduler
     }
 
     fn resolve_key_id(

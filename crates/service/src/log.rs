@@ -1,11 +1,15 @@
 //! Reads the Region's state and proposes commands, for callers and for the Region itself.
+//!
+//! An operation has three ways to a state: `read` returns a view, `preview` decides a command on the latest view, and
+//! `propose` has the log decide it. Each fails with [`ServiceError::StaleCaller`] if the request's caller was built from
+//! other identities than that state has.
 
 mod feature_gate;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{Group, ReadMode};
+use keyrum_consensus::{Group, ProposalResult, ReadMode};
 use keyrum_runtime::{Span, World};
 use keyrum_state::{Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State, decide};
 use keyrum_types::{CodeProbe, LogIndex, Mechanism};
@@ -14,6 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::faults::FaultEffects;
 use crate::request::call_trace::{UsedView, note_entry, note_view};
 use crate::request::policy_errors::PolicyTexts;
+use crate::request::retry::Retry;
 use crate::secrets::Secrets;
 use crate::{RequestContext, ServiceError, Settings};
 
@@ -23,11 +28,17 @@ const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(30);
 
 /// Reads from and writes to the Region's Raft log.
 pub struct LogClient {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     pub(crate) faults: Arc<FaultEffects>,
     pub(crate) secrets: Arc<Secrets>,
     enforcement: Enforcement,
+}
+
+/// The events that a command would cause, and the view on which that was decided.
+pub(crate) struct Preview {
+    pub(crate) view: Arc<State>,
+    pub(crate) events: Vec<Event>,
 }
 
 impl LogClient {
@@ -63,40 +74,42 @@ impl LogClient {
 
     /// Returns a view of the state that is as recent as `mode` requires.
     ///
-    /// The caller was authenticated against this node's applied state, which may be stale, so the credentials are
-    /// checked again against the view. That check is skipped for eventual reads and under the `lag` fault, where the
-    /// view is no newer and `IdentityManager::check_caller` has made it.
-    pub(crate) async fn read_with_mode(
-        &self,
-        ctx: &RequestContext,
-        mode: ReadMode,
-    ) -> Result<Arc<State>, ServiceError> {
+    /// An eventual read, and thus one under the `lag` fault, does not check the caller. Its view is no newer than the
+    /// caller, and `IdentityManager::check_caller` has checked that the credentials are visible.
+    async fn read_with_mode(&self, ctx: &RequestContext, mode: ReadMode) -> Result<Arc<State>, ServiceError> {
         if let Some(state) = self.faults.lagging_state(mode) {
+            ctx.trace.record_view(&state);
             return Ok(state);
         }
+
         note_view(UsedView::Read(mode));
-        let span = Span::begin("read");
-        let state = self.group.read_for_client(mode).await?;
-        drop(span);
-        if mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
-            Ok(state)
+        let view = match take_retry_view(ctx) {
+            Some(view) if mode != ReadMode::Eventual => view,
+            _ => {
+                let _span = Span::begin("read");
+                self.group.read_for_client(mode).await?
+            }
+        };
+
+        ctx.trace.record_view(&view);
+        if mode == ReadMode::Eventual || has_same_caller(&view, ctx) {
+            Ok(view)
         } else {
-            Err(Refusal::CredentialsInvalid.into())
+            Err(ServiceError::StaleCaller)
         }
     }
 
     /// Returns the latest state, whatever the request's read mode is.
-    pub(crate) async fn read_latest(&self) -> Result<Arc<State>, ServiceError> {
-        Ok(self.group.read_for_client(ReadMode::Linearizable).await?)
+    pub(crate) async fn read_latest(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
+        self.read_with_mode(ctx, ReadMode::Linearizable).await
     }
 
-    /// Returns a state in which to look up something that never changes, such as a key's spec: this node's own state if
-    /// `contains` accepts it, and otherwise the latest one.
-    pub(crate) async fn read_containing(&self, contains: impl Fn(&State) -> bool) -> Result<Arc<State>, ServiceError> {
-        match Some(self.group.state()).filter(|state| contains(state)) {
-            Some(state) => Ok(state),
-            None => self.read_latest().await,
-        }
+    /// Reads the view on which a request is authenticated again. Concurrent reads share a round, so a node has only one
+    /// in flight, however many invalid credentials arrive.
+    pub async fn read_for_retry(&self, retry: &Retry) -> Result<(), ServiceError> {
+        CodeProbe::CredentialsRechecked.hit();
+        retry.set_view(self.group.read_for_client(ReadMode::Linearizable).await?);
+        Ok(())
     }
 
     /// Returns a view of the state for a request that may include grant tokens.
@@ -110,6 +123,28 @@ impl LogClient {
     ) -> Result<Arc<State>, ServiceError> {
         let mode = if grant_tokens.is_empty() { ctx.mode } else { ReadMode::Linearizable };
         self.read_with_mode(ctx, mode).await
+    }
+
+    /// Decides a command on the latest state, without changing anything. This rejects a request before slow or external
+    /// work, but its proposal still decides. The command's secrets are resealed if their domain key version is retired.
+    pub(crate) async fn preview(&self, ctx: &RequestContext, command: &mut Command) -> Result<Preview, ServiceError> {
+        let caller = self.admit(ctx, command).await?;
+        let view = self.read_latest(ctx).await?;
+        let now = self.world.clock.now();
+
+        let mut outcome = decide(&view, Some(&caller), now, command);
+        if let Err(Refusal::DomainKeyRetired { active_version, .. }) = outcome
+            && self.secrets.reseal_command(command, Some(caller.account), active_version).await
+        {
+            outcome = decide(&view, Some(&caller), now, command);
+        }
+        Ok(Preview { events: outcome?, view })
+    }
+
+    /// Returns a command's refusal in the latest state, or [`ServiceError::DryRun`] if it would succeed.
+    pub(crate) async fn dry_run(&self, ctx: &RequestContext, mut command: Command) -> ServiceError {
+        let ctx = RequestContext { mode: ReadMode::Linearizable, ..ctx.clone() };
+        self.preview(&ctx, &mut command).await.err().unwrap_or(ServiceError::DryRun)
     }
 
     /// Proposes a caller's command, and returns the events that it caused.
@@ -126,10 +161,55 @@ impl LogClient {
         command: Command,
     ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
         if ctx.dry_run {
-            return Err(Box::pin(self.dry_run_on_latest(ctx, &command)).await);
+            return Err(Box::pin(self.dry_run(ctx, command)).await);
         }
 
-        if let Some(feature) = feature_gate::required_by(&command) {
+        let mut caller = self.admit(ctx, &command).await?;
+        if self.world.switches().is_off(Mechanism::LogAuthorization) {
+            self.authorize_locally(&caller, &command)?;
+        }
+
+        // The revisions are attached at every level, because this node's level may be stale. While the log ignores them,
+        // a read still catches every change that was acknowledged before the request.
+        caller.require_revisions(&ctx.based_on);
+        if !ctx.based_on.is_empty() && !self.group.state().has(Feature::CallerRevisions) {
+            Box::pin(self.read_latest(ctx)).await?;
+        }
+
+        let has_audit_details = caller.details.audit.is_some();
+        let target_key = command.target_key();
+        let applied = self.propose_for(Some(caller), command).await?;
+        let command_key = match applied.outcome {
+            Err(Refusal::CredentialsInvalid | Refusal::IdentityChanged { .. }) => {
+                return Err(ServiceError::StaleCaller);
+            }
+            Err(Refusal::NoSuchKey { .. }) => None,
+            _ => target_key,
+        };
+
+        note_entry(&applied, command_key);
+        ctx.trace.record_command_key(command_key);
+        let events = applied.outcome?;
+        if has_audit_details && !events.is_empty() {
+            ctx.trace.record_log_index(applied.index);
+        }
+        Ok((applied.index, events))
+    }
+
+    /// Returns a view that includes the committed entry at `index`, to build the response from. The caller is not checked
+    /// again, because the request has taken effect. For the same reason, a failure is an unknown outcome.
+    pub(crate) async fn view_including(&self, index: LogIndex) -> Result<Arc<State>, ServiceError> {
+        let is_applied = *self.group.applied().borrow() >= index;
+        let mode = if is_applied { ReadMode::Local } else { ReadMode::Linearizable };
+        self.group.read(mode).await.map_err(|_| ServiceError::OutcomeUnknown)
+    }
+
+    /// Checks that all nodes can decode a command, and that no fault hides a write on which it depends. Returns its caller.
+    async fn admit(&self, ctx: &RequestContext, command: &Command) -> Result<Caller, ServiceError> {
+        // Later reads must see the feature level and the entry, which that view may lack.
+        drop(take_retry_view(ctx));
+
+        if let Some(feature) = feature_gate::required_by(command) {
             Box::pin(self.require_feature(feature)).await?;
         }
         if self.enforcement == Enforcement::AllAccounts {
@@ -138,18 +218,9 @@ impl LogClient {
 
         let caller = self.caller_for_log(ctx);
         if let Some(stale) = self.faults.stale_state(ctx.mode) {
-            Box::pin(self.faults.check_visible(&stale, &caller, &command)).await?;
+            Box::pin(self.faults.check_visible(&stale, &caller, command)).await?;
         }
-        if self.world.switches().is_off(Mechanism::LogAuthorization) {
-            self.authorize_locally(&caller, &command)?;
-        }
-
-        let has_audit_details = caller.details.audit.is_some();
-        let (index, events) = self.propose_for(Some(caller), command).await?;
-        if has_audit_details && !events.is_empty() {
-            ctx.trace.record_log_index(index);
-        }
-        Ok((index, events))
+        Ok(caller)
     }
 
     /// Rejects a caller who is not authorized according to this node's possibly stale state. Only a simulation without
@@ -180,16 +251,12 @@ impl LogClient {
 
     /// Proposes a command that has no caller, because the Region itself issues it.
     pub(crate) async fn propose_as_region(&self, command: Command) -> Result<Vec<Event>, ServiceError> {
-        Ok(self.propose_for(None, command).await?.1)
+        Ok(self.propose_for(None, command).await?.outcome?)
     }
 
     /// Proposes a command. If it is rejected because its secrets are sealed under a retired domain key version, reseals
     /// them and proposes it once more.
-    async fn propose_for(
-        &self,
-        caller: Option<Caller>,
-        command: Command,
-    ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
+    async fn propose_for(&self, caller: Option<Caller>, command: Command) -> Result<ProposalResult, ServiceError> {
         let group = &self.group;
         let now = self.world.clock.now();
 
@@ -223,12 +290,11 @@ impl LogClient {
             applied = resealed.await?;
         }
 
-        note_entry(&applied);
-        match applied.outcome {
-            Ok(events) => Ok((applied.index, events)),
-            Err(Refusal::OutcomeUnknown) => Err(ServiceError::OutcomeUnknown),
-            Err(refusal) => Err(ServiceError::Refused(policies.locate(refusal))),
+        if let Err(Refusal::OutcomeUnknown) = applied.outcome {
+            return Err(ServiceError::OutcomeUnknown);
         }
+        applied.outcome = applied.outcome.map_err(|refusal| policies.locate(refusal));
+        Ok(applied)
     }
 
     /// Returns this Region's latest state, for reading its identities.
@@ -266,4 +332,15 @@ impl LogClient {
         reached.map_err(|_| ServiceError::OutcomeUnknown)?;
         Ok(())
     }
+}
+
+/// Returns whether a request's caller would be the same if it were authenticated on `view`. The revisions alone cannot
+/// tell, because a reset repeats them, and a made-up access key has none.
+fn has_same_caller(view: &State, ctx: &RequestContext) -> bool {
+    view.credentials_are_valid(&ctx.caller)
+        && ctx.based_on.iter().all(|(name, revision)| view.check_revision(name, *revision).is_ok())
+}
+
+fn take_retry_view(ctx: &RequestContext) -> Option<Arc<State>> {
+    ctx.retry.as_ref()?.take_view()
 }

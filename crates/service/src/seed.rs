@@ -263,7 +263,7 @@ impl Service {
     /// Properties that callers can change, and the targets of aliases, are not compared.
     pub async fn check_seeds(&self, seeds: &[&KeySeed]) -> Result<(), SeedError> {
         let state = self.state_to_seed().await.map_err(seed_error(0))?;
-        let now = self.inner.world.clock.now();
+        let now = self.world.clock.now();
         try_seeds(&state, seeds, now)
     }
 
@@ -298,7 +298,7 @@ impl Service {
                 let seal = |secret| self.secrets().seal_material(seed.key, secret);
                 seed.materials.iter().map(seal).collect()
             };
-            let now = state.region_time(self.inner.world.clock.now());
+            let now = state.region_time(self.world.clock.now());
             self.log().propose_as_region(seed.command(self.region(), materials, now)).await?;
         }
         Ok(absent)
@@ -386,7 +386,7 @@ impl Service {
 
     /// Returns the time on this node's system clock.
     pub fn system_time(&self) -> UnixMillis {
-        self.inner.world.clock.now()
+        self.world.clock.now()
     }
 
     /// Returns the Region's latest state.
@@ -398,6 +398,8 @@ impl Service {
     fn seed_context(&self, account: AccountId) -> RequestContext {
         RequestContext {
             caller: seed_caller(self.region(), account),
+            based_on: Vec::new(),
+            retry: None,
             mode: ReadMode::Linearizable,
             request_id: [0; 16],
             trace: AuditTrace::default(),

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::records::caller::Caller;
 use crate::records::catch_up::IdentityBacklog;
 use crate::records::domain_key::SecretBinding;
+use crate::records::key::KeyRef;
 pub use payloads::*;
 
 /// Identifies one proposal permanently, so that the state machine can recognize a retry inside the cluster.
@@ -49,6 +50,37 @@ impl Deliver {
         match backlog {
             Some(backlog) => DeliverWithBacklog { batch: self, backlog }.into(),
             None => self.into(),
+        }
+    }
+}
+
+impl Command {
+    /// Returns the existing key on which a caller's command acts, if it names one.
+    pub fn target_key(&self) -> Option<KeyRef> {
+        match self {
+            Self::EnableKey(EnableKey { key })
+            | Self::DisableKey(DisableKey { key })
+            | Self::ScheduleKeyDeletion(ScheduleKeyDeletion { key, .. })
+            | Self::CancelKeyDeletion(CancelKeyDeletion { key })
+            | Self::UpdateKeyDescription(UpdateKeyDescription { key, .. })
+            | Self::TagResource(TagResource { key, .. })
+            | Self::UntagResource(UntagResource { key, .. })
+            | Self::PutKeyPolicy(PutKeyPolicy { key, .. })
+            | Self::EnableKeyRotation(EnableKeyRotation { key, .. })
+            | Self::DisableKeyRotation(DisableKeyRotation { key })
+            | Self::RotateKeyOnDemand(RotateKeyOnDemand { key, .. })
+            | Self::ReplicateKey(ReplicateKey { key, .. })
+            | Self::UpdatePrimaryRegion(UpdatePrimaryRegion { key, .. })
+            | Self::ImportKeyMaterial(ImportKeyMaterial { key, .. })
+            | Self::DeleteImportedKeyMaterial(DeleteImportedKeyMaterial { key, .. })
+            | Self::CreateGrant(CreateGrant { key, .. })
+            | Self::RetireGrant(RetireGrant { key, .. })
+            | Self::RevokeGrant(RevokeGrant { key, .. }) => Some(*key),
+            Self::CreateAlias(CreateAlias { target, .. }) | Self::UpdateAlias(UpdateAlias { target, .. }) => {
+                Some(*target)
+            }
+            Self::StartHeldRotation(held) => Some(held.rotation.key),
+            _ => None,
         }
     }
 }

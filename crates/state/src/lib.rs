@@ -269,8 +269,8 @@ pub fn decide(state: &State, caller: Option<&Caller>, now: UnixMillis, command: 
     }
 }
 
-/// Returns the context of a command from the API. Fails if the command has no caller, if the caller's credentials have
-/// been revoked, or if an operator is removing this Region.
+/// Returns the context of a command from the API. Fails if the command has no caller, if the caller's credentials or
+/// identities have changed since its authentication, or if an operator is removing this Region.
 fn api_call<'s>(
     state: &'s State,
     caller: Option<&'s Caller>,
@@ -281,6 +281,13 @@ fn api_call<'s>(
     if state.has(Feature::CredentialRecheck) && !state.credentials_are_valid(caller) {
         return Err(Refusal::CredentialsInvalid);
     }
+    if state.has(Feature::CallerRevisions)
+        && let Err(changed) = state.check_revisions_of(caller)
+        && !state.switches.skips(Mechanism::LogAuthorization)
+    {
+        return Err(changed);
+    }
+
     recovery::require_not_removed(state, state.region())?;
     Ok(Call { state, caller, command, at })
 }

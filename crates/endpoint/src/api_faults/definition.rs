@@ -317,6 +317,7 @@ impl ApiFaultEffect {
         let error = ApiError {
             status,
             outcome_unknown: executed,
+            may_be_stale: false,
             ..ApiError::client(code, messages::message(code, operation, names))
         };
         Some(InjectedError { number: fault_number, error, breakage })

@@ -75,8 +75,13 @@ impl LocalNodes {
         chosen.cross_link_to_node(request.http).await?;
 
         // IAM reads the latest state. The read mode only decides whether a new caller is visible yet.
-        let context = self.authenticate(request, chosen, self.settings.consistency).await?.context;
-        let result = chosen.node.iam(&context, parsed).await;
+        let mut authenticated = self.authenticate(request, chosen, self.settings.consistency).await?;
+        let result = loop {
+            let mut result = chosen.node.iam(&authenticated.context, parsed).await;
+            if !self.must_repeat(request, chosen, &mut authenticated, &mut result).await {
+                break result;
+            }
+        };
 
         if let Some(audit) = &chosen.audit {
             let call = QueryCall {
@@ -85,7 +90,7 @@ impl LocalNodes {
                 action: parsed.name(),
                 role: None,
                 request: request.http,
-                context: &context,
+                context: &authenticated.context,
                 parameters: &parsed.for_audit(),
                 response: &[],
                 error: result.as_ref().err(),
@@ -112,6 +117,8 @@ impl LocalNodes {
         let chosen = self.first_region_node().await?;
         let context = RequestContext {
             caller: Caller::root(&chosen.region, account),
+            based_on: Vec::new(),
+            retry: None,
             mode: ReadMode::Linearizable,
             request_id: Default::default(),
             trace: AuditTrace::default(),

@@ -20,7 +20,8 @@ use keyrum_service::CallTrace;
 use keyrum_types::{Operation, Region};
 use tokio::time::Instant;
 
-use super::{Authenticated, EndpointSettings, LocalNodes};
+use super::authentication::Authenticated;
+use super::{EndpointSettings, LocalNodes};
 use crate::console;
 use crate::executor::{HttpResponse, Monitors};
 use crate::failover::Attempt;
@@ -45,7 +46,7 @@ impl KmsCall<'_> {
     async fn report(
         &mut self,
         chosen: &ChosenNode,
-        Authenticated { context, role_from_url }: Authenticated,
+        Authenticated { context, role_from_url, .. }: Authenticated,
         trace: CallTrace,
         error: Option<&ApiError>,
         deadline: Option<Instant>,
@@ -171,12 +172,13 @@ impl LocalNodes {
         chosen.cross_link_to_node(request).await?;
 
         // Authenticate the caller, start the audit record, and validate the input.
-        let Authenticated { mut context, role_from_url } = self.authenticate(call.request, chosen, mode).await?;
+        let mut authenticated = self.authenticate(call.request, chosen, mode).await?;
         let client_time_left = time_left(&request.parts.headers)?;
         let audit = chosen.audit.as_ref();
         let mut audit_record = audit.map(|audit| audit.begin(operation, request)).transpose()?;
         let custom_tags = chosen.node.has_custom_tags();
-        let mut input = validate::check_with_tags(operation, &request.body, custom_tags);
+        let validated_input = || validate::check_with_tags(operation, &request.body, custom_tags);
+        let mut input = validated_input();
 
         // The replica's Region may not be running yet, so let the gate start it too.
         if let (Operation::ReplicateKey, Ok(fields)) = (operation.id, &input)
@@ -191,30 +193,38 @@ impl LocalNodes {
         let client_deadline = client_time_left.map(|left| Instant::now() + left);
         let deadline = attempt.shortened_deadline().or(client_deadline);
         let mut trace = (call.detail.is_some() || call.recorder.is_some()).then(CallTrace::default);
-        let result = match input {
-            Ok(input) => {
-                if let Some(audit_record) = &mut audit_record {
-                    audit_record.validated(&input, &mut context);
+        let result = {
+            let work = pin!(async {
+                loop {
+                    let fields = input?;
+                    if let Some(audit_record) = &mut audit_record {
+                        audit_record.validated(&fields, &mut authenticated.context);
+                    }
+                    if let Some(recorder) = &mut call.recorder {
+                        recorder.mark_validated();
+                    }
+
+                    let mut result =
+                        call.span.in_scope(chosen.node.call(operation, &authenticated.context, fields)).await;
+                    if !self.must_repeat(call.request, chosen, &mut authenticated, &mut result).await {
+                        return result;
+                    }
+                    // The attempt has consumed the input.
+                    input = validated_input();
                 }
-                if let Some(recorder) = &mut call.recorder {
-                    recorder.mark_validated();
-                }
-                let work = pin!(call.span.in_scope(chosen.node.call(operation, &context, input)));
-                let work = pin!(by_deadline(deadline, work));
-                match &mut trace {
-                    Some(trace) => trace.observe(work).await,
-                    None => work.await,
-                }
+            });
+            let work = pin!(by_deadline(deadline, work));
+            match &mut trace {
+                Some(trace) => trace.observe(work).await,
+                None => work.await,
             }
-            Err(error) => Err(error),
         };
 
         let result = match &mut audit_record {
-            Some(audit_record) => audit_record.end(&context, result).await,
+            Some(audit_record) => audit_record.end(&authenticated.context, result).await,
             None => result,
         };
         if let Some(trace) = trace {
-            let authenticated = Authenticated { context, role_from_url };
             call.report(chosen, authenticated, trace, result.as_ref().err(), deadline).await;
         }
 

@@ -9,8 +9,8 @@ use keyrum_consensus::ReadMode;
 use keyrum_server::audit::QueryCall;
 use keyrum_server::metrics::{RequestMetrics, RequestTimer};
 use keyrum_server::sts::{self, Request};
-use keyrum_server::{ApiError, ApiRequest};
-use keyrum_service::{Applicant, AssumeRoleInput};
+use keyrum_server::{ApiError, ApiRequest, Backend};
+use keyrum_service::{Applicant, AssumeRoleInput, RequestContext};
 
 use super::LocalNodes;
 use crate::failover::Attempt;
@@ -48,8 +48,7 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
         timer: &mut RequestTimer,
     ) -> Result<sts::StsResponse, ApiError> {
-        let parse = || sts::parse(&request.http.parts, &request.http.body)?.limited_to(self.settings.credentials);
-        let mut action = parse()?;
+        let mut action = sts::parse(&request.http.parts, &request.http.body)?.limited_to(self.settings.credentials)?;
         timer.set_operation(action.name());
 
         let mode = self.settings.consistency;
@@ -57,30 +56,22 @@ impl LocalNodes {
         let chosen = self.choose_node(request, any_node).await?;
         timer.set_region(&chosen.region);
 
-        let (upstream_access_key, is_known_upstream) = match (action.role_session(), &self.upstream) {
-            (Some(input), Some(upstream))
-                if !console::is_for_console(&request.http.parts)
-                    && !matches!(input.applicant, Applicant::TrustedService(_)) =>
-            {
-                (upstream.session_access_key(request.http).await, upstream.has_role(request.http).await)
-            }
-            _ => (None, false),
-        };
+        if let (Some(input), Some(upstream)) = (action.role_session(), &self.upstream)
+            && !console::is_for_console(&request.http.parts)
+            && !matches!(input.applicant, Applicant::TrustedService(_))
+        {
+            input.access_key = upstream.session_access_key(request.http).await;
+            input.is_known_upstream = upstream.has_role(request.http).await;
+        }
 
         let client_time_left = None;
         let mut attempt = Attempt::first(chosen, !request.is_write(), client_time_left);
         loop {
-            if let Some(input) = action.role_session() {
-                input.access_key.clone_from(&upstream_access_key);
-                input.is_known_upstream = is_known_upstream;
-            }
-            let work = self.execute_sts_on_node(&attempt.chosen, action, request);
+            let work = self.execute_sts_on_node(&attempt.chosen, action.clone(), request);
             match attempt.run(&self.regions, work).await {
                 ControlFlow::Break(result) => return result,
                 ControlFlow::Continue(next) => attempt = next,
             }
-            // The failed attempt consumed the action.
-            action = parse()?;
         }
     }
 
@@ -92,23 +83,18 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
     ) -> Result<sts::StsResponse, ApiError> {
         chosen.cross_link_to_node(request.http).await?;
-        let mut context = self.authenticate(request, chosen, self.settings.consistency).await?.context;
+        let mut authenticated = self.authenticate(request, chosen, self.settings.consistency).await?;
         // Creating a session is part of a test's set-up, which no lag or propagation delay may fail.
         if let Request::AssumeRole(AssumeRoleInput { applicant: Applicant::TrustedService(_), .. }) = action {
-            context.mode = ReadMode::Linearizable;
+            authenticated.context.mode = ReadMode::Linearizable;
         }
 
-        let node = &chosen.node;
         let audit_request = action.for_audit();
         let role = action.role_session().and_then(|input| input.role_arn.clone());
-        let result = match action {
-            Request::GetCallerIdentity => node.get_caller_identity(&context).await.map(sts::StsResponse::Identity),
-            Request::AssumeRole(input) => node.assume_role(&context, input).await.map(sts::StsResponse::Role),
-            Request::AssumeRoleWithWebIdentity(input, identity) => {
-                node.assume_role(&context, input).await.map(|role| sts::StsResponse::WebRole(role, identity))
-            }
-            Request::GetSessionToken(input) => {
-                node.get_session_token(&context, input).await.map(sts::StsResponse::Session)
+        let result = loop {
+            let mut result = call(&*chosen.node, &authenticated.context, action.clone()).await;
+            if !self.must_repeat(request, chosen, &mut authenticated, &mut result).await {
+                break result;
             }
         };
 
@@ -121,7 +107,7 @@ impl LocalNodes {
                 action,
                 role: role.as_deref().filter(|_| result.is_ok()),
                 request: request.http,
-                context: &context,
+                context: &authenticated.context,
                 parameters,
                 response: &audit_response,
                 error: result.as_ref().err(),
@@ -133,5 +119,16 @@ impl LocalNodes {
         let length = 0;
         chosen.cross_link_to_client(request.http, length, request.is_write()).await?;
         result
+    }
+}
+
+async fn call(node: &dyn Backend, context: &RequestContext, action: Request) -> Result<sts::StsResponse, ApiError> {
+    match action {
+        Request::GetCallerIdentity => node.get_caller_identity(context).await.map(sts::StsResponse::Identity),
+        Request::AssumeRole(input) => node.assume_role(context, input).await.map(sts::StsResponse::Role),
+        Request::AssumeRoleWithWebIdentity(input, identity) => {
+            node.assume_role(context, input).await.map(|role| sts::StsResponse::WebRole(role, identity))
+        }
+        Request::GetSessionToken(input) => node.get_session_token(context, input).await.map(sts::StsResponse::Session),
     }
 }

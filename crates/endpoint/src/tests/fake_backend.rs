@@ -37,20 +37,17 @@ impl FakeBackend {
 }
 
 /// No access keys are declared.
-impl CredentialSource for FakeBackend {
-    fn find<'a>(
-        &'a self,
-        _access_key: &'a str,
-        _session_token: Option<&'a str>,
-        _confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
-        Box::pin(async { Err(CredentialError::MadeUp) })
+struct NoKeys;
+
+impl CredentialSource for NoKeys {
+    fn find(&self, _access_key: &str, _session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError> {
+        Err(CredentialError::MadeUp)
     }
 }
 
 impl Backend for FakeBackend {
-    fn credentials(&self) -> &dyn CredentialSource {
-        self
+    fn credentials(&self, _: Option<&keyrum_service::Retry>) -> Box<dyn CredentialSource> {
+        Box::new(NoKeys)
     }
 
     fn is_leader(&self) -> bool {

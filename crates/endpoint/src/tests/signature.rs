@@ -61,29 +61,24 @@ impl RecordingNode {
     }
 }
 
-impl CredentialSource for RecordingNode {
-    fn find<'a>(
-        &'a self,
-        access_key: &'a str,
-        session_token: Option<&'a str>,
-        _confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
-        Box::pin(async move {
-            let secret = match (access_key, session_token) {
-                (ACCESS_KEY, None) | (TEMPORARY_ACCESS_KEY, Some(SESSION_TOKEN)) => SECRET,
-                (signer::ACCESS_KEY, None) => signer::SECRET,
-                _ => return Err(CredentialError::Unknown),
-            };
-            Ok(ResolvedAccessKey {
-                secret: Arc::new(secret.as_bytes().to_vec().into()),
-                caller: Caller {
-                    account: "111122223333".parse().unwrap(),
-                    arn: format!("arn:aws:iam::111122223333:user/{access_key}"),
-                    conditions: Default::default(),
-                    grant_tokens: Vec::new(),
-                    details: Default::default(),
-                },
-            })
+struct ExampleKeys;
+
+impl CredentialSource for ExampleKeys {
+    fn find(&self, access_key: &str, session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError> {
+        let secret = match (access_key, session_token) {
+            (ACCESS_KEY, None) | (TEMPORARY_ACCESS_KEY, Some(SESSION_TOKEN)) => SECRET,
+            (signer::ACCESS_KEY, None) => signer::SECRET,
+            _ => return Err(CredentialError::Unknown),
+        };
+        Ok(ResolvedAccessKey {
+            secret: Arc::new(secret.as_bytes().to_vec().into()),
+            caller: Caller {
+                account: "111122223333".parse().unwrap(),
+                arn: format!("arn:aws:iam::111122223333:user/{access_key}"),
+                conditions: Default::default(),
+                grant_tokens: Vec::new(),
+                details: Default::default(),
+            },
         })
     }
 }
@@ -109,8 +104,8 @@ impl Backend for RecordingNode {
         Box::pin(async { Ok(b"{}".to_vec()) })
     }
 
-    fn credentials(&self) -> &dyn CredentialSource {
-        self
+    fn credentials(&self, _: Option<&keyrum_service::Retry>) -> Box<dyn CredentialSource> {
+        Box::new(ExampleKeys)
     }
 
     fn get_caller_identity<'a>(

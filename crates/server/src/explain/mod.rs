@@ -152,6 +152,8 @@ async fn dry_run(
 fn dry_run_context(caller: Caller) -> RequestContext {
     RequestContext {
         caller,
+        based_on: Vec::new(),
+        retry: None,
         mode: ReadMode::Linearizable,
         request_id: [0; 16],
         trace: AuditTrace::default(),

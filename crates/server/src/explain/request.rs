@@ -154,8 +154,7 @@ impl RequestBuilder<'_> {
 
     /// Returns a key identifier in a form that the operation accepts, and the key itself if it exists.
     fn resolve_key(&self, text: &str, caller: &Caller) -> (String, Option<&Key>) {
-        let context = super::dry_run_context(caller.clone());
-        let resolved_key = self.service.log().resolve_key_for_audit(&context, text);
+        let resolved_key = keyrum_service::named_key(self.state, caller.account, text);
         let resolved_key = resolved_key.and_then(|name| self.state.key(name));
         // A user who gives a bare key id means that key, whichever account owns it.
         let resolved_key = resolved_key.or_else(|| {

@@ -1,7 +1,7 @@
 //! The wire format of DeriveSharedSecret, Encapsulate and Decapsulate.
 
 use keyrum_service::{
-    DecapsulateInput, DeriveSharedSecretInput, EncapsulateInput, RequestContext, Service, ServiceError,
+    DecapsulateInput, DeriveSharedSecretInput, EncapsulateInput, Operations, RequestContext, ServiceError,
 };
 use keyrum_types::{EncapsulationAlgorithm, KeyAgreementAlgorithm};
 
@@ -11,7 +11,7 @@ use crate::protocol::fields::Fields;
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
 pub(super) async fn derive_shared_secret(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -33,7 +33,7 @@ pub(super) async fn derive_shared_secret(
     Ok(response.finish())
 }
 
-pub(super) async fn encapsulate(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn encapsulate(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let algorithm = EncapsulationAlgorithm::from_name;
     let request = EncapsulateInput {
         key_id: input.required_text("KeyId"),
@@ -51,7 +51,7 @@ pub(super) async fn encapsulate(service: &Service, ctx: &RequestContext, input: 
     Ok(response.finish())
 }
 
-pub(super) async fn decapsulate(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn decapsulate(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let algorithm = EncapsulationAlgorithm::from_name;
     let request = DecapsulateInput {
         key_id: input.required_text("KeyId"),

@@ -1,6 +1,6 @@
 //! The wire format of CreateAlias, UpdateAlias, DeleteAlias and ListAliases.
 
-use keyrum_service::{AliasTargetInput, DeleteAliasInput, ListAliasesInput, RequestContext, Service, ServiceError};
+use keyrum_service::{AliasTargetInput, DeleteAliasInput, ListAliasesInput, Operations, RequestContext, ServiceError};
 
 use super::{EMPTY_BODY, page_request, write_pagination};
 use crate::protocol::fields::Fields;
@@ -8,23 +8,39 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn create_alias(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn create_alias(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     service.create_alias(ctx, alias_target_input(input)).await?;
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn update_alias(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn update_alias(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     service.update_alias(ctx, alias_target_input(input)).await?;
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn delete_alias(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn delete_alias(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = DeleteAliasInput { alias: input.required_text("AliasName") };
     service.delete_alias(ctx, request).await?;
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn list_aliases(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn list_aliases(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = ListAliasesInput { key_id: input.text("KeyId"), page: page_request(input) };
     let page = service.list_aliases(ctx, request).await?;
     let mut response = ObjectWriter::with_capacity(256 + 256 * page.items.len());

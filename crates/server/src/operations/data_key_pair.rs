@@ -1,7 +1,7 @@
 //! The wire format of GenerateDataKeyPair and GenerateDataKeyPairWithoutPlaintext.
 
 use keyrum_service::{
-    GenerateDataKeyPairInput, GenerateDataKeyPairOutput, RecipientInput, RequestContext, Service, ServiceError,
+    GenerateDataKeyPairInput, GenerateDataKeyPairOutput, Operations, RecipientInput, RequestContext, ServiceError,
 };
 use keyrum_types::DataKeyPairSpec;
 
@@ -11,7 +11,7 @@ use crate::protocol::fields::Fields;
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
 pub(super) async fn generate_data_key_pair(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -23,7 +23,7 @@ pub(super) async fn generate_data_key_pair(
 }
 
 pub(super) async fn generate_data_key_pair_without_plaintext(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

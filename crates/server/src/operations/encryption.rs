@@ -1,8 +1,8 @@
 //! The wire format of Encrypt, Decrypt, ReEncrypt, GenerateDataKey, GenerateDataKeyWithoutPlaintext and GenerateRandom.
 
 use keyrum_service::{
-    DataKeySpec, DecryptInput, EncryptInput, GenerateDataKeyInput, GenerateRandomInput, ReEncryptInput, RecipientInput,
-    RequestContext, Service, ServiceError,
+    DataKeySpec, DecryptInput, EncryptInput, GenerateDataKeyInput, GenerateRandomInput, Operations, ReEncryptInput,
+    RecipientInput, RequestContext, ServiceError,
 };
 use keyrum_types::MaterialId;
 
@@ -15,7 +15,7 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn encrypt(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn encrypt(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = EncryptInput {
         key_id: input.required_text("KeyId"),
         plaintext: input.blob("Plaintext").unwrap_or_default(),
@@ -33,7 +33,7 @@ pub(super) async fn encrypt(service: &Service, ctx: &RequestContext, input: &mut
     Ok(response.finish())
 }
 
-pub(super) async fn decrypt(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn decrypt(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = DecryptInput {
         ciphertext: public_blob(input, "CiphertextBlob"),
         context: input.map("EncryptionContext").unwrap_or_default(),
@@ -54,7 +54,7 @@ pub(super) async fn decrypt(service: &Service, ctx: &RequestContext, input: &mut
     Ok(response.finish())
 }
 
-pub(super) async fn re_encrypt(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn re_encrypt(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = ReEncryptInput {
         ciphertext: public_blob(input, "CiphertextBlob"),
         source_context: input.map("SourceEncryptionContext").unwrap_or_default(),
@@ -82,7 +82,7 @@ pub(super) async fn re_encrypt(service: &Service, ctx: &RequestContext, input: &
 }
 
 pub(super) async fn generate_data_key(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -99,7 +99,7 @@ pub(super) async fn generate_data_key(
 }
 
 pub(super) async fn generate_data_key_without_plaintext(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -112,7 +112,7 @@ pub(super) async fn generate_data_key_without_plaintext(
 }
 
 pub(super) async fn generate_random(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

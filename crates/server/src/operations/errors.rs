@@ -299,6 +299,7 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
             "Key pair generation did not finish within {seconds} s because the host is too busy. Nothing was changed; \
              try again."
         )),
+        ServiceError::StaleCaller => crate::sigv4::stale_caller(),
         ServiceError::OutcomeUnknown => outcome_unknown(),
         ServiceError::Stopped { reason } => {
             ApiError::server("KMSInternalException", format!("{NODE_STOPPED}: {reason}"))

@@ -1,8 +1,8 @@
 //! The wire format of CreateGrant, ListGrants, ListRetirableGrants, RetireGrant and RevokeGrant.
 
 use keyrum_service::{
-    CreateGrantInput, GrantEntry, ListGrantsInput, ListRetirableGrantsInput, Page, RequestContext, RetireGrantInput,
-    RevokeGrantInput, Service, ServiceError,
+    CreateGrantInput, GrantEntry, ListGrantsInput, ListRetirableGrantsInput, Operations, Page, RequestContext,
+    RetireGrantInput, RevokeGrantInput, ServiceError,
 };
 use keyrum_state::{GrantConstraints, GrantPrincipal};
 use keyrum_types::{GrantOperation, UnixMillis};
@@ -13,7 +13,11 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn create_grant(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn create_grant(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let operations = input.texts("Operations").unwrap_or_default();
     let operation = |name: &String| {
         GrantOperation::from_name(name)
@@ -50,7 +54,7 @@ fn constraints(input: &mut Fields<'_>) -> GrantConstraints {
     })
 }
 
-pub(super) async fn list_grants(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn list_grants(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = ListGrantsInput {
         key_id: input.required_text("KeyId"),
         grant_id: input.text("GrantId"),
@@ -62,7 +66,7 @@ pub(super) async fn list_grants(service: &Service, ctx: &RequestContext, input: 
 }
 
 pub(super) async fn list_retirable_grants(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -74,7 +78,11 @@ pub(super) async fn list_retirable_grants(
     Ok(grants_response(&service.list_retirable_grants(ctx, request).await?))
 }
 
-pub(super) async fn retire_grant(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn retire_grant(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = RetireGrantInput {
         token: input.text("GrantToken"),
         key_arn: input.text("KeyId"),
@@ -85,7 +93,11 @@ pub(super) async fn retire_grant(service: &Service, ctx: &RequestContext, input:
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn revoke_grant(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn revoke_grant(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = RevokeGrantInput {
         key_id: input.required_text("KeyId"),
         grant_id: input.required_text("GrantId"),

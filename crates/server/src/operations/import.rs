@@ -2,7 +2,7 @@
 
 use keyrum_service::{
     DeleteImportedKeyMaterialInput, GetParametersForImportInput, ImportKeyMaterialInput, ImportedKeyMaterialOutput,
-    RequestContext, Service, ServiceError,
+    Operations, RequestContext, ServiceError,
 };
 use keyrum_types::{ExpirationModel, ImportType, MaterialId, WrappingAlgorithm, WrappingKeySpec};
 
@@ -13,7 +13,7 @@ use crate::protocol::json::ObjectWriter;
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
 pub(super) async fn get_parameters_for_import(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -33,7 +33,7 @@ pub(super) async fn get_parameters_for_import(
 }
 
 pub(super) async fn import_key_material(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -51,7 +51,7 @@ pub(super) async fn import_key_material(
 }
 
 pub(super) async fn delete_imported_key_material(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

@@ -1,7 +1,8 @@
 //! The wire format of the operations on custom key stores.
 
 use keyrum_service::{
-    DescribeCustomKeyStoresInput, KeyStoreEntry, KeyStoreInput, ProxyCredential, RequestContext, Service, ServiceError,
+    DescribeCustomKeyStoresInput, KeyStoreEntry, KeyStoreInput, Operations, ProxyCredential, RequestContext,
+    ServiceError,
 };
 use keyrum_state::KeyStoreBackend;
 use keyrum_types::{KeyStoreType, XksProxyConnectivity};
@@ -37,7 +38,7 @@ fn empty_object() -> OperationResult {
     Ok(ObjectWriter::new().finish())
 }
 
-pub(super) async fn create(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn create(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = KeyStoreInput {
         name: Some(input.required_text("CustomKeyStoreName")),
         kind: enum_value(input, "CustomKeyStoreType", KeyStoreType::from_name),
@@ -50,32 +51,32 @@ pub(super) async fn create(service: &Service, ctx: &RequestContext, input: &mut 
     Ok(response.finish())
 }
 
-pub(super) async fn update(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn update(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     let request = KeyStoreInput { name: input.text("NewCustomKeyStoreName"), ..common_input(input) };
     service.update_custom_key_store(ctx, &id, request).await?;
     empty_object()
 }
 
-pub(super) async fn connect(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn connect(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     service.connect_custom_key_store(ctx, &id).await?;
     empty_object()
 }
 
-pub(super) async fn disconnect(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn disconnect(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     service.disconnect_custom_key_store(ctx, &id).await?;
     empty_object()
 }
 
-pub(super) async fn delete(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn delete(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let id = input.required_text("CustomKeyStoreId");
     service.delete_custom_key_store(ctx, &id).await?;
     empty_object()
 }
 
-pub(super) async fn describe(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn describe(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = DescribeCustomKeyStoresInput {
         id: input.text("CustomKeyStoreId"),
         name: input.text("CustomKeyStoreName"),

@@ -1,6 +1,6 @@
 //! The wire format of GetKeyLastUsage.
 
-use keyrum_service::{GetKeyLastUsageOutput, RequestContext, Service, ServiceError};
+use keyrum_service::{GetKeyLastUsageOutput, Operations, RequestContext, ServiceError};
 
 use super::key_input;
 use crate::http::RequestUid;
@@ -8,7 +8,7 @@ use crate::protocol::fields::Fields;
 use crate::protocol::json::ObjectWriter;
 
 pub(super) async fn get_key_last_usage(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> Result<Vec<u8>, ServiceError> {

@@ -3,7 +3,7 @@
 
 use keyrum_service::{
     Algorithms, CreateKeyInput, DescribeKeyInput, Expiration, KeyMetadata, ListKeysInput, MultiRegionConfiguration,
-    RelatedKey, RequestContext, ResourceOwner, ScheduleKeyDeletionInput, Service, ServiceError,
+    Operations, RelatedKey, RequestContext, ResourceOwner, ScheduleKeyDeletionInput, ServiceError,
     UpdateKeyDescriptionInput,
 };
 use keyrum_types::{KeySpec, KeyUsage, Origin};
@@ -14,7 +14,7 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn create_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn create_key(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = CreateKeyInput {
         policy: input.text("Policy"),
         description: input.text("Description"),
@@ -34,7 +34,11 @@ pub(super) async fn create_key(service: &Service, ctx: &RequestContext, input: &
     Ok(response.finish())
 }
 
-pub(super) async fn describe_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn describe_key(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = DescribeKeyInput {
         key_id: input.required_text("KeyId"),
         grant_tokens: input.texts("GrantTokens").unwrap_or_default(),
@@ -45,7 +49,7 @@ pub(super) async fn describe_key(service: &Service, ctx: &RequestContext, input:
     Ok(response.finish())
 }
 
-pub(super) async fn list_keys(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn list_keys(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let owner = |name: String| match name.as_str() {
         "SELF" => Some(ResourceOwner::Own),
         "OTHER_ACCOUNTS_VIA_RAM" => Some(ResourceOwner::OtherAccountsViaRam),
@@ -64,18 +68,18 @@ pub(super) async fn list_keys(service: &Service, ctx: &RequestContext, input: &m
     Ok(response.finish())
 }
 
-pub(super) async fn enable_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn enable_key(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     service.enable_key(ctx, key_input(input)).await?;
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn disable_key(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn disable_key(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     service.disable_key(ctx, key_input(input)).await?;
     Ok(EMPTY_BODY)
 }
 
 pub(super) async fn schedule_key_deletion(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -94,7 +98,7 @@ pub(super) async fn schedule_key_deletion(
 }
 
 pub(super) async fn cancel_key_deletion(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -105,7 +109,7 @@ pub(super) async fn cancel_key_deletion(
 }
 
 pub(super) async fn update_key_description(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

@@ -1,6 +1,6 @@
 //! The wire format of GenerateMac and VerifyMac.
 
-use keyrum_service::{GenerateMacInput, RequestContext, Service, ServiceError, VerifyMacInput};
+use keyrum_service::{GenerateMacInput, Operations, RequestContext, ServiceError, VerifyMacInput};
 use keyrum_types::MacAlgorithm;
 
 use super::{public_blob, required_enum_value, writer_for};
@@ -9,14 +9,18 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn generate_mac(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn generate_mac(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let output = service.generate_mac(ctx, mac_input(input)).await?;
     let mut response = writer_for(output.mac.len());
     response.blob("Mac", &output.mac).text("MacAlgorithm", output.algorithm.name()).text("KeyId", &output.key_arn);
     Ok(response.finish())
 }
 
-pub(super) async fn verify_mac(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn verify_mac(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request = VerifyMacInput { message: mac_input(input), mac: public_blob(input, "Mac").unwrap_or_default() };
     let verified = service.verify_mac(ctx, request).await?;
     let mut response = ObjectWriter::new();

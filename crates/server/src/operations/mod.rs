@@ -25,16 +25,15 @@ mod rotation;
 mod signing;
 mod tag;
 
-use std::future::ready;
-
 use futures_util::FutureExt as _;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{
-    Algorithms, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, KeyInput, Page, PageRequest, RecipientInput,
-    RequestContext, SecretOutput, Service, ServiceError, TemporaryCredentials,
+    Algorithms, AssumeRoleInput, AssumeRoleOutput, Authenticator, GetSessionTokenInput, KeyInput, Operations, Page,
+    PageRequest, RecipientInput, RequestContext, Retry, SecretOutput, SelectedRole, Service, ServiceError,
+    TemporaryCredentials, named_key,
 };
-use keyrum_state::{Caller, KeyRef};
-use keyrum_types::{CodeProbe, EncryptionAlgorithm, Operation};
+use keyrum_state::{Caller, IdentityName, KeyRef};
+use keyrum_types::{EncryptionAlgorithm, Operation};
 
 use crate::backend::Backend;
 use crate::explain::{DeniedCall, ExplainedDenial};
@@ -46,38 +45,21 @@ use crate::protocol::model::OperationModel;
 use crate::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey};
 use crate::sts::{self, CallerIdentity};
 
-impl CredentialSource for Service {
-    fn find<'a>(
-        &'a self,
-        access_key: &'a str,
-        session_token: Option<&'a str>,
-        confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
-        // This node can almost always decide from its own state, without waiting.
-        if let Some(lookup) = self.identities().local_credentials(access_key, session_token, confirm_unknown) {
-            return Box::pin(ready(lookup.map(ResolvedAccessKey::from).map_err(CredentialError::from)));
-        }
-        Box::pin(async move {
-            CodeProbe::CredentialsRechecked.hit();
-            let lookup = self.identities().latest_credentials(access_key, session_token).await;
-            lookup.map(ResolvedAccessKey::from).map_err(CredentialError::from)
-        })
+impl CredentialSource for Authenticator<'_> {
+    fn find(&self, access_key: &str, session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError> {
+        Ok(self.credentials(access_key, session_token)?.into())
     }
 
-    fn unverified_session<'a>(
-        &'a self,
-        client: &'a Caller,
-        token: &'a str,
-    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
-        Box::pin(async move { Ok(Service::unverified_session(self, client, token).await?) })
+    fn unverified_session(&self, client: &Caller, token: &str) -> Result<Caller, CredentialError> {
+        Ok(Authenticator::unverified_session(self, client, token)?)
     }
 
-    fn selected_session<'a>(
-        &'a self,
-        client: &'a Caller,
-        role: &'a keyrum_service::SelectedRole,
-    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
-        Box::pin(async move { Ok(Service::selected_session(self, client, role).await?) })
+    fn selected_session(&self, client: &Caller, role: &SelectedRole) -> Result<Caller, CredentialError> {
+        Ok(Authenticator::selected_session(self, client, role)?)
+    }
+
+    fn finish(&self, caller: &Caller) -> Result<Vec<(IdentityName, u64)>, CredentialError> {
+        Ok(Authenticator::finish(self, caller)?)
     }
 }
 
@@ -93,6 +75,7 @@ impl From<keyrum_service::CredentialError> for CredentialError {
         match error {
             keyrum_service::CredentialError::Unknown => Self::Unknown,
             keyrum_service::CredentialError::MadeUp => Self::MadeUp,
+            keyrum_service::CredentialError::Unconfirmed => Self::Unconfirmed,
             keyrum_service::CredentialError::NotIssuedHere => Self::NotIssuedHere,
             keyrum_service::CredentialError::Inactive => Self::Inactive,
             keyrum_service::CredentialError::Expired => Self::Expired,
@@ -108,7 +91,7 @@ pub use lifecycle::write_metadata;
 /// Each operation's future is boxed separately. One future for all would have the size of the largest, about 12 kB, and
 /// every request would copy that.
 fn dispatch<'a>(
-    kms: &'a Service,
+    kms: &'a Operations,
     operation: Operation,
     ctx: &'a RequestContext,
     input: &'a mut Fields<'_>,
@@ -177,8 +160,12 @@ fn dispatch<'a>(
 }
 
 impl Backend for Service {
-    fn credentials(&self) -> &dyn CredentialSource {
-        self
+    fn credentials(&self, retry: Option<&Retry>) -> Box<dyn CredentialSource + '_> {
+        Box::new(self.authenticator(retry))
+    }
+
+    fn read_for_retry<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move { self.log().read_for_retry(retry).await.map_err(|_| CredentialError::Unavailable.into()) })
     }
 
     fn check_iam_writable(&self) -> Result<(), ApiError> {
@@ -190,7 +177,7 @@ impl Backend for Service {
     }
 
     fn has_custom_tags(&self) -> bool {
-        Self::has_custom_tags(self)
+        Operations::has_custom_tags(self)
     }
 
     fn is_leader(&self) -> bool {
@@ -236,11 +223,11 @@ impl Backend for Service {
     }
 
     fn key_names(&self, context: &RequestContext, texts: &[&str], ciphertext: Option<&[u8]>) -> Vec<String> {
-        self.log().key_names(context, texts, ciphertext)
+        self.faults().key_names(context, texts, ciphertext)
     }
 
     fn resolve_key(&self, context: &RequestContext, text: &str) -> Option<KeyRef> {
-        self.log().resolve_key_for_audit(context, text)
+        named_key(&self.group().state(), context.caller.account, text)
     }
 
     fn explain(&self, call: DeniedCall) -> BoxFuture<'static, ExplainedDenial> {
@@ -274,7 +261,7 @@ impl Backend for Service {
         input: AssumeRoleInput,
     ) -> BoxFuture<'a, Result<AssumeRoleOutput, ApiError>> {
         Box::pin(async move {
-            let assumed = Self::assume_role(self, context, input).await;
+            let assumed = Operations::assume_role(self, context, input).await;
             let to_api_error = |error| api_error(self, context, "AssumeRole", error);
             assumed.map_err(|error| sts::api_error(error, to_api_error))
         })
@@ -286,7 +273,7 @@ impl Backend for Service {
         input: GetSessionTokenInput,
     ) -> BoxFuture<'a, Result<TemporaryCredentials, ApiError>> {
         Box::pin(async move {
-            let session = Self::get_session_token(self, context, input).await;
+            let session = Operations::get_session_token(self, context, input).await;
             let to_api_error = |error| api_error(self, context, "GetSessionToken", error);
             session.map_err(|error| sts::api_error(error, to_api_error))
         })

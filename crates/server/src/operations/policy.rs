@@ -1,7 +1,7 @@
 //! The wire format of GetKeyPolicy, PutKeyPolicy and ListKeyPolicies.
 
 use keyrum_service::{
-    GetKeyPolicyInput, ListKeyPoliciesInput, PutKeyPolicyInput, RequestContext, Service, ServiceError,
+    GetKeyPolicyInput, ListKeyPoliciesInput, Operations, PutKeyPolicyInput, RequestContext, ServiceError,
 };
 
 use super::{EMPTY_BODY, page_request, write_pagination};
@@ -10,7 +10,11 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn get_key_policy(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn get_key_policy(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = GetKeyPolicyInput { key_id: input.required_text("KeyId"), policy_name: input.text("PolicyName") };
     let policy = service.get_key_policy(ctx, request).await?;
     // The policy is JSON inside a JSON string, so allow an extra quarter for escapes.
@@ -19,7 +23,11 @@ pub(super) async fn get_key_policy(service: &Service, ctx: &RequestContext, inpu
     Ok(response.finish())
 }
 
-pub(super) async fn put_key_policy(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn put_key_policy(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = PutKeyPolicyInput {
         key_id: input.required_text("KeyId"),
         policy_name: input.text("PolicyName"),
@@ -31,7 +39,7 @@ pub(super) async fn put_key_policy(service: &Service, ctx: &RequestContext, inpu
 }
 
 pub(super) async fn list_key_policies(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

@@ -1,12 +1,12 @@
 //! The wire format of GetPublicKey.
 
-use keyrum_service::{GetPublicKeyInput, RequestContext, Service, ServiceError};
+use keyrum_service::{GetPublicKeyInput, Operations, RequestContext, ServiceError};
 
 use super::{write_algorithms, writer_for};
 use crate::protocol::fields::Fields;
 
 pub(super) async fn get_public_key(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> Result<Vec<u8>, ServiceError> {

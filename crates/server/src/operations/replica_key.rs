@@ -1,6 +1,6 @@
 //! The wire format of ReplicateKey and UpdatePrimaryRegion.
 
-use keyrum_service::{ReplicateKeyInput, RequestContext, Service, ServiceError, UpdatePrimaryRegionInput};
+use keyrum_service::{Operations, ReplicateKeyInput, RequestContext, ServiceError, UpdatePrimaryRegionInput};
 
 use super::lifecycle::write_metadata;
 use super::{EMPTY_BODY, tags};
@@ -8,7 +8,7 @@ use crate::protocol::fields::Fields;
 use crate::protocol::json::ObjectWriter;
 
 pub(super) async fn replicate_key(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> Result<Vec<u8>, ServiceError> {
@@ -36,7 +36,7 @@ pub(super) async fn replicate_key(
 }
 
 pub(super) async fn update_primary_region(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> Result<Vec<u8>, ServiceError> {

@@ -3,7 +3,7 @@
 
 use keyrum_service::{
     EnableKeyRotationInput, Expiration, GetKeyRotationStatusOutput, IncludeKeyMaterial, KeyMaterialState,
-    ListKeyRotationsInput, RequestContext, RotationEntry, Service, ServiceError,
+    ListKeyRotationsInput, Operations, RequestContext, RotationEntry, ServiceError,
 };
 use keyrum_types::RotationDays;
 
@@ -14,7 +14,7 @@ use crate::protocol::json::ObjectWriter;
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
 pub(super) async fn enable_key_rotation(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -27,7 +27,7 @@ pub(super) async fn enable_key_rotation(
 }
 
 pub(super) async fn disable_key_rotation(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -36,7 +36,7 @@ pub(super) async fn disable_key_rotation(
 }
 
 pub(super) async fn rotate_key_on_demand(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -47,7 +47,7 @@ pub(super) async fn rotate_key_on_demand(
 }
 
 pub(super) async fn get_key_rotation_status(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {
@@ -68,7 +68,7 @@ fn status_response(status: &GetKeyRotationStatusOutput) -> Vec<u8> {
 }
 
 pub(super) async fn list_key_rotations(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

@@ -1,6 +1,6 @@
 //! The wire format of Sign and Verify.
 
-use keyrum_service::{RequestContext, Service, ServiceError, SignInput, VerifyInput};
+use keyrum_service::{Operations, RequestContext, ServiceError, SignInput, VerifyInput};
 use keyrum_types::{MessageType, SigningAlgorithm};
 
 use super::{enum_value, public_blob, writer_for};
@@ -9,7 +9,7 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn sign(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn sign(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let signed = service.sign(ctx, sign_input(input)).await?;
     let mut response = writer_for(signed.signature.len());
     response
@@ -19,7 +19,7 @@ pub(super) async fn sign(service: &Service, ctx: &RequestContext, input: &mut Fi
     Ok(response.finish())
 }
 
-pub(super) async fn verify(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn verify(service: &Operations, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
     let request =
         VerifyInput { signed: sign_input(input), signature: public_blob(input, "Signature").unwrap_or_default() };
     let verified = service.verify(ctx, request).await?;

@@ -1,7 +1,7 @@
 //! The wire format of TagResource, UntagResource and ListResourceTags.
 
 use keyrum_service::{
-    ListResourceTagsInput, RequestContext, Service, ServiceError, TagResourceInput, UntagResourceInput,
+    ListResourceTagsInput, Operations, RequestContext, ServiceError, TagResourceInput, UntagResourceInput,
 };
 
 use super::{EMPTY_BODY, page_request, tags, write_pagination};
@@ -10,13 +10,21 @@ use crate::protocol::json::ObjectWriter;
 
 type OperationResult = Result<Vec<u8>, ServiceError>;
 
-pub(super) async fn tag_resource(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn tag_resource(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = TagResourceInput { key_id: input.required_text("KeyId"), tags: tags(input) };
     service.tag_resource(ctx, request).await?;
     Ok(EMPTY_BODY)
 }
 
-pub(super) async fn untag_resource(service: &Service, ctx: &RequestContext, input: &mut Fields<'_>) -> OperationResult {
+pub(super) async fn untag_resource(
+    service: &Operations,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> OperationResult {
     let request = UntagResourceInput {
         key_id: input.required_text("KeyId"),
         tag_keys: input.texts("TagKeys").unwrap_or_default(),
@@ -26,7 +34,7 @@ pub(super) async fn untag_resource(service: &Service, ctx: &RequestContext, inpu
 }
 
 pub(super) async fn list_resource_tags(
-    service: &Service,
+    service: &Operations,
     ctx: &RequestContext,
     input: &mut Fields<'_>,
 ) -> OperationResult {

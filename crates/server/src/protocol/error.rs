@@ -42,17 +42,20 @@ pub struct ApiError {
     /// Whether the request may have taken effect despite the error. If so, the response has the header
     /// `x-keyrum-outcome: unknown`.
     pub outcome_unknown: bool,
+    /// Whether the cause may be that the request was authenticated on a stale state. The endpoint then authenticates it
+    /// again on the latest state.
+    pub may_be_stale: bool,
 }
 
 impl ApiError {
     /// Returns a client error, with status 400.
     pub fn client(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status: 400, code, message: message.into(), outcome_unknown: false }
+        Self { status: 400, code, message: message.into(), outcome_unknown: false, may_be_stale: false }
     }
 
     /// Returns a server error, with status 500.
     pub fn server(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status: 500, code, message: message.into(), outcome_unknown: false }
+        Self { status: 500, code, message: message.into(), outcome_unknown: false, may_be_stale: false }
     }
 
     /// Returns the error for a value that violates a constraint of its member or operation.

@@ -11,9 +11,8 @@
 //! does not take constant time:
 //!
 //! - With [`AcceptedCredentials::Any`], a made-up access key skips the checks and the signature.
-//! - Before an unknown access key is rejected, the node may repeat the lookup on the Region's latest state, in case it
-//!   has missed a recent change. With [`AcceptedCredentials::Declared`], this applies to every unknown key, up to a
-//!   rate limit.
+//! - Before it rejects an unknown access key or a wrong signature, the endpoint may repeat the verification on the
+//!   Region's latest state, in case the node has missed a recent change.
 //!
 //! Signing keys are cached by access key and credential scope, in a direct-mapped table with 1,024 slots. Each entry
 //! also stores the secret that it was derived from, so replacing a secret invalidates the entry. Secrets and derived
@@ -48,13 +47,12 @@ use std::borrow::Cow;
 
 use std::cell::RefCell;
 
-use keyrum_runtime::BoxFuture;
 use keyrum_service::{Secret, SelectedRole, is_unverified_token, undeclared_role_of};
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
     CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign, unhex,
 };
-use keyrum_state::Caller;
+use keyrum_state::{Caller, IdentityName};
 use keyrum_types::UnixMillis;
 use ring::hmac;
 
@@ -96,34 +94,25 @@ pub enum AcceptedCredentials {
     Declared,
 }
 
-/// Looks up access keys. A node of the request's Region implements this.
-pub trait CredentialSource: Send + Sync {
-    /// Looks up an access key. With `confirm_unknown`, a node that does not know the key checks whether it is missing a
-    /// recent change, because the request would otherwise be rejected.
-    fn find<'a>(
-        &'a self,
-        access_key: &'a str,
-        session_token: Option<&'a str>,
-        confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>>;
+/// Looks up one request's credentials in one state of a node.
+pub trait CredentialSource {
+    /// Looks up an access key.
+    fn find(&self, access_key: &str, session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError>;
 
     /// Returns the caller behind an [unverified token](SignatureClaim::unverified_token). `client` has the access key
     /// and the connection of the request.
-    fn unverified_session<'a>(
-        &'a self,
-        _client: &'a Caller,
-        _token: &'a str,
-    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
-        Box::pin(std::future::ready(Err(CredentialError::Unknown)))
+    fn unverified_session(&self, _client: &Caller, _token: &str) -> Result<Caller, CredentialError> {
+        Err(CredentialError::Unknown)
     }
 
     /// Returns the session that takes the place of `client` at a [role URL](crate::role_url).
-    fn selected_session<'a>(
-        &'a self,
-        _client: &'a Caller,
-        _role: &'a SelectedRole,
-    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
-        Box::pin(std::future::ready(Err(CredentialError::Unknown)))
+    fn selected_session(&self, _client: &Caller, _role: &SelectedRole) -> Result<Caller, CredentialError> {
+        Err(CredentialError::Unknown)
+    }
+
+    /// Returns the identities that the lookups have read to build the request's final `caller`, with their revisions.
+    fn finish(&self, _caller: &Caller) -> Result<Vec<(IdentityName, u64)>, CredentialError> {
+        Ok(Vec::new())
     }
 }
 
@@ -142,6 +131,8 @@ pub enum CredentialError {
     Unknown,
     /// No identity has ever had the access key, so it falls back to a root user if any credentials are accepted.
     MadeUp,
+    /// Only the latest state can tell whether the access key is made up.
+    Unconfirmed,
     /// The access key does not exist, and `--enforce-iam` keeps it from falling back.
     NotIssuedHere,
     /// The access key has been deactivated.
@@ -163,8 +154,9 @@ impl From<CredentialError> for ApiError {
                      CreateAccessKey, or use the access key ID `test` for the root user.",
                     error.message
                 );
-                ApiError::client(error.code, message)
+                ApiError { message: message.into(), ..error }
             }
+            CredentialError::Unconfirmed => stale_caller(),
             CredentialError::Unavailable => unavailable(),
             CredentialError::Expired => expired_token(),
         }
@@ -180,7 +172,7 @@ pub struct Verifier {
 impl Verifier {
     /// Verifies a request's signature, and returns the caller. Returns `None` if the credentials are accepted without
     /// verification.
-    pub async fn identify(
+    pub fn identify(
         &self,
         request: &IncomingRequest,
         claim: Option<&SignatureClaim<'_>>,
@@ -190,23 +182,20 @@ impl Verifier {
         match (accepted, claim) {
             (AcceptedCredentials::Any, None) => Ok(None),
             (AcceptedCredentials::Any, Some(claim)) if claim.unverified_token().is_some() => Ok(None),
-            (AcceptedCredentials::Any, Some(claim)) => {
-                let confirm_unknown = false;
-                match credentials.find(claim.access_key(), claim.token(), confirm_unknown).await {
-                    Err(CredentialError::MadeUp) => Ok(None),
-                    lookup => {
-                        let checked = claim.check(request)?;
-                        self.verify(request, claim, &checked, lookup).map(Some)
-                    }
+            (AcceptedCredentials::Any, Some(claim)) => match credentials.find(claim.access_key(), claim.token()) {
+                Err(CredentialError::MadeUp) => Ok(None),
+                Err(error @ CredentialError::Unconfirmed) => Err(error.into()),
+                lookup => {
+                    let checked = claim.check(request)?;
+                    self.verify(request, claim, &checked, lookup).map(Some)
                 }
-            }
+            },
             (AcceptedCredentials::Declared, None) => {
                 Err(ApiError::client("MissingAuthenticationTokenException", "Missing Authentication Token"))
             }
             (AcceptedCredentials::Declared, Some(claim)) => {
                 let checked = claim.check(request)?;
-                let confirm_unknown = true;
-                let lookup = credentials.find(claim.access_key(), claim.token(), confirm_unknown).await;
+                let lookup = credentials.find(claim.access_key(), claim.token());
                 self.verify(request, claim, &checked, lookup).map(Some)
             }
         }
@@ -419,16 +408,26 @@ pub fn invalid_signature(message: impl Into<Cow<'static, str>>) -> ApiError {
 }
 
 fn mismatch() -> ApiError {
-    invalid_signature(
+    let error = invalid_signature(
         "The request signature we calculated does not match the signature you provided. Check \
          your AWS Secret Access Key and signing method. Consult the service documentation for \
          details.",
-    )
+    );
+    // The secret may have been replaced.
+    ApiError { may_be_stale: true, ..error }
 }
 
 /// Returns the error for credentials that do not exist, or no longer do.
 pub(crate) fn unrecognized() -> ApiError {
-    ApiError::client("UnrecognizedClientException", "The security token included in the request is invalid.")
+    let message = "The security token included in the request is invalid.";
+    ApiError { may_be_stale: true, ..ApiError::client("UnrecognizedClientException", message) }
+}
+
+/// Returns the error for a request that must be authenticated again. A client sees it only once the time for that is up.
+pub(crate) fn stale_caller() -> ApiError {
+    let message =
+        "The caller's user, role or session policies kept changing during the request. Nothing was changed. Try again.";
+    ApiError { may_be_stale: true, ..ApiError::dependency_timeout(message) }
 }
 
 fn expired_token() -> ApiError {

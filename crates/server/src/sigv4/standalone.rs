@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use hyper::Request;
 use hyper::body::Bytes;
-use keyrum_runtime::BoxFuture;
 use keyrum_state::Caller;
 use keyrum_types::UnixMillis;
 
@@ -56,33 +54,25 @@ impl StandaloneVerifier {
         let claim = SignatureClaim::parse(&request.parts).map_err(|error| error.code)?;
         let accepted = AcceptedCredentials::Declared;
         let identified = self.verifier.identify(request, claim.as_ref(), accepted, &self.key);
-        let identified = identified.now_or_never().expect("the lookup in `OneKey` never waits");
         identified.map(drop).map_err(|error| error.code)
     }
 }
 
 impl CredentialSource for OneKey {
-    fn find<'a>(
-        &'a self,
-        access_key: &'a str,
-        session_token: Option<&'a str>,
-        _confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
+    fn find(&self, access_key: &str, session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError> {
         let known = access_key == self.access_key && session_token.is_none();
-        Box::pin(async move {
-            if !known {
-                return Err(CredentialError::Unknown);
-            }
-            Ok(ResolvedAccessKey {
-                secret: Arc::new(self.secret.as_bytes().to_vec().into()),
-                caller: Caller {
-                    account: "000000000000".parse().expect("twelve digits are a valid account ID"),
-                    arn: String::new(),
-                    conditions: Default::default(),
-                    grant_tokens: Vec::new(),
-                    details: Default::default(),
-                },
-            })
+        if !known {
+            return Err(CredentialError::Unknown);
+        }
+        Ok(ResolvedAccessKey {
+            secret: Arc::new(self.secret.as_bytes().to_vec().into()),
+            caller: Caller {
+                account: "000000000000".parse().expect("twelve digits are a valid account ID"),
+                arn: String::new(),
+                conditions: Default::default(),
+                grant_tokens: Vec::new(),
+                details: Default::default(),
+            },
         })
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use hyper::body::Bytes;
 use keyrum_http_fixtures::signer::{ACCESS_KEY, BODY, NOW, SECRET, TestSigner};
 use keyrum_types::UnixMillis;
@@ -28,30 +27,23 @@ const EXPIRED_TOKEN: &str = "expired";
 const DELETED_KEY: &str = "AKIANGVXAEEMQC5GETEG";
 
 impl CredentialSource for DeclaredKeys {
-    fn find<'a>(
-        &'a self,
-        access_key: &'a str,
-        session_token: Option<&'a str>,
-        _confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
+    fn find(&self, access_key: &str, session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError> {
         let entry = self.0.get(access_key);
-        Box::pin(async move {
-            match entry {
-                Some(_) if session_token == Some(EXPIRED_TOKEN) => Err(CredentialError::Expired),
-                Some((secret, token)) if *token == session_token => Ok(ResolvedAccessKey {
-                    secret: Arc::new(secret.as_bytes().to_vec().into()),
-                    caller: Caller {
-                        account: "111122223333".parse().unwrap(),
-                        arn: format!("arn:aws:iam::111122223333:user/{access_key}"),
-                        conditions: BTreeMap::new(),
-                        grant_tokens: Vec::new(),
-                        details: Default::default(),
-                    },
-                }),
-                None if access_key != DELETED_KEY => Err(CredentialError::MadeUp),
-                _ => Err(CredentialError::Unknown),
-            }
-        })
+        match entry {
+            Some(_) if session_token == Some(EXPIRED_TOKEN) => Err(CredentialError::Expired),
+            Some((secret, token)) if *token == session_token => Ok(ResolvedAccessKey {
+                secret: Arc::new(secret.as_bytes().to_vec().into()),
+                caller: Caller {
+                    account: "111122223333".parse().unwrap(),
+                    arn: format!("arn:aws:iam::111122223333:user/{access_key}"),
+                    conditions: BTreeMap::new(),
+                    grant_tokens: Vec::new(),
+                    details: Default::default(),
+                },
+            }),
+            None if access_key != DELETED_KEY => Err(CredentialError::MadeUp),
+            _ => Err(CredentialError::Unknown),
+        }
     }
 }
 
@@ -83,8 +75,7 @@ pub(super) fn identify_with(
     accepted: AcceptedCredentials,
 ) -> Result<Option<Caller>, ApiError> {
     let claim = SignatureClaim::parse(&request.parts)?;
-    let identified = verifier.identify(request, claim.as_ref(), accepted, keys);
-    identified.now_or_never().expect("the lookup in `DeclaredKeys` never waits")
+    verifier.identify(request, claim.as_ref(), accepted, keys)
 }
 
 /// Returns a permanent access key, with which `TestSigner` signs by default, and a temporary one.

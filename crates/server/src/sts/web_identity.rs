@@ -24,7 +24,7 @@ const GITHUB: &str = "token.actions.githubusercontent.com";
 const GITHUB_CLAIMS: &str = "actor actor_id enterprise_id environment job_workflow_ref ref repository repository_id repository_owner_id workflow";
 
 /// The claims of a token, or null if the token is not a JSON Web Token.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebIdentity(Value);
 
 impl WebIdentity {

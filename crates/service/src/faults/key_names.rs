@@ -5,9 +5,10 @@ use keyrum_state::KeyRef;
 use keyrum_types::{alias_arn, key_arn};
 
 use crate::RequestContext;
-use crate::log::LogClient;
+use crate::faults::FaultEffects;
+use crate::request::resolve::named_key;
 
-impl LogClient {
+impl FaultEffects {
     /// Returns the IDs, ARNs, alias names and alias ARNs of the keys that `key_ids` or a ciphertext name. The result
     /// includes `key_ids` themselves.
     ///
@@ -19,7 +20,7 @@ impl LogClient {
             let name = parse_ciphertext(blob).ok()?.name();
             Some(KeyRef { account: name.account, id: name.key })
         });
-        let resolved_keys = key_ids.iter().filter_map(|key_id| self.resolve_key_for_audit(ctx, key_id));
+        let resolved_keys = key_ids.iter().filter_map(|key_id| named_key(&state, ctx.caller.account, key_id));
         let mut names: Vec<_> = key_ids.iter().map(|key_id| (*key_id).to_owned()).collect();
         for key in resolved_keys.chain(ciphertext_key) {
             names.push(key.id.to_string());

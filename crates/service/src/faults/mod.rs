@@ -18,7 +18,7 @@ use crate::faults::hold::{RequiredWaits, TransientHold};
 
 /// Applies a node's injected faults, and the minimum duration of transient states, to its reads and messages.
 pub struct FaultEffects {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     /// Only test clusters have faults.
     injected: Option<Arc<Faults>>,

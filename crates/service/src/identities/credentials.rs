@@ -2,37 +2,24 @@
 //!
 //! A *declared* identity is an account, user or role that an operator has created. Its secrets are stored sealed
 //! (encrypted under the Region's domain key).
-//!
-//! A node looks up the access key in its own applied state, which may be stale. Before it rejects an unknown or
-//! inactive key, it repeats the lookup once with a linearizable read, in case the key was just created or activated.
-//! Each node makes at most 20 such reads per second, which limits the load that invalid access keys can cause.
-//!
-//! An access key may also be revoked between authentication and execution. Each operation therefore calls
-//! `State::credentials_are_valid` on the same state that it reads or modifies. This check is an in-memory lookup and
-//! needs no RPC.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use keyrum_consensus::ReadMode;
 use keyrum_crypto::{SessionTokenKey, session_key_version};
-use keyrum_runtime::lock;
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, ClaimedName, NoFallback, SOURCE_IDENTITY, State,
-    StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name, session_key_secret_name,
+    AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, ClaimedName, Identity, IdentityName, NoFallback,
+    SOURCE_IDENTITY, SessionKey, StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name, session_key_secret_name,
 };
-use keyrum_types::{AccountId, UnixMillis};
-use tokio::time::Instant;
+use keyrum_types::{AccountId, Region, UnixMillis};
 use zeroize::Zeroizing;
 
 use super::ids::is_generated_access_key_id;
+use super::reads::IdentityReads;
 use super::session::{Session, SessionPrincipal};
 use super::{unseal_failed, unusable_secret};
 use crate::ServiceError;
 use crate::identities::IdentityManager;
-
-/// The maximum number of linearizable reads per second that a node makes for unknown access keys.
-const LOOKUPS_PER_SECOND: u32 = 20;
 
 /// The session policy that takes the place of a deleted managed policy.
 const ALLOW_NOTHING: &str = r#"{"Statement":{"Sid":"DeletedPolicy","Effect":"Allow","NotAction":"*","Resource":"*"}}"#;
@@ -58,6 +45,9 @@ pub enum CredentialError {
     /// No identity has ever had the access key, so an endpoint that accepts any credentials treats it as a root user's.
     #[error("the access key is made up")]
     MadeUp,
+    /// The access key looks made up on this node's own state, but may have just been declared.
+    #[error("only the latest state can tell whether the access key exists")]
+    Unconfirmed,
     /// The access key would be [`Self::MadeUp`], but it has the form of AWS's keys, which `--enforce-iam` rejects.
     #[error("the access key does not exist, and IAM is enforced")]
     NotIssuedHere,
@@ -79,92 +69,17 @@ pub(crate) struct UnsealedAccessKey {
     secret: Secret,
 }
 
-/// Limits the rate of linearizable reads for unknown access keys. It holds the start of the current one-second window
-/// and the number of reads in it.
-#[derive(Default)]
-pub(crate) struct LookupLimiter(Mutex<Option<(Instant, u32)>>);
-
-impl LookupLimiter {
-    /// Counts one lookup, and returns whether it is within the limit.
-    fn try_acquire(&self) -> bool {
-        let now = Instant::now();
-        // A poisoned lock is harmless, because the count is updated in one assignment.
-        let mut count = lock(&self.0);
-        let (since, used) = match *count {
-            Some((since, used)) if now.duration_since(since).as_secs() < 1 => (since, used),
-            _ => (now, 0),
-        };
-        if used >= LOOKUPS_PER_SECOND {
-            return false;
-        }
-        *count = Some((since, used + 1));
-        true
-    }
-}
-
 impl IdentityManager {
     /// Looks up a permanent access key, or a temporary one with its session token.
-    ///
-    /// An unknown key is also looked up in the latest state if `always_recheck` is set, if it has a token, or if its ID
-    /// looks like a declared one. The key may have just been created, and a stale node would treat its owner as
-    /// undeclared.
-    ///
-    /// A successful lookup does not authenticate the request: the caller must still verify the signature with the
-    /// secret.
-    pub async fn credentials(
+    pub(crate) fn credentials(
         &self,
-        access_key: &str,
-        token: Option<&str>,
-        always_recheck: bool,
-    ) -> Result<Credentials, CredentialError> {
-        match self.local_credentials(access_key, token, always_recheck) {
-            Some(found) => found,
-            None => self.latest_credentials(access_key, token).await,
-        }
-    }
-
-    /// Looks up an access key in this node's applied state. Returns `None` if the lookup must be repeated on the latest
-    /// state.
-    pub fn local_credentials(
-        &self,
-        access_key: &str,
-        token: Option<&str>,
-        always_recheck: bool,
-    ) -> Option<Result<Credentials, CredentialError>> {
-        let state = self.group.state();
-        let found = self.credentials_in(&state, access_key, token);
-        let may_be_new = match found {
-            Err(CredentialError::Unknown | CredentialError::NotIssuedHere | CredentialError::Inactive) => true,
-            // Without a declared account, only IAM creates credentials. Other IDs must keep working without a quorum.
-            Err(CredentialError::MadeUp) => {
-                always_recheck || looks_declared(access_key) && state.accounts().next().is_some()
-            }
-            Ok(_) | Err(CredentialError::Expired | CredentialError::Service(_)) => false,
-        };
-        let must_recheck = may_be_new && self.access_key_lookups.try_acquire();
-        (!must_recheck).then_some(found)
-    }
-
-    /// Looks up an access key in the latest state.
-    pub async fn latest_credentials(
-        &self,
-        access_key: &str,
-        token: Option<&str>,
-    ) -> Result<Credentials, CredentialError> {
-        let latest = self.group.read(ReadMode::Linearizable).await;
-        let latest = latest.map_err(ServiceError::from)?;
-        self.credentials_in(&latest, access_key, token)
-    }
-
-    fn credentials_in(
-        &self,
-        state: &State,
+        reads: &mut IdentityReads<'_>,
         access_key: &str,
         token: Option<&str>,
     ) -> Result<Credentials, CredentialError> {
         let found = match token {
-            Some(token) => self.temporary_credentials(state, access_key, token),
-            None => self.permanent_credentials(state, access_key),
+            Some(token) => self.temporary_credentials(reads, access_key, token),
+            None => self.permanent_credentials(reads, access_key),
         };
         if !matches!(found, Err(CredentialError::Unknown)) {
             return found;
@@ -175,21 +90,21 @@ impl IdentityManager {
             has_token: token.is_some(),
             is_issued: is_generated_access_key_id(access_key) || token.is_some_and(is_issued_token),
         };
-        Err(match state.fallback(claimed, self.enforcement()) {
+        Err(match reads.fallback(claimed, self.enforcement()) {
             Ok(()) => CredentialError::MadeUp,
             Err(NoFallback::AllAccountsEnforced) => CredentialError::NotIssuedHere,
             Err(NoFallback::Exists | NoFallback::Deleted | NoFallback::AccountDeclared) => CredentialError::Unknown,
         })
     }
 
-    fn permanent_credentials(&self, state: &State, id: &str) -> Result<Credentials, CredentialError> {
-        let (key, owner, _) = state.access_key(id).ok_or(CredentialError::Unknown)?;
+    fn permanent_credentials(&self, reads: &mut IdentityReads<'_>, id: &str) -> Result<Credentials, CredentialError> {
+        let (key, owner) = reads.access_key(id).ok_or(CredentialError::Unknown)?;
         if !key.active {
             return Err(CredentialError::Inactive);
         }
         let (account, mut caller) = match owner {
-            AccessKeyOwner::Root(root) => (root.account, caller_of_root(state, root.account)),
-            AccessKeyOwner::User(user) => (user.account, caller_of_user(state, user)),
+            AccessKeyOwner::Root(root) => (root.account, caller_of_root(reads.region(), root.account)),
+            AccessKeyOwner::User(user) => (user.account, caller_of_user(reads.region(), user)),
         };
         caller.details.access_key = id.to_owned();
         let secret = self.access_key_secret(account, key)?;
@@ -217,35 +132,33 @@ impl IdentityManager {
     /// its identity still exists.
     fn temporary_credentials(
         &self,
-        state: &State,
+        reads: &mut IdentityReads<'_>,
         access_key: &str,
         token: &str,
     ) -> Result<Credentials, CredentialError> {
         let version = session_key_version(token).ok_or(CredentialError::Unknown)?;
-        let key = self.session_key(state, version)?;
-        let unsealed = key.and_then(|key| key.open(token));
+        let Some(Identity::SessionKey(key)) = reads.get(IdentityName::SessionKey(version)) else {
+            return Err(CredentialError::Unknown);
+        };
+
+        let unsealed = self.session_key(key)?.open(token);
         let session = unsealed.and_then(|unsealed| Session::from_bytes(&unsealed));
-        let session =
-            session.filter(|session| session.access_key == access_key && session.options.is_supported_in(state));
+        let session = session.filter(|session| {
+            session.access_key == access_key && session.options.is_supported_at(reads.feature_level())
+        });
         let session = session.ok_or(CredentialError::Unknown)?;
         if self.world.clock.now() >= session.expires {
             return Err(CredentialError::Expired);
         }
-        let caller = caller_of_session(state, &session).ok_or(CredentialError::Unknown)?;
+        let caller = caller_of_session(reads, &session).ok_or(CredentialError::Unknown)?;
         let secret = Arc::new(Zeroizing::new(session.secret.as_bytes().to_vec()));
         Ok(Credentials { secret, caller })
     }
 
-    /// Returns a version of the key that encrypts session tokens, or `None` if the state does not have it.
-    pub(crate) fn session_key(
-        &self,
-        state: &State,
-        version: u32,
-    ) -> Result<Option<Arc<SessionTokenKey>>, ServiceError> {
-        let Some(key) = state.session_key(version) else {
-            return Ok(None);
-        };
-        let unsealed = self.session_keys.get(
+    /// Unseals a version of the key that encrypts session tokens.
+    pub(crate) fn session_key(&self, key: &SessionKey) -> Result<Arc<SessionTokenKey>, ServiceError> {
+        let version = key.version;
+        self.session_keys.get(
             &key.secret,
             |cached| cached.version() == version,
             || {
@@ -257,8 +170,7 @@ impl IdentityManager {
                     unusable_secret(&name, &"the stored key for encrypting STS session tokens has the wrong length")
                 })
             },
-        )?;
-        Ok(Some(unsealed))
+        )
     }
 }
 
@@ -266,11 +178,6 @@ impl IdentityManager {
 /// which emulators return, starts with the same format byte, but its next bytes are no plausible version.
 fn is_issued_token(token: &str) -> bool {
     session_key_version(token).is_some_and(|version| version <= u32::from(u16::MAX))
-}
-
-/// Returns whether an access key ID has the format that Keyrum and AWS generate.
-fn looks_declared(id: &str) -> bool {
-    id.len() == 20 && id.starts_with("AKIA")
 }
 
 /// Returns the `aws:PrincipalTag` condition keys for a caller's tags.
@@ -290,14 +197,14 @@ fn caller(account: AccountId, arn: String, unique_id: String) -> Caller {
 }
 
 /// Returns the caller for the root user of a declared account.
-pub(crate) fn caller_of_root(state: &State, account: AccountId) -> Caller {
-    let mut caller = Caller::root(state.region(), account);
+pub(crate) fn caller_of_root(region: &Region, account: AccountId) -> Caller {
+    let mut caller = Caller::root(region, account);
     caller.details.unique_id = account.to_string();
     caller
 }
 
-pub(crate) fn caller_of_user(state: &State, user: &User) -> Caller {
-    let partition = state.region().partition();
+pub(crate) fn caller_of_user(region: &Region, user: &User) -> Caller {
+    let partition = region.partition();
     Caller {
         conditions: tag_conditions(user.tags.iter()),
         ..caller(user.account, user.arn(partition), user.id.clone())
@@ -305,20 +212,20 @@ pub(crate) fn caller_of_user(state: &State, user: &User) -> Caller {
 }
 
 /// Returns the caller of a session, or `None` if the session's identity no longer exists.
-pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Caller> {
+pub(crate) fn caller_of_session(reads: &mut IdentityReads<'_>, session: &Session) -> Option<Caller> {
     let account = session.account;
     let caller = match &session.principal {
         SessionPrincipal::Root => {
-            state.account(account)?;
-            caller_of_root(state, account)
+            reads.get(IdentityName::Account(account))?;
+            caller_of_root(reads.region(), account)
         }
         SessionPrincipal::User { name, id } => {
-            let user = state.user(account, name).filter(|user| user.id == *id)?;
-            caller_of_user(state, user)
+            let user = reads.user(account, name).filter(|user| user.id == *id)?;
+            caller_of_user(reads.region(), user)
         }
         SessionPrincipal::Role { name, id, session: session_name } => {
-            let role = state.role(account, name).filter(|role| role.id == *id)?;
-            let partition = state.region().partition();
+            let role = reads.role(account, name).filter(|role| role.id == *id)?;
+            let partition = reads.region().partition();
             let (arn, role_arn) = (role.session_arn(partition, session_name), role.arn(partition));
             let mut caller = caller_of_role(session, arn, role_arn, format!("{id}:{session_name}"));
             // A session tag overrides the role's tag of the same name.
@@ -328,7 +235,7 @@ pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Call
             caller
         }
     };
-    Some(with_session(state, caller, session))
+    Some(with_session(reads, caller, session))
 }
 
 /// Returns the caller of a role's session, with the session's tags and source identity.
@@ -355,7 +262,7 @@ pub(super) fn caller_of_role(session: &Session, arn: String, role_arn: String, u
 }
 
 /// Adds the condition keys and details that all temporary credentials give their caller.
-pub(super) fn with_session(state: &State, mut caller: Caller, session: &Session) -> Caller {
+pub(super) fn with_session(reads: &mut IdentityReads<'_>, mut caller: Caller, session: &Session) -> Caller {
     // Temporary credentials always state whether MFA was used, and Keyrum has no MFA.
     let conditions = [
         ("aws:multifactorauthpresent", vec!["false".to_owned()]),
@@ -370,7 +277,7 @@ pub(super) fn with_session(state: &State, mut caller: Caller, session: &Session)
     }
     // A deleted policy must still count, because a session without any policy is unrestricted.
     let managed = session.options.policy_arns.iter().map(|arn| {
-        let policy = state.managed_policy_document(arn);
+        let policy = reads.policy_document(arn);
         policy.map_or(ALLOW_NOTHING, StoredPolicy::text).to_owned()
     });
     let inline = session.options.policies.iter().cloned();
@@ -381,20 +288,4 @@ pub(super) fn with_session(state: &State, mut caller: Caller, session: &Session)
 /// Formats a time for a condition key, as seconds since 1970, which date conditions accept.
 fn format_date(at: UnixMillis) -> String {
     (at.0 / 1000).to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Catches unknown access keys that each cost the Region a quorum read.
-    #[tokio::test(start_paused = true)]
-    async fn lookups_of_unknown_keys_are_rate_limited() {
-        let limiter = LookupLimiter::default();
-        let acquired = || (0..1000).filter(|_| limiter.try_acquire()).count();
-        assert_eq!(acquired(), LOOKUPS_PER_SECOND as usize);
-        assert_eq!(acquired(), 0);
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        assert_eq!(acquired(), LOOKUPS_PER_SECOND as usize);
-    }
 }

@@ -18,6 +18,7 @@ mod credentials;
 pub(crate) mod fallback;
 mod ids;
 mod plan;
+mod reads;
 mod secret_cache;
 mod session;
 mod transaction;
@@ -46,9 +47,11 @@ use crate::secrets::Secrets;
 use crate::{ServiceError, Settings};
 
 pub use credentials::{CredentialError, Credentials, Secret};
-pub(crate) use credentials::{LookupLimiter, UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user};
+pub(crate) use credentials::{UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user};
 pub(crate) use ids::generate_access_key_id;
 pub use plan::{AccessKeyPlan, AccountPlan, IdentityReport, RolePlan, UserPlan, check_identities};
+use reads::ABSENT_REVISION;
+pub(crate) use reads::IdentityReads;
 pub(crate) use secret_cache::SecretCache;
 pub(crate) use session::{Session, SessionOptions, SessionPrincipal};
 pub use transaction::IamTransaction;
@@ -56,9 +59,6 @@ pub use undeclared::undeclared_role_of;
 
 /// How many times a change is attempted if it conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 8;
-
-/// The revision that a change is based on if the identity does not exist yet.
-const ABSENT_REVISION: u64 = 0;
 
 /// The reason why a change to identities failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -133,7 +133,7 @@ pub struct NewAccessKey {
 
 /// Changes identities, and authenticates callers against them.
 pub struct IdentityManager {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     pub(crate) faults: Arc<FaultEffects>,
     pub(crate) secrets: Arc<Secrets>,
@@ -147,9 +147,8 @@ pub struct IdentityManager {
     is_admitted: AtomicBool,
     /// The last absence after which this node has received the identities that it missed; see `fallback`.
     caught_up_after: tokio::sync::watch::Sender<u64>,
-    access_key_lookups: LookupLimiter,
     /// Held while an IAM request is repeated after a conflict.
-    iam_retry_lock: tokio::sync::Mutex<()>,
+    iam_retry_lock: Arc<tokio::sync::Mutex<()>>,
     /// How many identities of the latest identity plan this node has processed.
     applied_identities: AtomicUsize,
     access_keys: SecretCache<UnsealedAccessKey>,
@@ -177,8 +176,7 @@ impl IdentityManager {
             has_identity_file: settings.has_identity_file,
             is_admitted: AtomicBool::new(true),
             caught_up_after: tokio::sync::watch::Sender::new(fallback::FIRST_ABSENCE),
-            access_key_lookups: LookupLimiter::default(),
-            iam_retry_lock: tokio::sync::Mutex::default(),
+            iam_retry_lock: Arc::default(),
             applied_identities: AtomicUsize::new(0),
             access_keys: SecretCache::default(),
             session_keys: SecretCache::default(),

@@ -30,7 +30,7 @@
 //! - The token format allows several versions of the session key, and deleting a version would invalidate all sessions
 //!   that use it. However, Keyrum has no command that rotates this key.
 
-use keyrum_state::{Feature, State};
+use keyrum_state::Feature;
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
@@ -92,9 +92,9 @@ impl SessionOptions {
     }
 
     /// Returns whether all nodes of the Region can decode the token.
-    pub(crate) fn is_supported_in(&self, state: &State) -> bool {
-        (!self.is_extended() || state.has(Feature::SessionOptions))
-            && (self.padding == 0 || state.has(Feature::TokenPadding))
+    pub(crate) fn is_supported_at(&self, level: u32) -> bool {
+        (!self.is_extended() || Feature::SessionOptions.applies_at(level))
+            && (self.padding == 0 || Feature::TokenPadding.applies_at(level))
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The request reads a linearizable view, and is authorized against it. Its write is proposed together with the
 //! revisions of its target, its caller and the caller's groups and policies. The state machine rejects the write if any
-//! of them has changed, and the request then runs again. A revocation is therefore as atomic for IAM as it is for KMS.
+//! of them has changed, and the request then runs again, after a new authentication if the caller itself has changed. A
+//! revocation is therefore as atomic for IAM as it is for KMS.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,15 +11,14 @@ use std::time::Duration;
 use keyrum_authz::{
     AuthorizationRequest, ConditionContext, ConditionValues, Denied, DeniedReason, DeniedResource, ResourceSide, decide,
 };
-use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, PolicyArn, Refusal, State, command,
+    AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, Refusal, State, command,
     global_condition_values,
 };
 use keyrum_types::{Region, UnixMillis};
 use tokio::time::Instant;
 
-use super::{ABSENT_REVISION, IdentityError, NewAccessKey};
+use super::{IdentityError, IdentityReads, NewAccessKey};
 use crate::identities::IdentityManager;
 use crate::{RequestContext, ServiceError};
 
@@ -40,16 +40,13 @@ pub struct IamTransaction<'a> {
     /// The identity to store when the request succeeds.
     pub put: Option<Identity>,
     manager: &'a IdentityManager,
-    based_on: Vec<(IdentityName, u64)>,
+    reads: IdentityReads<'a>,
 }
 
 impl<'a> IamTransaction<'a> {
     /// Returns an identity, and makes the write depend on its staying as it is.
     pub fn get(&mut self, name: IdentityName) -> Option<&'a Identity> {
-        let record = self.state.identity(&name);
-        let revision = record.map_or(ABSENT_REVISION, |record| record.revision);
-        self.based_on.push((name, revision));
-        record.map(|record| &record.identity)
+        self.reads.get(name)
     }
 
     /// Checks that the caller's policies allow an IAM action. `conditions` has the request's own condition keys, by
@@ -69,9 +66,7 @@ impl<'a> IamTransaction<'a> {
             self.get(IdentityName::Group(group.account, group.name.clone()));
         }
         for arn in iam.into_iter().flat_map(|iam| state.policy_arns_of(iam)) {
-            if let Some(PolicyArn { account: Some(account), name, .. }) = PolicyArn::parse(arn) {
-                self.get(IdentityName::Policy(account, name.to_owned()));
-            }
+            self.reads.policy_document(arn);
         }
 
         let resolved = state.resolve_caller(caller).ok_or_else(|| Denied {
@@ -194,9 +189,9 @@ impl IdentityManager {
             return Err(Refusal::CredentialsInvalid.into());
         }
 
-        let mut retry_guard = None;
+        let retry = ctx.retry.clone().unwrap_or_default();
         for _ in 0..ATTEMPTS_MAX {
-            let state = self.log.read_with_mode(ctx, ReadMode::Linearizable).await?;
+            let state = self.log.read_latest(ctx).await?;
             let state = state.seen_from(region.clone());
             let mut transaction = IamTransaction {
                 state: &state,
@@ -204,10 +199,10 @@ impl IdentityManager {
                 delete: None,
                 put: None,
                 manager: self,
-                based_on: Vec::new(),
+                reads: IdentityReads::new(&state, ctx.based_on.clone()),
             };
             let result = run(&mut transaction);
-            let IamTransaction { based_on, delete, put, .. } = transaction;
+            let IamTransaction { reads, delete, put, .. } = transaction;
             let mut changed: Vec<_> = put.iter().map(Identity::name).chain(delete.clone()).collect();
             if result.is_err() || changed.is_empty() {
                 return Ok(result);
@@ -220,10 +215,11 @@ impl IdentityManager {
             self.log.require_feature(feature).await?;
             self.ensure_session_key().await?;
 
+            let based_on = reads.into_revisions();
             let change = Command::ChangeIdentities(command::ChangeIdentities { based_on, delete, put });
             match self.propose_change(change).await {
                 Ok(_) => {
-                    drop(retry_guard);
+                    retry.end_turn();
                     changed.push(IdentityName::SessionKey(1));
                     // The write is committed, so it succeeds even if another Region is unreachable.
                     let _ = self.wait_for_identity_replication(&changed, deadline).await;
@@ -231,9 +227,7 @@ impl IdentityManager {
                 }
                 // Conflicting requests take turns, so that they do not keep conflicting with each other.
                 Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => {
-                    if retry_guard.is_none() {
-                        retry_guard = Some(self.iam_retry_lock.lock().await);
-                    }
+                    retry.take_turn(&self.iam_retry_lock).await;
                 }
                 Err(ServiceError::Refused(refusal)) => return Err(refusal.into()),
                 Err(error) => return Err(error.into()),

@@ -9,13 +9,14 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_crypto::hash_parts;
-use keyrum_state::{Caller, Feature, State, UNDECLARED_ROLE};
+use keyrum_state::{Caller, Feature, UNDECLARED_ROLE};
+use keyrum_types::UnixMillis;
 use zeroize::Zeroizing;
 
 use super::credentials::{CredentialError, caller_of_role, with_session};
 use super::ids::base32_chars;
+use super::reads::IdentityReads;
 use super::session::{Session, SessionPrincipal};
-use crate::identities::IdentityManager;
 
 /// The prefix of every undeclared role's token. A declared identity's token instead starts with `AQ`, its format byte
 /// in base64.
@@ -62,7 +63,7 @@ pub(crate) fn token(session: &Session) -> String {
 }
 
 /// Returns the caller of a session, or `None` if the session does not belong to a role.
-pub(crate) fn caller(state: &State, session: &Session) -> Option<Caller> {
+pub(crate) fn caller(reads: &mut IdentityReads<'_>, session: &Session) -> Option<Caller> {
     let SessionPrincipal::Role { name: role_arn, id, session: session_name } = &session.principal else {
         return None;
     };
@@ -76,24 +77,28 @@ pub(crate) fn caller(state: &State, session: &Session) -> Option<Caller> {
     let arn = format!("arn:{partition}:sts::{account}:assumed-role/{name}/{session_name}");
     let mut caller = caller_of_role(session, arn, role_arn.clone(), format!("{id}:{session_name}"));
     caller.conditions.insert(UNDECLARED_ROLE.to_owned(), vec![role_arn.clone()]);
-    Some(with_session(state, caller, session))
+    Some(with_session(reads, caller, session))
 }
 
-impl IdentityManager {
-    /// Returns the caller behind the token of an undeclared role's session.
-    pub(crate) fn undeclared_session(&self, access_key: &str, token: &str) -> Result<Caller, CredentialError> {
-        // Below this feature level, some nodes may run an older binary, which would evaluate such a caller's commands
-        // differently.
-        let state = self.group.state();
-        if !state.has(Feature::UndeclaredRoles) {
-            return Err(CredentialError::Unknown);
-        }
-        let session =
-            decode(token).filter(|session| session.access_key == access_key && session.options.is_supported_in(&state));
-        let session = session.ok_or(CredentialError::Unknown)?;
-        if self.world.clock.now() >= session.expires {
-            return Err(CredentialError::Expired);
-        }
-        caller(&state, &session).ok_or(CredentialError::Unknown)
+/// Returns the caller behind the token of an undeclared role's session.
+pub(crate) fn caller_of_token(
+    reads: &mut IdentityReads<'_>,
+    access_key: &str,
+    token: &str,
+    now: UnixMillis,
+) -> Result<Caller, CredentialError> {
+    // Below this feature level, some nodes may run an older binary, which would evaluate such a caller's commands
+    // differently.
+    let level = reads.feature_level();
+    if !Feature::UndeclaredRoles.applies_at(level) {
+        return Err(CredentialError::Unknown);
     }
+
+    let session =
+        decode(token).filter(|session| session.access_key == access_key && session.options.is_supported_at(level));
+    let session = session.ok_or(CredentialError::Unknown)?;
+    if now >= session.expires {
+        return Err(CredentialError::Expired);
+    }
+    caller(reads, &session).ok_or(CredentialError::Unknown)
 }

@@ -22,7 +22,7 @@ use crate::secrets::Secrets;
 
 /// Connects to the HSM clusters and XKS proxies that back custom key stores.
 pub struct KeyStoreClients {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     pub(crate) faults: Arc<FaultEffects>,
     pub(crate) secrets: Arc<Secrets>,

@@ -57,11 +57,10 @@ use keyrum_peers::AdaptiveTimeout;
 use keyrum_runtime::lock;
 use keyrum_state::{Channel, Command, KeyRef, Message, State, command};
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{Batch, CodeProbe, LogIndex, NodeId, Region};
+use keyrum_types::{Batch, CodeProbe, NodeId, Region};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::ServiceError;
 use crate::multi_region::Replication;
 use crate::multi_region::divergence::DeliveryError;
 use crate::multi_region::remote_regions::RemoteRegionLookup;
@@ -490,23 +489,16 @@ impl Replication {
         Err(failure)
     }
 
-    /// Waits until another Region has committed every message that this Region queued up to log entry `index`, except
-    /// those that the `hold` fault blocks.
-    pub(crate) async fn wait_until_received(
-        self: &Arc<Self>,
-        region: &Region,
-        index: LogIndex,
-    ) -> Result<(), ServiceError> {
-        self.log.wait_until_applied(index).await?;
-        let sent = self.group.state().channel(region).sent;
-
+    /// Waits until another Region has committed this Region's messages up to the number `sent`, except those that the
+    /// `hold` fault blocks.
+    pub(crate) async fn wait_until_received(self: &Arc<Self>, region: &Region, sent: u64) {
         let mut route = Route::new(region.clone());
         let mut pause = RECEIPT_POLL_MIN;
         loop {
             let receipt = self.send_delivery(&mut route, &Delivery::probe(None)).await;
             let sent = sent.min(self.faults.deliverable_through(&self.group.state(), region));
             if matches!(receipt, Ok(Receipt::Committed(through)) if through >= sent) {
-                return Ok(());
+                return;
             }
             sleep(pause).await;
             pause = (pause * 2).min(RECEIPT_POLL_MAX);

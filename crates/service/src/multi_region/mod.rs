@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod courier;
 mod divergence;
 mod levels;
+mod move_result;
 mod recovery;
 pub(crate) mod remote_regions;
 
@@ -22,7 +23,7 @@ use crate::secrets::Secrets;
 
 /// Exchanges messages with the other Regions, and pauses them for a backup.
 pub struct Replication {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     pub(crate) faults: Arc<FaultEffects>,
     pub(crate) secrets: Arc<Secrets>,

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::key_use_checks::{KeyUseRequest, check_algorithm};
 use crate::request::resolve::NO_CONDITION;
-use crate::{RecipientInput, RequestContext, SecretOutput, Service, ServiceError};
+use crate::{Operations, RecipientInput, RequestContext, SecretOutput, ServiceError};
 
 /// The parameters of DeriveSharedSecret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub struct DecapsulateOutput {
     pub algorithm: EncapsulationAlgorithm,
 }
 
-impl Service {
+impl Operations {
     /// Derives a shared secret from a KMS key's private key and a peer's public key.
     pub async fn derive_shared_secret(
         &self,

@@ -7,7 +7,7 @@ use crate::operations::managed_key;
 use crate::request::pagination::{LIST_ALIASES, Markers, Page, PageRequest};
 use crate::request::resolve;
 use crate::request::resolve::AccountScope;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The parameters of CreateAlias and UpdateAlias.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct AliasTarget {
     pub updated: UnixMillis,
 }
 
-impl Service {
+impl Operations {
     /// Creates an alias for a key.
     pub async fn create_alias(&self, ctx: &RequestContext, input: AliasTargetInput) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;

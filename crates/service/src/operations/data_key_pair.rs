@@ -6,7 +6,7 @@ use keyrum_types::{CryptographicOperation, DataKeyPairSpec, EncryptionAlgorithm,
 
 use super::key_use_checks::EncryptionTarget;
 use crate::request::resolve::KeyAccessRequest;
-use crate::{RecipientInput, RequestContext, SecretOutput, Service, ServiceError};
+use crate::{Operations, RecipientInput, RequestContext, SecretOutput, ServiceError};
 
 /// The parameters of GenerateDataKeyPair and GenerateDataKeyPairWithoutPlaintext.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct GenerateDataKeyPairOutput {
     pub material: MaterialId,
 }
 
-impl Service {
+impl Operations {
     /// Generates a key pair for use outside KMS, and returns the private key both in plaintext and encrypted.
     pub async fn generate_data_key_pair(
         &self,

@@ -20,7 +20,7 @@ use keyrum_crypto::{
     CiphertextOrigin, EncryptionContext, KeyOperationError, MaterialSecret, ParsedCiphertext, TwoLayerBlobBuilder,
     UnsealError, UsableKey, encrypt, parse_ciphertext,
 };
-use keyrum_state::{Key, MaterialVersion, permit_account};
+use keyrum_state::{Key, MaterialVersion, State, permit_account};
 use keyrum_types::{CodeProbe, CryptographicOperation, EncryptionAlgorithm, KeySpec, MaterialId, key_arn};
 use zeroize::Zeroizing;
 
@@ -31,7 +31,7 @@ use crate::operations::key_use_checks::{
 };
 use crate::request::resolve::{KeyAccessRequest, NO_CONDITION};
 use crate::secrets::cache::UsableMaterial;
-use crate::{DataKeySpec, RecipientInput, RequestContext, SecretOutput, Service, ServiceError};
+use crate::{DataKeySpec, Operations, RecipientInput, RequestContext, SecretOutput, ServiceError};
 
 /// The parameters of Encrypt.
 pub struct EncryptInput {
@@ -213,7 +213,12 @@ impl ReEncryptInput {
     }
 }
 
-impl Service {
+/// Parses a ciphertext in Keyrum's format or in that of local-kms, another KMS emulator.
+fn parse_blob<'b>(state: &State, ctx: &RequestContext, blob: Option<&'b [u8]>) -> Option<RawCiphertext<'b>> {
+    Some(RawCiphertext::new(blob?).or_local_kms(ctx.caller.account, |key| state.key(key).is_some()))
+}
+
+impl Operations {
     /// Encrypts a small plaintext under a key.
     pub async fn encrypt(&self, ctx: &RequestContext, input: EncryptInput) -> Result<EncryptOutput, ServiceError> {
         let state = self.read_for_encryption(ctx, &input.grant_tokens, &input.key_id).await?;
@@ -262,7 +267,7 @@ impl Service {
 
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
         let mut state = self.log().read_with_grant_tokens(ctx, &input.grant_tokens).await?;
-        let source = DecryptionSource {
+        let mut source = DecryptionSource {
             key_id: input.key_id.as_deref(),
             access: KeyAccessRequest {
                 action: "Decrypt",
@@ -273,13 +278,14 @@ impl Service {
             },
             algorithm: input.algorithm,
             context: &input.context,
-            blob: blob.map(|bytes| self.parse_ciphertext(ctx, bytes)),
+            blob: parse_blob(&state, ctx, blob),
         };
 
         let mut checked = source.check(&state, &ctx.caller);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
-            state = self.log().read_with_mode(ctx, ReadMode::Linearizable).await?;
+            state = self.log().read_latest(ctx).await?;
+            source.blob = parse_blob(&state, ctx, blob);
             checked = source.check(&state, &ctx.caller);
             CodeProbe::DecryptRechecked.hit();
         }
@@ -318,13 +324,14 @@ impl Service {
 
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
         let mut state = self.read_for_encryption(ctx, &input.grant_tokens, &input.destination_key_id).await?;
-        let source = input.source(blob.map(|bytes| self.parse_ciphertext(ctx, bytes)));
+        let mut source = input.source(parse_blob(&state, ctx, blob));
         let destination = input.destination();
 
         let mut checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
-            state = self.log().read_with_mode(ctx, ReadMode::Linearizable).await?;
+            state = self.log().read_latest(ctx).await?;
+            source.blob = parse_blob(&state, ctx, blob);
             checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         }
         ctx.trace.record_ciphertext_key(source.implicit_key(&state, &ctx.caller));
@@ -445,29 +452,24 @@ impl Service {
         input: GenerateRandomInput,
     ) -> Result<SecretOutput, ServiceError> {
         let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
-        if !ctx.caller.is_root() || ctx.caller.is_declared() {
+        let mut view = None;
+        if !ctx.caller.is_root() || ctx.caller.is_declared() || input.custom_key_store_id.is_some() {
             let state = self.log().read(ctx).await?;
             let access =
                 KeyAccessRequest { recipient: recipient.as_ref(), ..KeyAccessRequest::new("GenerateRandom", "") };
             let _permit = permit_account(&state, &ctx.caller, access.action, "*", &access)?;
+            view = Some(state);
         }
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
         self.quotas().charge_random(ctx)?;
         let bytes = input.number_of_bytes.ok_or(ServiceError::NumberOfBytesRequired)?;
-        let random = match &input.custom_key_store_id {
-            Some(store) => Box::pin(self.random_in_store(ctx, store, bytes)).await?,
+        let random = match view.zip(input.custom_key_store_id.as_deref()) {
+            Some((view, store)) => Box::pin(self.random_in_store(ctx, view, store, bytes)).await?,
             None => self.random_bytes(bytes),
         };
         self.recipients().secret_output(random, recipient.as_ref())
-    }
-
-    /// Parses a ciphertext in Keyrum's format or in that of local-kms, another KMS emulator. Call it after the request's
-    /// read, by which a lagging node has caught up.
-    fn parse_ciphertext<'b>(&self, ctx: &RequestContext, bytes: &'b [u8]) -> RawCiphertext<'b> {
-        let has_key = |key| self.inner.group.state().key(key).is_some();
-        RawCiphertext::new(bytes).or_local_kms(ctx.caller.account, has_key)
     }
 
     /// Records the key in the audit trace and counts the request against its quota. Call this after all other checks,
@@ -484,7 +486,7 @@ impl Service {
 
     fn random_bytes(&self, bytes: u32) -> Zeroizing<Vec<u8>> {
         let mut random = Zeroizing::new(vec![0; bytes as usize]);
-        self.inner.world.entropy.fill(&mut random);
+        self.world.entropy.fill(&mut random);
         random
     }
 
@@ -538,7 +540,7 @@ impl Service {
             None => Ok(inner),
             Some(store) => {
                 let (id, name) = (material.id, key_name(key));
-                let blob = TwoLayerBlobBuilder::new(id, name, origin, &*self.inner.world.entropy);
+                let blob = TwoLayerBlobBuilder::new(id, name, origin, &*self.world.entropy);
                 let sealed = self.encrypt_in_store(ctx, &store, &inner, blob, destination.context);
                 // Box this large future, so that requests without a key store do not pay for its size.
                 Box::pin(sealed).await
@@ -555,7 +557,7 @@ impl Service {
         plaintext: &[u8],
         origin: CiphertextOrigin,
     ) -> Result<Vec<u8>, ServiceError> {
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         match &*self.cached_material(key, material)? {
             UsableMaterial::Secret(secret) => {
                 let (id, name, context) = (material.id, key_name(key), destination.context);
@@ -600,11 +602,8 @@ impl Service {
         key: &UsableKey,
         work: impl FnOnce(&UsableKey) -> Result<T, KeyOperationError>,
     ) -> Result<T, ServiceError> {
-        let result = if key.is_slow() {
-            self.inner.world.blocking.compute_on_calling_thread(|| work(key)).await
-        } else {
-            work(key)
-        };
+        let result =
+            if key.is_slow() { self.world.blocking.compute_on_calling_thread(|| work(key)).await } else { work(key) };
         result.map_err(map_use_error)
     }
 

@@ -14,13 +14,13 @@ use keyrum_authz::DeniedResource;
 use keyrum_crypto::TokenKey;
 use keyrum_state::{
     Command, Event, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
-    cross_account_denial, decide, permit_account, permit_key,
+    cross_account_denial, permit_account, permit_key,
 };
 use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn};
 
 use crate::request::pagination::{LIST_GRANTS, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, invisible_resource};
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 mod terms;
 
@@ -127,7 +127,7 @@ pub struct RevokeGrantInput {
     pub dry_run: bool,
 }
 
-impl Service {
+impl Operations {
     /// Creates a grant, which allows a principal to use a key.
     pub async fn create_grant(
         &self,
@@ -138,21 +138,21 @@ impl Service {
         let dry_run = input.dry_run;
         let terms = validate_terms(self.region(), input)?;
         let key = self.resolve_key_id(ctx, &key_id, AccountScope::Any)?;
-        let state = self.log().read_latest().await?;
+        let state = self.log().read_latest(ctx).await?;
 
         let named_id = |terms: &_| named_grant_id(key, ctx.caller.account, terms);
         // A grant to a deleted principal of the same name may still have the ID. The unique IDs then give another one.
         let free_id = named_id(&terms).filter(|id| state.grant(key, *id).is_none());
         let grant = free_id.or_else(|| named_id(&state.bind_grant(&terms))).unwrap_or_else(|| {
             let mut random = [0; 32];
-            self.inner.world.entropy.fill(&mut random);
+            self.world.entropy.fill(&mut random);
             GrantId(random)
         });
 
         let command = Command::CreateGrant(command::CreateGrant { key, grant, terms: terms.clone() });
         permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?;
         if dry_run {
-            return Err(self.dry_run_command(ctx, &state, &command));
+            return Err(self.log().dry_run(ctx, command).await);
         }
 
         for _ in 0..CREATE_ATTEMPTS_MAX {
@@ -165,12 +165,12 @@ impl Service {
             let id = match created {
                 Some(id) => Some(id),
                 None => {
-                    let state = self.log().read_latest().await?;
+                    let state = self.log().read_latest(ctx).await?;
                     state.identical_grant(key, ctx.caller.account, &terms).map(|grant| grant.id)
                 }
             };
             if let Some(id) = id {
-                let token = new_token(self.secrets().token_key(), &*self.inner.world.entropy, key, id);
+                let token = new_token(self.secrets().token_key(), &*self.world.entropy, key, id);
                 return Ok(CreateGrantOutput { token, id });
             }
         }
@@ -294,19 +294,9 @@ impl Service {
 
     async fn remove_grant(&self, ctx: &RequestContext, command: Command, dry_run: bool) -> Result<(), ServiceError> {
         if dry_run {
-            let state = self.log().read_latest().await?;
-            return Err(self.dry_run_command(ctx, &state, &command));
+            return Err(self.log().dry_run(ctx, command).await);
         }
         self.log().propose(ctx, command).await.map(drop)
-    }
-
-    /// Returns the result of a dry run of a command: its refusal, or [`ServiceError::DryRun`] if it would succeed.
-    fn dry_run_command(&self, ctx: &RequestContext, state: &State, command: &Command) -> ServiceError {
-        let now = self.inner.world.clock.now();
-        match decide(state, Some(&ctx.caller), now, command) {
-            Ok(_) => ServiceError::DryRun,
-            Err(refusal) => refusal.into(),
-        }
     }
 }
 

@@ -7,14 +7,15 @@
 use keyrum_crypto::{ImportKeyPair, KeyName, MaterialSecret, import_material};
 use keyrum_state::{
     Command, Event, ImportTerms, Key, KeyRef, State, check_external_origin, check_import, check_import_parameters,
-    command, decide, permit_key,
+    command, permit_key,
 };
 use keyrum_types::{
     ExpirationModel, ImportType, KeySpec, MaterialId, UnixMillis, WrappingAlgorithm, WrappingKeySpec, key_arn,
 };
 
+use crate::log::Preview;
 use crate::request::resolve::{AccountScope, KeyAccessRequest};
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// How long an import token is valid, in days.
 /// Source: AWS KMS API Reference, GetParametersForImport, `ParametersValidTo`.
@@ -87,7 +88,7 @@ pub struct ImportedKeyMaterialOutput {
     pub material: Option<MaterialId>,
 }
 
-impl Service {
+impl Operations {
     /// Generates a wrapping key pair, and returns its public key and an import token.
     pub async fn get_parameters_for_import(
         &self,
@@ -115,12 +116,11 @@ impl Service {
 
         let secret = self.secrets().generate_secret(spec.key_spec()).await?;
         // Read the time only now, because generating an RSA key pair is slow.
-        let now = self.inner.world.clock.now();
-        let valid_to = self.inner.group.state().region_time(now).plus_days(TOKEN_DAYS);
+        let valid_to = self.scheduler().region_time().plus_days(TOKEN_DAYS);
         let pair = ImportKeyPair::new(spec, algorithm, valid_to, secret);
 
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         Ok(GetParametersForImportOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
             token: pair.to_token(self.secrets().keyring(), key_name(key), entropy),
@@ -155,7 +155,7 @@ impl Service {
         let target = permit_key(&state, &ctx.caller, key, "ImportKeyMaterial", &terms)?;
         check_external_origin(target.key())?;
         expires?;
-        let now = state.region_time(self.inner.world.clock.now());
+        let now = state.region_time(self.world.clock.now());
         check_import(target.key(), &terms, now)?;
         let spec = target.key().spec;
         // Do not hold a view of the state while waiting.
@@ -190,7 +190,7 @@ impl Service {
             let unwrapped = pair.unwrap_material(&wrapped)?;
             import_material(spec, partition, &unwrapped).ok()
         };
-        let unwrapped = self.inner.world.blocking.run(work).await;
+        let unwrapped = self.world.blocking.run(work).await;
         unwrapped.ok_or(ServiceError::InvalidCiphertext)
     }
 
@@ -202,10 +202,11 @@ impl Service {
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let named = input.material;
-        let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material: named });
+        let mut command =
+            Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial { key, material: named });
 
         for _ in 0..DELETE_ATTEMPTS_MAX {
-            let events = self.log().propose(ctx, command.clone()).await?;
+            let (index, events) = self.log().propose_with_index(ctx, command.clone()).await?;
             self.secrets().materials().evict_key(key);
             let deleted = events.iter().find_map(|event| match event {
                 Event::KeyMaterialDeleted { material, .. } => Some(*material),
@@ -213,17 +214,14 @@ impl Service {
             });
 
             if let Some(version) = deleted.or(named) {
-                // The deletion is committed, so a failed read must not report that it had no effect.
-                let state = self.log().read_containing(|state| state.key(key).is_some()).await;
-                let state = state.map_err(|_| ServiceError::OutcomeUnknown)?;
+                let state = self.log().view_including(index).await?;
                 return Ok(self.describe_deletion(&state, key, Some(version)));
             }
 
             // The current version was already deleted, and this node may have missed the rotation to it. If the latest
             // state has something to delete again, try again.
-            let state = self.log().read_latest().await?;
-            let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
-            if decide(&state, Some(&caller), now, &command).is_ok_and(|events| events.is_empty()) {
+            let Preview { view: state, events } = self.log().preview(ctx, &mut command).await?;
+            if events.is_empty() {
                 let current = state.key(key).and_then(|key| key.current_material());
                 return Ok(self.describe_deletion(&state, key, current.map(|current| current.id)));
             }

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::log::LogClient;
 use crate::request::resolve::AccountScope;
-use crate::{KeyInput, RequestContext, Service, ServiceError};
+use crate::{KeyInput, Operations, RequestContext, ServiceError};
 
 /// The time from the first uncommitted use until the uses are committed.
 const COMMIT_DELAY: Duration = Duration::from_secs(60);
@@ -132,7 +132,7 @@ impl UseRecorder {
     }
 }
 
-impl Service {
+impl Operations {
     /// Returns when and how a key was last used successfully, according to the log and this node's pending uses.
     pub async fn get_key_last_usage(
         &self,

@@ -1,8 +1,6 @@
 //! Implements the operations that create, describe and list keys, and that change their state or description.
 
-use keyrum_state::{
-    Caller, Command, Event, KeyRef, NoConditions, Refusal, State, command, decide, permit_account, permit_key,
-};
+use keyrum_state::{Caller, Command, Event, KeyRef, NoConditions, Refusal, State, command, permit_account, permit_key};
 use keyrum_types::{KeyFamily, KeyId, KeySpec, KeyState, KeyUsage, Origin, Region, UnixMillis, WaitingDays, key_arn};
 
 use crate::error::check_spec_in_region;
@@ -13,7 +11,7 @@ use crate::operations::{custom_tags, managed_key};
 use crate::request::call_trace::note_key_state;
 use crate::request::pagination::{LIST_KEYS, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, KeyAccessRequest};
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// How many random key IDs CreateKey tries if they are already in use. An ID has at least 122 random bits, so even one
 /// collision does not happen by chance.
@@ -129,7 +127,7 @@ pub struct UpdateKeyDescriptionInput {
     pub description: String,
 }
 
-impl Service {
+impl Operations {
     /// Creates a key, and generates its material unless the material is to be imported.
     pub async fn create_key(
         &self,
@@ -141,7 +139,7 @@ impl Service {
 
         // In a test cluster, special tags can choose the key's ID and material.
         let mut custom = CustomKey::default();
-        if self.inner.custom_tags {
+        if self.custom_tags {
             let partition = self.region().partition();
             custom = custom_tags::extract(&mut input.tags, input.multi_region, kind.spec, kind.origin, partition)?;
         }
@@ -164,7 +162,7 @@ impl Service {
                 material,
             })
         };
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         let new_key_ref = || {
             let mut random = [0; 16];
             entropy.fill(&mut random);
@@ -178,7 +176,7 @@ impl Service {
 
         if let Err(tag_error) = check_tag_characters(&input.tags) {
             // An authorization error takes precedence over the invalid tag.
-            self.reject_early(ctx, &build_command(new_key_ref().id, None)).await?;
+            self.check_creation(ctx, build_command(new_key_ref().id, None)).await?;
             return Err(tag_error);
         }
 
@@ -190,7 +188,7 @@ impl Service {
                     // Reject an invalid request before the slow RSA key generation, using placeholder material.
                     let key_ref = new_key_ref();
                     let placeholder = self.secrets().new_symmetric_material(key_ref);
-                    self.reject_early(ctx, &build_command(key_ref.id, Some(placeholder))).await?;
+                    self.check_creation(ctx, build_command(key_ref.id, Some(placeholder))).await?;
                 }
                 Some(self.secrets().generate_secret(kind.spec).await?)
             }
@@ -218,22 +216,12 @@ impl Service {
         }
     }
 
-    /// Fails if the state machine would reject the command. Key ID collisions and retired domain key versions are
-    /// ignored, because the real proposal handles them.
-    pub(crate) async fn reject_early(&self, ctx: &RequestContext, command: &Command) -> Result<(), ServiceError> {
-        if ctx.dry_run {
-            return Err(self.log().dry_run_on_latest(ctx, command).await);
-        }
-        let (group, caller) = (&self.inner.group, self.log().caller_for_log(ctx));
-        let now = self.inner.world.clock.now();
-        if decide(&group.state(), Some(&caller), now, command).is_ok() {
-            return Ok(());
-        }
-        // This node may be behind, so confirm the rejection on the latest state.
-        let state = self.log().read_latest().await?;
-        match decide(&state, Some(&caller), now, command) {
-            Ok(_) | Err(Refusal::KeyExists { .. } | Refusal::DomainKeyRetired { .. }) => Ok(()),
-            Err(refusal) => Err(ServiceError::Refused(refusal)),
+    /// Fails if the state machine would reject a CreateKey command for another reason than its key ID.
+    async fn check_creation(&self, ctx: &RequestContext, mut command: Command) -> Result<(), ServiceError> {
+        match Box::pin(self.log().preview(ctx, &mut command)).await {
+            Ok(_) if ctx.dry_run => Err(ServiceError::DryRun),
+            Err(ServiceError::Refused(Refusal::KeyExists { .. })) if !ctx.dry_run => Ok(()),
+            previewed => previewed.map(drop),
         }
     }
 
@@ -305,7 +293,7 @@ impl Service {
 
         // While a jump of the system clock is unconfirmed, the Region's clock stays behind, so the waiting period would
         // count from a date in the past.
-        if self.inner.group.unconfirmed_clock_jump().is_some() {
+        if self.scheduler().has_unconfirmed_jump() {
             return Err(ServiceError::ClockJumpUnconfirmed);
         }
 

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::key_use_checks::{KeyUseRequest, check_algorithm};
 use crate::request::resolve::NO_CONDITION;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The parameters of GenerateMac.
 pub struct GenerateMacInput {
@@ -63,7 +63,7 @@ impl GenerateMacInput {
     }
 }
 
-impl Service {
+impl Operations {
     /// Computes the MAC of a message.
     pub async fn generate_mac(&self, ctx: &RequestContext, input: GenerateMacInput) -> Result<MacOutput, ServiceError> {
         let operation = CryptographicOperation::GenerateMac;

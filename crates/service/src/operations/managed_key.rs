@@ -18,9 +18,9 @@ use keyrum_types::{AccountId, AliasName, KeyId, ManagedService, Region, via_serv
 
 use crate::operations::lifecycle::KEY_ID_ATTEMPTS_MAX;
 use crate::request::resolve;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
-impl Service {
+impl Operations {
     /// Returns a view of the state for a request that encrypts under `key_id`. If that is the alias of an AWS managed
     /// key that does not exist yet, creates the key first.
     pub(crate) async fn read_for_encryption(
@@ -59,7 +59,7 @@ impl Service {
         let mut attempts = 0;
         loop {
             let mut random = [0; 16];
-            self.inner.world.entropy.fill(&mut random);
+            self.world.entropy.fill(&mut random);
             let key = KeyId::single_region(random);
             let command = Command::CreateManagedKey(command::CreateManagedKey {
                 alias: alias.clone(),
@@ -74,7 +74,7 @@ impl Service {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),
                 // Another node may have created the key, and this node may not have applied that yet.
-                Ok(_) => return self.log().read_latest().await,
+                Ok(_) => return self.log().read_latest(ctx).await,
             }
         }
     }

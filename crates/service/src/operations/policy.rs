@@ -4,7 +4,7 @@ use keyrum_state::{Command, NoConditions, POLICY_NAME, command, permit_key};
 
 use crate::request::pagination::{LIST_KEY_POLICIES, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, KeyAccessRequest, NO_CONDITION};
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The name of the policy that AWS Resource Access Manager adds to shared keys. Keyrum has no shared keys.
 const RAM_POLICY_NAME: &str = "AWS_RAM";
@@ -49,7 +49,7 @@ pub struct ListKeyPoliciesInput {
     pub page: PageRequest,
 }
 
-impl Service {
+impl Operations {
     /// Returns a key's policy.
     pub async fn get_key_policy(
         &self,

@@ -6,7 +6,7 @@ use keyrum_types::{KeySpec, KeyState, KeyUsage, key_arn};
 use super::key_use_checks::{check_state, current_material};
 use crate::request::resolve::KeyAccessRequest;
 use crate::secrets::cache::UsableMaterial;
-use crate::{Algorithms, RequestContext, Service, ServiceError};
+use crate::{Algorithms, Operations, RequestContext, ServiceError};
 
 /// The parameters of GetPublicKey.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct GetPublicKeyOutput {
     pub algorithms: Algorithms,
 }
 
-impl Service {
+impl Operations {
     /// Returns the public key of an asymmetric key. It is not secret, so this also works while the key is disabled.
     pub async fn get_public_key(
         &self,

@@ -9,23 +9,20 @@
 
 use std::time::Duration;
 
-use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State, Transition, command, decide};
-use keyrum_types::{KeyState, LogIndex, MultiRegionRole, Region, key_arn};
+use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State, command};
+use keyrum_types::{KeyState, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
 
 use crate::operations::lifecycle::missing_event;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
-use crate::request::call_trace::{note_entry, note_move};
+use crate::request::call_trace::note_move;
 use crate::request::resolve::AccountScope;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The deadline of both operations. For UpdatePrimaryRegion, it covers the time until the current primary has stepped
 /// down.
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(4_800);
-
-/// The number of history entries that are read at a time, when searching for the result of a primary move.
-const HISTORY_BATCH_SIZE: usize = 256;
 
 /// The parameters of ReplicateKey.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,7 +61,7 @@ pub struct UpdatePrimaryRegionInput {
     pub region: String,
 }
 
-impl Service {
+impl Operations {
     /// Creates a replica key in another Region, and returns once that Region has committed it.
     pub async fn replicate_key(
         &self,
@@ -98,7 +95,7 @@ impl Service {
         let Some(to) = region.as_ref().filter(|_| is_valid_target) else {
             // Errors about the key take precedence. To find them, try replicating to this Region, which fails with
             // `ReplicaInPrimaryRegion` only if nothing else is wrong.
-            let preview = self.preview_family_command(ctx, command(self.region())).await;
+            let preview = self.log().preview(ctx, &mut command(self.region())).await;
             let is_other_partition = region.is_some_and(|region| region.partition() != own_partition);
             return Err(match preview {
                 Err(ServiceError::Refused(Refusal::ReplicaInPrimaryRegion { .. })) => {
@@ -114,7 +111,7 @@ impl Service {
         };
 
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
-        let preview = self.preview_family_command(ctx, command(to)).await?;
+        let preview = self.log().preview(ctx, &mut command(to)).await?.events;
         check_tag_characters(&input.tags)?;
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
@@ -124,17 +121,23 @@ impl Service {
 
         let proposed = timeout_at(deadline, self.log().propose_with_index(ctx, command(to)));
         let (index, events) = proposed.await.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
-        self.wait_for_replica(to, index, deadline).await?;
-        self.describe_new_replica(key, to, &events, description, input.tags)
+        let view = timeout_at(deadline, self.log().view_including(index)).await;
+        let view = view.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
+        let output = self.describe_new_replica(&view, key, to, &events, description, input.tags)?;
+        let sent = view.channel(to).sent;
+        drop(view);
+
+        self.wait_for_replica(to, sent, deadline).await?;
+        Ok(output)
     }
 
-    /// Waits until the Region `to` has received the replica that the entry at `index` created.
-    async fn wait_for_replica(&self, to: &Region, index: LogIndex, deadline: Instant) -> Result<(), ServiceError> {
-        let arrived = timeout_at(deadline, self.replication().wait_until_received(to, index)).await;
+    /// Waits until the Region `to` has received the messages up to the number `sent`, which include the new replica.
+    async fn wait_for_replica(&self, to: &Region, sent: u64, deadline: Instant) -> Result<(), ServiceError> {
+        let arrived = timeout_at(deadline, self.replication().wait_until_received(to, sent)).await;
         // The `hold_transient` setting delays messages to prolong the Creating state, possibly for longer than any
         // request would wait. With that setting, a timeout is not an error.
         if self.faults().hold().setting.is_zero() {
-            arrived.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
+            arrived.map_err(|_| ServiceError::OutcomeUnknown)?;
         }
         Ok(())
     }
@@ -143,6 +146,7 @@ impl Service {
     /// other Region.
     fn describe_new_replica(
         &self,
+        state: &State,
         key: KeyRef,
         to: &Region,
         events: &[Event],
@@ -161,13 +165,12 @@ impl Service {
             _ => None,
         });
 
-        let state = self.inner.group.state();
         let primary = state.key(key).ok_or_else(|| missing_event("ReplicateKey"))?;
         let metadata = KeyMetadata {
             arn: key_arn(to, key.account, key.id),
             // `FirstRecord` is the message that creates the replica. Before `Feature::ReplicaCreationDate`,
             // it is not sent, and the replica sets its own creation date. Report the current time then.
-            created: created.unwrap_or_else(|| state.region_time(self.inner.world.clock.now())),
+            created: created.unwrap_or_else(|| state.region_time(self.world.clock.now())),
             enabled: false,
             description,
             state: KeyState::Creating,
@@ -175,7 +178,7 @@ impl Service {
             pending_deletion_window_days: None,
             current_material: None,
             // Report the primary's expiration. The replica itself will start without material.
-            expiration: KeyMetadata::from_state(primary, &state).expiration,
+            expiration: KeyMetadata::from_state(primary, state).expiration,
             ..KeyMetadata::of(primary, to)
         };
 
@@ -207,7 +210,7 @@ impl Service {
         // Region.
         let to = region.as_ref().unwrap_or(own_region);
         let command = || Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion { key, to: to.clone() });
-        let preview = self.preview_family_command(ctx, command()).await?;
+        let preview = self.log().preview(ctx, &mut command()).await?.events;
         if region.is_none() {
             // The Region name is invalid, so it cannot have a replica.
             let region = own_region.clone();
@@ -224,14 +227,9 @@ impl Service {
         self.replication().check_region_reachable(to, deadline).await?;
         self.replication().require_readable(to, &preview).await?;
 
-        let now = self.inner.world.clock.now();
-        let caller = self.log().caller_for_log(ctx);
-        let has_audit_details = caller.details.audit.is_some();
-        let proposed = self.inner.group.propose(Some(caller), now, command());
         let unknown = |_| ServiceError::OutcomeUnknown;
-        let applied = timeout_at(deadline, proposed).await.map_err(unknown)??;
-        note_entry(&applied);
-        let events = applied.outcome.map_err(ServiceError::Refused)?;
+        let proposed = self.log().propose_with_index(ctx, command());
+        let (index, events) = timeout_at(deadline, proposed).await.map_err(unknown)??;
 
         if events.is_empty() {
             // A concurrent request has already moved the primary there.
@@ -240,100 +238,14 @@ impl Service {
         if let Some(Event::FamilyChanged { family, .. }) = events.last() {
             note_move(family.stamp);
         }
-        if has_audit_details {
-            ctx.trace.record_log_index(applied.index);
-        }
 
-        timeout_at(deadline, self.wait_for_move_result(key, to, applied.index)).await.map_err(unknown)?
+        timeout_at(deadline, self.replication().wait_for_move_result(key, to, index)).await.map_err(unknown)?
     }
 
     /// Runs the checks that this Region makes as the new primary Region of UpdatePrimaryRegion, without any effect.
     pub async fn preview_as_new_primary(&self, ctx: &RequestContext, key: KeyRef) -> Result<(), ServiceError> {
-        let state = self.log().read_latest().await?;
-        let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
+        let state = self.log().read_latest(ctx).await?;
+        let (caller, now) = (self.log().caller_for_log(ctx), self.world.clock.now());
         Ok(state.preview_move_request(&caller, key, now)?)
-    }
-
-    /// Waits for the result of the primary move that the log entry at `request_index` started.
-    ///
-    /// A key has only one move at a time, so the first result in the history (the stored events, by log index) after
-    /// that entry is the right one. The key's current state cannot be used, because a later move may already have
-    /// changed it.
-    async fn wait_for_move_result(
-        &self,
-        key: KeyRef,
-        to: &Region,
-        request_index: LogIndex,
-    ) -> Result<(), ServiceError> {
-        let group = &self.inner.group;
-        let mut searched_through = request_index;
-        let mut applied = group.applied();
-        self.log().wait_until_applied(request_index).await?;
-
-        loop {
-            let applied_index = *applied.borrow_and_update();
-            // Once the move has ended, search the entries that were applied since the last search for its result.
-            while !is_moving(&group.state(), key, to) && searched_through < applied_index {
-                // A node that caught up from a snapshot does not have the events in between.
-                if group.history_begins() > searched_through + 1 {
-                    return Err(ServiceError::OutcomeUnknown);
-                }
-
-                let entries = group
-                    .history(searched_through + 1, HISTORY_BATCH_SIZE)
-                    .await
-                    .map_err(|_| ServiceError::OutcomeUnknown)?;
-                let mut events = entries.iter().flat_map(|entry| &entry.events);
-                match events.find_map(|event| move_result(event, key)) {
-                    Some(Ok(())) => return Ok(()),
-                    Some(Err(refusal)) => {
-                        return Err(ServiceError::RefusedByOtherRegion { region: to.clone(), refusal });
-                    }
-                    None => {}
-                }
-
-                // After a full batch, more entries may follow.
-                searched_through = match entries.last() {
-                    Some(last) if entries.len() == HISTORY_BATCH_SIZE => last.index,
-                    _ => applied_index,
-                };
-            }
-
-            applied.changed().await.map_err(|_| ServiceError::OutcomeUnknown)?;
-        }
-    }
-
-    /// Returns the events that a command would cause in the latest state, or its refusal. This rejects a request before
-    /// another Region is contacted, but the real proposal still decides.
-    async fn preview_family_command(&self, ctx: &RequestContext, command: Command) -> Result<Vec<Event>, ServiceError> {
-        let caller = self.log().caller_for_log(ctx);
-        if let Some(stale) = self.faults().stale_state(ctx.mode) {
-            self.faults().check_visible(&stale, &caller, &command).await?;
-        }
-        let state = self.log().read_latest().await?;
-        let now = self.inner.world.clock.now();
-        Ok(decide(&state, Some(&caller), now, &command)?)
-    }
-}
-
-/// Returns whether this Region has requested a move of the key's primary to `region`, and has no result yet.
-fn is_moving(state: &State, key: KeyRef, region: &Region) -> bool {
-    let family = state.family(key);
-    family.is_some_and(|family| matches!(&family.transition, Transition::Requested { to, .. } if to == region))
-}
-
-/// Returns the result of the key's primary move, if this event ends it: the primary stepped down, or the target Region
-/// rejected the move.
-fn move_result(event: &Event, key: KeyRef) -> Option<Result<(), Refusal>> {
-    match event {
-        Event::FamilyChanged { key: changed_key, change, family, .. } if *changed_key == key => match change {
-            FamilyChange::SteppedDown { .. } => Some(Ok(())),
-            FamilyChange::MoveRejected { .. } => {
-                let refused = family.rejected_move.as_ref();
-                refused.map(|(_, refusal)| Err(refusal.clone()))
-            }
-            _ => None,
-        },
-        _ => None,
     }
 }

@@ -27,7 +27,7 @@ use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
 use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest};
 use crate::request::resolve::AccountScope;
-use crate::{KeyInput, RequestContext, Service, ServiceError};
+use crate::{KeyInput, Operations, RequestContext, ServiceError};
 
 /// How long GetKeyRotationStatus waits for a completed rotation to reach the replicas, with required waits.
 const REPLICAS_WAIT: Duration = Duration::from_millis(500);
@@ -122,7 +122,7 @@ pub enum KeyMaterialState {
     PendingImportAndRotation,
 }
 
-impl Service {
+impl Operations {
     /// Enables automatic rotation of a key's material.
     pub async fn enable_key_rotation(
         &self,
@@ -169,7 +169,7 @@ impl Service {
         let state = self.log().read(ctx).await?;
         let permit = permit_key(&state, &ctx.caller, key, "GetKeyRotationStatus", &NoConditions)?;
 
-        let now = state.region_time(self.inner.world.clock.now());
+        let now = state.region_time(self.world.clock.now());
         let mut status = rotation_status(&state, permit.key(), now, self.faults().hold().setting)?;
         let key = permit.key().reference();
         let Some(rotation) = state.rotation(key).filter(|rotation| rotation.pending.is_none()) else {
@@ -193,13 +193,14 @@ impl Service {
     /// Returns whether the key's other Regions receive this Region's queued messages within [`REPLICAS_WAIT`].
     async fn reaches_replicas(&self, state: &State, key: KeyRef) -> bool {
         let Some(family) = state.family(key) else { return true };
-        let index = *self.inner.group.applied().borrow();
         let deadline = Instant::now() + REPLICAS_WAIT;
 
         for region in family.roster.keys() {
             if region != self.region() {
-                let received = timeout_at(deadline, self.replication().wait_until_received(region, index)).await;
-                if !matches!(received, Ok(Ok(()))) {
+                let received =
+                    timeout_at(deadline, self.replication().wait_until_received(region, state.channel(region).sent))
+                        .await;
+                if received.is_err() {
                     return false;
                 }
             }

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::key_use_checks::{KeyUseRequest, check_algorithm, check_message};
 use crate::request::resolve::NO_CONDITION;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The parameters of Sign.
 pub struct SignInput {
@@ -84,7 +84,7 @@ impl SignInput {
     }
 }
 
-impl Service {
+impl Operations {
     /// Signs a message, or the digest of one.
     pub async fn sign(&self, ctx: &RequestContext, input: SignInput) -> Result<SignOutput, ServiceError> {
         let operation = CryptographicOperation::Sign;
@@ -94,7 +94,7 @@ impl Service {
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         let signature = self
             .use_private_key(key, material, |usable| {
                 usable.sign(algorithm, input.message_type, &input.message, entropy)

@@ -21,10 +21,12 @@ use keyrum_types::{AccountId, Region, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::fallback::{explain_unknown_role, warn_about_fallback};
-use crate::identities::{Session, SessionOptions, SessionPrincipal, generate_access_key_id, new_secret, undeclared};
-use crate::{RequestContext, Service, ServiceError};
+use crate::identities::{
+    IdentityReads, Session, SessionOptions, SessionPrincipal, generate_access_key_id, new_secret, undeclared,
+};
+use crate::{Operations, RequestContext, ServiceError};
 
-mod lasting;
+pub(crate) mod lasting;
 mod options;
 mod trust;
 
@@ -199,7 +201,28 @@ struct RoleRequest<'i> {
     token_bytes_min: usize,
 }
 
-impl RoleRequest<'_> {
+impl<'i> RoleRequest<'i> {
+    /// Validates the parameters of AssumeRole. The ranges are the allowed lengths from the STS API Reference.
+    fn validate(input: &'i AssumeRoleInput, partition: &str) -> Result<Self, StsError> {
+        let role_arn = required("roleArn", input.role_arn.as_deref(), 20..=2048)?;
+        let session = required("roleSessionName", input.session_name.as_deref(), 2..=64)?;
+        check_name_characters("roleSessionName", session)?;
+        let seconds = checked_duration(input.duration_seconds, ROLE_SECONDS_MAX)?.unwrap_or(HOUR_SECONDS);
+        let options = options::requested(input)?;
+        if let Some(id) = &input.external_id {
+            check_length("externalId", id, 2..=1224)?;
+            if !id.bytes().all(|byte| is_name_character(byte) || b":/".contains(&byte)) {
+                let constraint = r"satisfy regular expression pattern: [\w+=,.@:\/-]*";
+                return Err(constraint_violation(id, "externalId", constraint));
+            }
+        }
+        let token_bytes_min = checked_token_size(input.token_bytes_min)?;
+        let (account, name) = parse_role_arn(role_arn, partition)
+            .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
+        check_role_name(role_arn, name)?;
+        Ok(Self { input, role_arn, account, name, session, seconds, options, token_bytes_min })
+    }
+
     /// Returns the requested role, or explains why it is missing, given the result of falling back to the root user.
     fn find_role<'s>(
         &self,
@@ -241,7 +264,7 @@ impl RoleRequest<'_> {
     }
 }
 
-impl Service {
+impl Operations {
     /// Issues temporary credentials with which the caller acts as a role.
     pub async fn assume_role(
         &self,
@@ -251,7 +274,8 @@ impl Service {
         if let Applicant::TrustedService(_) = input.applicant {
             trust::complete_request(&*self.read_for_session(ctx).await?, &ctx.caller, &mut input)?;
         }
-        let mut request = self.validate_assume_role(&input).await?;
+        let mut request = RoleRequest::validate(&input, self.region().partition())?;
+        self.require_padding(request.token_bytes_min).await?;
         let RoleRequest { account, name, .. } = request;
         let caller = &ctx.caller;
         if !input.applicant.is_web_identity() {
@@ -287,30 +311,8 @@ impl Service {
 
         // In all other cases, the role must exist, and the policies must allow the caller to assume it.
         let role = request.find_role(&state, caller, fallback)?;
-        trust::authorize(&request, &state, caller, role, self.inner.world.clock.now())?;
+        trust::authorize(&request, &state, caller, role, self.world.clock.now())?;
         self.assume_declared_role(&state, role, request)
-    }
-
-    /// Validates the parameters of AssumeRole. The ranges are the allowed lengths from the STS API Reference.
-    async fn validate_assume_role<'i>(&self, input: &'i AssumeRoleInput) -> Result<RoleRequest<'i>, StsError> {
-        let role_arn = required("roleArn", input.role_arn.as_deref(), 20..=2048)?;
-        let session = required("roleSessionName", input.session_name.as_deref(), 2..=64)?;
-        check_name_characters("roleSessionName", session)?;
-        let seconds = checked_duration(input.duration_seconds, ROLE_SECONDS_MAX)?.unwrap_or(HOUR_SECONDS);
-        let options = options::requested(input)?;
-        if let Some(id) = &input.external_id {
-            check_length("externalId", id, 2..=1224)?;
-            if !id.bytes().all(|byte| is_name_character(byte) || b":/".contains(&byte)) {
-                let constraint = r"satisfy regular expression pattern: [\w+=,.@:\/-]*";
-                return Err(constraint_violation(id, "externalId", constraint));
-            }
-        }
-        let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
-        let partition = self.region().partition();
-        let (account, name) = parse_role_arn(role_arn, partition)
-            .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
-        check_role_name(role_arn, name)?;
-        Ok(RoleRequest { input, role_arn, account, name, session, seconds, options, token_bytes_min })
     }
 
     fn assume_undeclared_role(
@@ -326,7 +328,8 @@ impl Service {
         let (source_identity, token_bytes_min) = (request.options.source_identity.clone(), request.token_bytes_min);
         let principal = undeclared::session_principal(request.role_arn, request.session);
         let session = self.new_role_session(principal, request);
-        let assumed = undeclared::caller(state, &session).ok_or(ServiceError::Internal)?;
+        let assumed =
+            undeclared::caller(&mut IdentityReads::new(state, Vec::new()), &session).ok_or(ServiceError::Internal)?;
         Ok(AssumeRoleOutput {
             credentials: TemporaryCredentials::new(session, token_bytes_min, undeclared::token),
             arn: assumed.arn,
@@ -381,7 +384,8 @@ impl Service {
         input: GetSessionTokenInput,
     ) -> Result<TemporaryCredentials, StsError> {
         let requested = checked_duration(input.duration_seconds, USER_SECONDS_MAX)?;
-        let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
+        let token_bytes_min = checked_token_size(input.token_bytes_min)?;
+        self.require_padding(token_bytes_min).await?;
         self.identities().check_caller(ctx).await?;
         let caller = &ctx.caller;
         // An access key ID that starts with `ASIA` belongs to temporary credentials. The error is the same as in AWS.
@@ -416,23 +420,14 @@ impl Service {
     async fn read_for_session(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
         // Read modes are ordered from strongest to weakest, and those after `Lease` allow stale reads.
         if ctx.mode > ReadMode::Lease {
-            self.log().read_with_mode(ctx, ReadMode::Linearizable).await?;
+            self.log().read_latest(ctx).await?;
         }
         self.log().read(ctx).await
     }
 
-    /// Validates `MinimumSessionTokenSize`, and returns it, or 0 if the request lacks it.
-    async fn checked_token_size(&self, requested: Option<i64>) -> Result<usize, StsError> {
-        let requested = requested.unwrap_or(0);
-        let bytes = usize::try_from(requested).ok().filter(|bytes| *bytes <= TOKEN_BYTES_MAX);
-        let bytes = bytes.ok_or_else(|| {
-            let constraint = format!("have a value from 0 to {TOKEN_BYTES_MAX}");
-            constraint_violation(&requested.to_string(), "minimumSessionTokenSize", &constraint)
-        })?;
-        if bytes > 0 {
-            self.log().require_feature(Feature::TokenPadding).await?;
-        }
-        Ok(bytes)
+    /// Fails if a token must be padded, and some node could not read it.
+    async fn require_padding(&self, token_bytes_min: usize) -> Result<(), ServiceError> {
+        if token_bytes_min > 0 { self.log().require_feature(Feature::TokenPadding).await } else { Ok(()) }
     }
 
     fn issue_credentials(
@@ -441,11 +436,9 @@ impl Service {
         session: Session,
         token_bytes_min: usize,
     ) -> Result<TemporaryCredentials, StsError> {
-        let newest = state.newest_session_key();
-        let newest = newest.ok_or(StsError::NoSessionKey)?.version;
-        let key = self.identities().session_key(state, newest)?;
-        let key = key.ok_or(StsError::NoSessionKey)?;
-        let seal = |session: &Session| key.seal(&session.to_bytes(), &*self.inner.world.entropy);
+        let newest = state.newest_session_key().ok_or(StsError::NoSessionKey)?;
+        let key = self.identities().session_key(newest)?;
+        let seal = |session: &Session| key.seal(&session.to_bytes(), &*self.world.entropy);
         Ok(TemporaryCredentials::new(session, token_bytes_min, seal))
     }
 
@@ -456,8 +449,8 @@ impl Service {
         seconds: u32,
         options: SessionOptions,
     ) -> Session {
-        let entropy = &*self.inner.world.entropy;
-        let issued = self.inner.world.clock.now();
+        let entropy = &*self.world.entropy;
+        let issued = self.world.clock.now();
         // Round down to whole seconds, as the response shows them.
         let expires = UnixMillis((issued.0 / 1000 + u64::from(seconds)) * 1000);
         Session {
@@ -570,4 +563,14 @@ fn checked_duration(requested: Option<i64>, max: u32) -> Result<Option<u32>, Sts
             Err(constraint_violation(&value, member, &constraint))
         }
     }
+}
+
+/// Validates `MinimumSessionTokenSize`, and returns it, or 0 if the request lacks it.
+fn checked_token_size(requested: Option<i64>) -> Result<usize, StsError> {
+    let requested = requested.unwrap_or(0);
+    let bytes = usize::try_from(requested).ok().filter(|bytes| *bytes <= TOKEN_BYTES_MAX);
+    bytes.ok_or_else(|| {
+        let constraint = format!("have a value from 0 to {TOKEN_BYTES_MAX}");
+        constraint_violation(&requested.to_string(), "minimumSessionTokenSize", &constraint)
+    })
 }

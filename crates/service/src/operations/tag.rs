@@ -7,7 +7,7 @@ use regex::Regex;
 
 use crate::request::pagination::{LIST_RESOURCE_TAGS, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, KeyAccessRequest};
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The parameters of TagResource.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,16 +36,16 @@ pub struct ListResourceTagsInput {
     pub page: PageRequest,
 }
 
-impl Service {
+impl Operations {
     /// Adds tags or replaces their values.
     pub async fn tag_resource(&self, ctx: &RequestContext, input: TagResourceInput) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let validation = check_tag_characters(&input.tags);
         let tags = input.tags;
-        let command = Command::TagResource(command::TagResource { key, tags });
+        let mut command = Command::TagResource(command::TagResource { key, tags });
         if validation.is_err() {
             // Errors about the key or authorization take precedence over the invalid tag.
-            self.reject_early(ctx, &command).await?;
+            self.log().preview(ctx, &mut command).await?;
             return validation;
         }
         self.log().propose(ctx, command).await.map(drop)

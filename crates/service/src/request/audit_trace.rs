@@ -8,20 +8,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_crypto::{Pcrs, VerifiedAttestation};
 use keyrum_runtime::lock;
-use keyrum_state::{Key, KeyRef, MaterialVersion};
-use keyrum_types::{LogIndex, MaterialId};
+use keyrum_state::{Key, KeyRef, MaterialVersion, State};
+use keyrum_types::{AccountId, LogIndex, MaterialId};
 
-use crate::log::LogClient;
+use crate::KeyStoreMetadata;
 use crate::operations::encryption::reported_material_id;
 use crate::request::resolve;
-use crate::{KeyStoreMetadata, RequestContext};
 
 /// The collector of a request's audit details. The default value collects nothing. Clones share the same data.
 #[derive(Debug, Clone, Default)]
 pub struct AuditTrace(Option<Arc<Mutex<AuditTraceData>>>);
 
 /// The audit details that a request has collected so far.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct AuditTraceData {
     /// The keys whose material was used, in the operation's order. Only ReEncrypt uses two. Each has its material
     /// version if the key can have several.
@@ -34,16 +33,11 @@ pub struct AuditTraceData {
     pub recipient: BTreeMap<String, String>,
     /// The index of the request's log entry. The entry's events and caller details supply the rest of the audit record.
     pub log_index: Option<LogIndex>,
+    /// The last view that the request read.
+    view: Option<Arc<State>>,
+    /// The key of the request's command, unless the state machine did not find it.
+    command_key: Option<KeyRef>,
 }
-
-/// All traces are equal, so that collected details do not affect the comparison of request contexts.
-impl PartialEq for AuditTrace {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for AuditTrace {}
 
 impl AuditTrace {
     /// Creates a trace that collects details.
@@ -106,6 +100,20 @@ impl AuditTrace {
         data.recipient.insert("attestationDocumentModuleId".to_owned(), recipient.module_id.clone());
     }
 
+    /// Records a view that the request reads.
+    pub(crate) fn record_view(&self, view: &Arc<State>) {
+        if let Some(mut data) = self.lock() {
+            data.view = Some(view.clone());
+        }
+    }
+
+    /// Records the key on which the request's command was decided.
+    pub(crate) fn record_command_key(&self, key: Option<KeyRef>) {
+        if let Some(mut data) = self.lock() {
+            data.command_key = key;
+        }
+    }
+
     /// Records the log index of the request's command.
     pub(crate) fn record_log_index(&self, index: LogIndex) {
         if let Some(mut data) = self.lock() {
@@ -114,16 +122,10 @@ impl AuditTrace {
     }
 }
 
-impl LogClient {
-    /// Returns the key that an identifier names in this Region, for the audit record. This reads the node's possibly
-    /// stale state, so it must not be used for authorization.
-    ///
-    /// For another account's key, the result reveals only what the identifier itself says.
-    pub fn resolve_key_for_audit(&self, ctx: &RequestContext, key_id: &str) -> Option<KeyRef> {
-        let account = ctx.caller.account;
-        let state = self.group.state();
-        let key = resolve::resolve_unauthorized(&state, account, key_id)?;
-        let is_own = key.account == account;
-        (!is_own || state.key(key).is_some()).then_some(key)
+impl AuditTraceData {
+    /// Returns the key that one of the request's identifiers named when the request was decided. A request that has read
+    /// no view, and has no command for a key, uses `own_state`.
+    pub fn named_key(&self, own_state: &State, account: AccountId, identifier: &str) -> Option<KeyRef> {
+        self.command_key.or_else(|| resolve::named_key(self.view.as_deref().unwrap_or(own_state), account, identifier))
     }
 }

@@ -66,7 +66,7 @@ impl CallTrace {
         self.notes.view.or(has_check.then_some(UsedView::Read(ReadMode::Linearizable)))
     }
 
-    /// Returns the key that the call's log entry changed.
+    /// Returns the key that the call's log entry changed, or on which it was decided.
     pub fn written_key(&self) -> Option<KeyRef> {
         self.notes.written_key
     }
@@ -111,12 +111,12 @@ pub(crate) fn note_view(view: UsedView) {
     NOTES.set(Notes { view, ..NOTES.get() });
 }
 
-pub(crate) fn note_entry(applied: &ProposalResult) {
+pub(crate) fn note_entry(applied: &ProposalResult, command_key: Option<KeyRef>) {
     let is_denied = matches!(applied.outcome, Err(Refusal::NotAuthorized(_)));
     let mut events = applied.outcome.iter().flatten();
     NOTES.set(Notes {
         view: Some(UsedView::Read(ReadMode::Linearizable)),
-        written_key: events.find_map(|event| event.keys().first().copied()),
+        written_key: events.find_map(|event| event.keys().first().copied()).or(command_key),
         denied_entry: is_denied.then_some(applied.index),
         requested_move: None,
         transient_key: None,

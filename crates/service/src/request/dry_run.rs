@@ -7,37 +7,20 @@ use std::future::poll_fn;
 use std::pin::pin;
 
 use keyrum_authz::{Evidence, collect_evidence};
-use keyrum_state::{Caller, Command, IdentityName, State, decide};
+use keyrum_state::{Caller, IdentityName, State};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::{
-    IdentityManager, Session, SessionPrincipal, caller_of_root, caller_of_session, caller_of_user, undeclared,
+    IdentityManager, IdentityReads, Session, SessionPrincipal, caller_of_root, caller_of_session, caller_of_user,
+    undeclared,
 };
-use crate::log::LogClient;
-use crate::{RequestContext, ServiceError};
 
 /// Awaits a future, and also returns the evidence behind the authorization decisions that it made.
 pub async fn with_evidence<T>(future: impl Future<Output = T>) -> (T, Vec<Evidence>) {
     let (mut future, mut evidence) = (pin!(future), Vec::new());
     let output = poll_fn(|context| collect_evidence(&mut evidence, || future.as_mut().poll(context))).await;
     (output, evidence)
-}
-
-impl LogClient {
-    /// Returns the result of a dry run of a command on the latest state: its refusal, or [`ServiceError::DryRun`] if it
-    /// would succeed.
-    pub(crate) async fn dry_run_on_latest(&self, ctx: &RequestContext, command: &Command) -> ServiceError {
-        let state = match self.read_latest().await {
-            Ok(state) => state,
-            Err(error) => return error,
-        };
-        let (caller, now) = (self.caller_for_log(ctx), self.world.clock.now());
-        match decide(&state, Some(&caller), now, command) {
-            Ok(_) => ServiceError::DryRun,
-            Err(refusal) => refusal.into(),
-        }
-    }
 }
 
 /// Creates the callers of requests that nobody has sent.
@@ -67,17 +50,19 @@ impl HypotheticalCallers<'_> {
         let state = self.state;
         match name {
             IdentityName::Account(account) if state.account_is_declared(*account) => {
-                Some(caller_of_root(state, *account))
+                Some(caller_of_root(state.region(), *account))
             }
             IdentityName::Account(account) => Some(Caller::root(state.region(), *account)),
-            IdentityName::User(account, name) => state.user(*account, name).map(|user| caller_of_user(state, user)),
+            IdentityName::User(account, name) => {
+                state.user(*account, name).map(|user| caller_of_user(state.region(), user))
+            }
             IdentityName::Role(account, name) => {
                 let role = SessionPrincipal::Role {
                     name: name.clone(),
                     id: state.role(*account, name)?.id.clone(),
                     session: session.to_owned(),
                 };
-                caller_of_session(state, &self.bare_session(*account, role))
+                caller_of_session(&mut IdentityReads::new(state, Vec::new()), &self.bare_session(*account, role))
             }
             IdentityName::SessionKey(_)
             | IdentityName::Policy(..)
@@ -89,7 +74,8 @@ impl HypotheticalCallers<'_> {
 
     /// Returns the caller of a session of a role that is not declared.
     pub fn undeclared_caller(&self, account: AccountId, role_arn: &str, session: &str) -> Option<Caller> {
-        undeclared::caller(self.state, &self.bare_session(account, undeclared::session_principal(role_arn, session)))
+        let session = self.bare_session(account, undeclared::session_principal(role_arn, session));
+        undeclared::caller(&mut IdentityReads::new(self.state, Vec::new()), &session)
     }
 
     /// Returns a session without credentials, policies or tags.

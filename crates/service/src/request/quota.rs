@@ -241,14 +241,10 @@ impl Quotas {
     /// Deviation: it is not known whether AWS KMS counts rejected requests. Keyrum counts those of non-cryptographic
     /// operations.
     pub fn charge_operation(&self, ctx: &RequestContext, operation: Operation) -> Result<(), ServiceError> {
-        let quotas = self.request_quotas.as_ref();
-        let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
+        if ctx.retry.as_ref().is_some_and(|retry| retry.has_run()) {
             return Ok(());
-        };
-        match Bucket::for_operation(operation) {
-            Some(bucket) => quotas.consume(ctx.caller.account, bucket, self.world.clock.now()),
-            None => Ok(()),
         }
+        self.charge_bucket(ctx, || Bucket::for_operation(operation))
     }
 
     /// Counts a use of a key. A request with the API's `DryRun` parameter counts too. Only Keyrum's own evaluation

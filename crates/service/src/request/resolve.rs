@@ -240,11 +240,11 @@ pub(crate) fn parse_alias(region: &Region, caller: AccountId, text: &str) -> Opt
     }
 }
 
-/// Returns the key that an identifier names in this Region, without authorization. An alias is resolved only if it
-/// belongs to the caller's account.
-pub(crate) fn resolve_unauthorized(state: &State, caller: AccountId, text: &str) -> Option<KeyRef> {
+/// Returns the key that an identifier names in this Region, without authorization. For another account's key, the result
+/// reveals only what the identifier itself says, so an alias is resolved only in the caller's account.
+pub fn named_key(state: &State, caller: AccountId, text: &str) -> Option<KeyRef> {
     match parse(state.region(), caller, text).ok()? {
-        KeyIdentifier::Key(key) => Some(key),
+        KeyIdentifier::Key(key) => (key.account != caller || state.key(key).is_some()).then_some(key),
         KeyIdentifier::Alias(account, name) if account == caller => {
             let name = AliasName::new(&name).ok()?;
             state.alias(account, &name).map(|alias| alias.target)

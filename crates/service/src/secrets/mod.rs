@@ -24,7 +24,7 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's keys, and the material that it has unsealed with them.
 pub struct Secrets {
-    pub(crate) group: Group,
+    group: Group,
     pub(crate) world: World,
     domain_keys: Arc<dyn DomainKeyStore>,
     /// The current problem with this node's domain key, if any.

@@ -27,6 +27,8 @@ fn account() -> AccountId {
 fn request() -> RequestContext {
     RequestContext {
         caller: Caller::root(&"us-east-1".parse().unwrap(), account()),
+        based_on: Vec::new(),
+        retry: None,
         mode: ReadMode::Linearizable,
         request_id: [1; 16],
         trace: AuditTrace::default(),

@@ -13,8 +13,9 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::DomainKeyring;
 use keyrum_runtime::{Blocking, World, spawn};
 use keyrum_service::{
-    AccessKeyPlan, AccountPlan, AssumeRoleInput, CreateKeyInput, CredentialError, Credentials, IdentityError,
-    IdentityReport, ListKeysInput, RequestContext, RolePlan, Service, ServiceError, Settings, StsError, UserPlan,
+    AccessKeyPlan, AccountPlan, AssumeRoleInput, Authenticator, CreateKeyInput, CredentialError, Credentials,
+    IdentityError, IdentityReport, ListKeysInput, RequestContext, Retry, RolePlan, Service, ServiceError, Settings,
+    StsError, UserPlan,
 };
 use keyrum_state::{Caller, Feature, IdentityName, Refusal};
 use keyrum_types::{AccountId, Clock, UnixMillis};
@@ -72,9 +73,15 @@ impl Fixture {
         applied.map_err(|error| error.to_string()).unwrap()
     }
 
+    /// Returns an authenticator for the latest state.
+    async fn authenticator(&self) -> Authenticator<'_> {
+        let retry = Retry::default();
+        self.service.log().read_for_retry(&retry).await.unwrap();
+        self.service.authenticator(Some(&retry))
+    }
+
     async fn credentials(&self, id: &str, token: Option<&str>) -> Result<Credentials, CredentialError> {
-        let always_recheck = true;
-        self.service.identities().credentials(id, token, always_recheck).await
+        self.authenticator().await.credentials(id, token)
     }
 
     /// Returns the context of a request that is signed with this access key.
@@ -102,6 +109,8 @@ impl Fixture {
 fn context(caller: Caller) -> RequestContext {
     RequestContext {
         caller,
+        based_on: Vec::new(),
+        retry: None,
         mode: ReadMode::Linearizable,
         request_id: [1; 16],
         trace: Default::default(),
@@ -293,9 +302,6 @@ async fn access_keys_resolve_to_their_secret_and_caller() {
     service.identities().set_access_key_active(&new.id, false).await.unwrap();
     let found = fixture.credentials(&new.id, None).await.err();
     assert_eq!(found, Some(CredentialError::Inactive));
-    let always_recheck = false;
-    let local = service.identities().local_credentials(&new.id, None, always_recheck);
-    assert!(local.is_none(), "a node that is behind would reject a key that was just activated");
     service.identities().delete_access_key(&new.id).await.unwrap();
     let found = fixture.credentials(&new.id, None).await.err();
     assert_eq!(found, Some(CredentialError::Unknown));
@@ -415,7 +421,7 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let mut unknown_caller = context(Caller::root(service.region(), account()));
     unknown_caller.caller.details.access_key = ADA.to_owned();
 
-    let is_revoked = |error: &ServiceError| *error == Refusal::CredentialsInvalid.into();
+    let is_revoked = |error: &ServiceError| *error == ServiceError::StaleCaller;
     // Returns whether each of these rejects the credentials: a read, a write, GetSessionToken and GetCallerIdentity.
     let rejections = async |caller_context: &RequestContext, mode| {
         let ctx = RequestContext { mode, ..caller_context.clone() };
@@ -454,5 +460,38 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let rejected = rejections(&assumed, strong).await;
     // GetSessionToken fails for another reason here: a session can never call it.
     assert_eq!(rejected, [true, true, false, true]);
+    fixture.shutdown().await;
+}
+
+/// Catches a read, a preview, a write or a new session that trusts a caller whose user has changed since its
+/// authentication, and one that an unrelated change interrupts.
+#[tokio::test(start_paused = true)]
+async fn every_way_to_a_state_checks_the_callers_revisions() {
+    let fixture = Fixture::new().await;
+    let service = &fixture.service;
+    fixture.apply(&plan(), KEEP_EXISTING).await;
+    let authenticator = fixture.authenticator().await;
+    let caller = authenticator.credentials(ADA, None).ok().unwrap().caller;
+    let ada = RequestContext { based_on: authenticator.finish(&caller).unwrap(), ..context(caller) };
+
+    let is_stale = async |mode| {
+        let ctx = RequestContext { mode, ..ada.clone() };
+        let dry_run = RequestContext { dry_run: true, ..ctx.clone() };
+        let errors = [
+            service.list_keys(&ctx, ListKeysInput::default()).await.err().map(StsError::from),
+            service.create_key(&dry_run, CreateKeyInput::default()).await.err().map(StsError::from),
+            service.create_key(&ctx, CreateKeyInput::default()).await.err().map(StsError::from),
+            fixture.assume(&ctx, |_| ()).await.err(),
+        ];
+        errors.map(|error| error == Some(ServiceError::StaleCaller.into()))
+    };
+
+    service.identities().create_access_key(&IdentityName::Account(account())).await.unwrap();
+    assert_eq!(is_stale(ReadMode::Linearizable).await, [false; 4]);
+
+    service.identities().create_access_key(&IdentityName::User(account(), "ada".to_owned())).await.unwrap();
+    assert_eq!(is_stale(ReadMode::Linearizable).await, [true; 4]);
+    assert_eq!(is_stale(ReadMode::Lease).await, [true; 4]);
+    assert_eq!(is_stale(ReadMode::Eventual).await, [false, true, true, true]);
     fixture.shutdown().await;
 }

@@ -21,6 +21,8 @@ use crate::one_node::one_node;
 fn request(byte: u8) -> RequestContext {
     RequestContext {
         caller: Caller::root(&"us-east-1".parse().unwrap(), "111122223333".parse().unwrap()),
+        based_on: Vec::new(),
+        retry: None,
         mode: ReadMode::Linearizable,
         request_id: [byte; 16],
         trace: AuditTrace::default(),

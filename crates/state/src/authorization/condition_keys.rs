@@ -565,9 +565,9 @@ mod tests {
         caller.details.user_agent = Some("walker".to_owned());
         caller.details.at = Some(UnixMillis(1_700_000_000_500));
         caller.details.secure = true;
-        let remote_caller = caller.to_message_form();
-        assert_eq!(remote_caller.details, Default::default(), "the message form still has caller details");
         let state = State::new("us-east-1".parse().unwrap());
+        let remote_caller = caller.to_message_form(&state);
+        assert_eq!(remote_caller.details, Default::default(), "the message form still has caller details");
         let remote_caller = remote_caller.to_local_form(&state, UnixMillis(0));
         assert_eq!(remote_caller.details.unique_id, caller.details.unique_id);
         let policies = &remote_caller.details.session_policies;

@@ -8,4 +8,5 @@ pub(crate) mod condition_keys;
 pub(crate) mod fallback;
 pub(crate) mod grant_lookup;
 pub(crate) mod resolved_caller;
+pub(crate) mod revisions;
 pub(crate) mod trace;

@@ -67,15 +67,9 @@ fn require_writable(state: &State) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Rejects a change if the identity is no longer at the `expected` revision. Revision 0 means that it does not exist.
+/// Rejects a change that expects a revision, if the identity is at another one.
 fn check_revision(state: &State, name: &IdentityName, expected: Option<u64>) -> Result<(), Refusal> {
-    let existing = state.identity(name).map_or(0, |record| record.revision);
-    match expected {
-        Some(expected) if expected != existing => {
-            Err(Refusal::IdentityChanged { name: name.clone(), revision: existing })
-        }
-        Some(_) | None => Ok(()),
-    }
+    expected.map_or(Ok(()), |expected| state.check_revision(name, expected))
 }
 
 pub(crate) fn next_revision(state: &State) -> u64 {
@@ -180,7 +174,7 @@ pub(crate) fn change(
     identity.map_or(Ok(()), |identity| require_level_of(state, identity))?;
     require_writable(state)?;
     for (name, revision) in based_on {
-        check_revision(state, name, Some(*revision))?;
+        state.check_revision(name, *revision)?;
     }
     replace(state, deleted, identity, Writer::IamApi)
 }

@@ -203,7 +203,7 @@ fn check_new_primary(state: &State, caller: &Caller, key: KeyRef) -> Result<(), 
 impl State {
     /// Returns how this Region would respond to a caller's `MoveRequest` that arrives at the system time `now`.
     pub fn preview_move_request(&self, caller: &Caller, key: KeyRef, now: UnixMillis) -> Result<(), Refusal> {
-        let mut received = caller.to_message_form().to_local_form(self, self.region_time(now));
+        let mut received = caller.to_message_form(self).to_local_form(self, self.region_time(now));
         // A what-if question can set the condition keys that a message derives, such as the time.
         received.conditions.extend(caller.conditions.clone());
         check_new_primary(self, &received, key)

@@ -6,6 +6,7 @@
 use keyrum_types::UnixMillis;
 
 use crate::Feature;
+use crate::authorization::revisions::REVISIONS;
 use crate::records::caller::{Caller, CallerDetails};
 use crate::state::State;
 
@@ -21,9 +22,14 @@ const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
 impl Caller {
     /// Returns the caller in the form that a message carries. Messages do not include [`CallerDetails`], so the details
     /// that authorization needs are copied into the conditions.
-    pub(crate) fn to_message_form(&self) -> Self {
+    pub(crate) fn to_message_form(&self, state: &State) -> Self {
         let details = &self.details;
         let mut conditions = self.conditions.clone();
+        // This Region has checked them. Below the level, older nodes copy them into the message, so all nodes must.
+        if state.has(Feature::CallerRevisions) {
+            conditions.remove(REVISIONS);
+        }
+
         let mut add = |name: &str, values: Vec<String>| {
             conditions.insert(name.to_owned(), values);
         };

@@ -135,7 +135,7 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
 
     let rotation = rotation_of(call.state, key);
     let (record, materials) = family.record_for(primary_key, &rotation, to);
-    let request = Message::MoveRequest { record, materials, caller: call.caller.to_message_form() };
+    let request = Message::MoveRequest { record, materials, caller: call.caller.to_message_form(call.state) };
     let change = FamilyChange::MoveRequested { to: to.clone() };
     let sent = vec![(to.clone(), request)];
     Ok(vec![family_changed(key, change, family, KeyState::Updating, sent)])

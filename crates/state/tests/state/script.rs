@@ -435,6 +435,9 @@ impl Script {
             let name = keyrum_authz::VIA_SERVICE.to_owned();
             caller.conditions.insert(name, vec![service]);
         }
+        if let (Some(caller), Some(revision)) = (&mut caller, line.option("revision")) {
+            caller.require_revisions(&[(caller.identity_name(), revision.parse().unwrap())]);
+        }
         let request = match line.option("request") {
             Some(text) => {
                 let parts: Vec<u64> = text.split('/').map(|part| part.parse().unwrap()).collect();

@@ -77,7 +77,8 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
                 rules) can only be increased.")
         }
         Refusal::OutcomeUnknown => outcome_unknown(),
-        Refusal::CredentialsInvalid => crate::sigv4::unrecognized(),
+        // A rejection that a new authentication could change is a `ServiceError::StaleCaller` instead.
+        Refusal::CredentialsInvalid => ApiError { may_be_stale: false, ..crate::sigv4::unrecognized() },
         Refusal::OriginNotForOperation { key, origin } => unsupported(format!(
             "{} origin is {origin} which is not valid for this operation.",
             context.key_arn(&key)

@@ -42,7 +42,7 @@ impl Receiver for DeliveryReceiver {
     fn receive(self: Arc<Self>, from: Region, delivery: Delivery) -> BoxFuture<'static, Result<Receipt, String>> {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
-            let replication = &inner.replication;
+            let replication = &inner.operations.replication;
             // Look up the sender if it is unknown, because the replies to its messages must reach it.
             replication.is_known_region(&from).await;
             replication.accept_delivery(from, delivery).await.map_err(|error| error.to_string())
@@ -52,12 +52,12 @@ impl Receiver for DeliveryReceiver {
     fn identity_progress(self: Arc<Self>, to: Region) -> BoxFuture<'static, Result<IdentityProgress, String>> {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
-            inner.identities.identity_progress(&to).await
+            inner.operations.identities.identity_progress(&to).await
         })
     }
 
     fn domain_key(&self, version: u32) -> Option<SealedMaterial> {
-        self.0.upgrade()?.secrets.wrap_version_for_peer(version)
+        self.0.upgrade()?.operations.secrets.wrap_version_for_peer(version)
     }
 }
 

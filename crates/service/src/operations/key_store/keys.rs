@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use crate::key_stores::backend::{BackendCall, BackendError};
 use crate::operations::lifecycle::{KEY_ID_ATTEMPTS_MAX, missing_event};
 use crate::operations::metadata::KeyMetadata;
-use crate::{CreateKeyInput, RequestContext, Service, ServiceError};
+use crate::{CreateKeyInput, Operations, RequestContext, ServiceError};
 
 /// Returns the name by which the backend knows a key.
 fn backend_key_name(store: &KeyStore, link: &BackingKeyLink, arn: &str) -> String {
@@ -48,7 +48,7 @@ impl<'s> BackendKey<'s> {
     }
 }
 
-impl Service {
+impl Operations {
     /// Returns the backend key of a KMS key that is about to be used, if it is in a custom key store. This counts
     /// against the store's request quota.
     pub(crate) fn backend_key<'s>(
@@ -129,12 +129,12 @@ impl Service {
     pub(crate) async fn random_in_store(
         &self,
         ctx: &RequestContext,
+        state: Arc<State>,
         store_id: &str,
         bytes: u32,
     ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
         let id: KeyStoreId = store_id.parse().map_err(|_| ServiceError::KeyStoreNotFound)?;
         let account = ctx.caller.account;
-        let state = self.log().read(ctx).await?;
         let store = state.key_store(KeyStoreRef { account, id }).cloned();
         drop(state);
         let store = store.ok_or(ServiceError::KeyStoreNotFound)?;
@@ -165,10 +165,10 @@ impl Service {
         loop {
             attempts += 1;
             let mut random = [0; 16];
-            self.inner.world.entropy.fill(&mut random);
+            self.world.entropy.fill(&mut random);
             let key = custom_id.unwrap_or(KeyId::single_region(random));
             let key_ref = KeyRef { account: store_ref.account, id: key };
-            let command = Command::CreateKeyInStore(command::CreateKeyInStore {
+            let mut command = Command::CreateKeyInStore(command::CreateKeyInStore {
                 key,
                 origin,
                 description: input.description.clone().unwrap_or_default(),
@@ -181,9 +181,12 @@ impl Service {
             });
 
             // Check that the command would be accepted before the backend is contacted.
-            self.preview_command(ctx, &command).await?;
-            let key_store =
-                self.inner.group.state().key_store(store_ref).cloned().ok_or(ServiceError::KeyStoreNotFound)?;
+            let key_store = self.log().preview(ctx, &mut command).await?.view.key_store(store_ref).cloned();
+            let key_store = key_store.ok_or(ServiceError::KeyStoreNotFound)?;
+            if ctx.dry_run {
+                return Err(ServiceError::DryRun);
+            }
+
             let arn = key_arn(self.region(), key_ref.account, key);
             self.prepare_backend_key(ctx, &key_store, &arn, input.xks_key_id.as_deref()).await?;
 
@@ -255,7 +258,8 @@ impl Service {
     /// Deletes the new key from a CloudHSM cluster after CreateKey failed, but only if it is certain that the KMS key
     /// was not created.
     async fn discard_backend_key(&self, ctx: &RequestContext, store: &KeyStore, arn: &str, error: &ServiceError) {
-        let is_definite_failure = matches!(error, ServiceError::Refused(_) | ServiceError::DependencyTimeout);
+        let is_definite_failure =
+            matches!(error, ServiceError::Refused(_) | ServiceError::StaleCaller | ServiceError::DependencyTimeout);
         if !is_definite_failure || !matches!(store.backend, KeyStoreBackend::Cluster(_)) {
             return;
         }

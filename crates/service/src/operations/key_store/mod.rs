@@ -10,7 +10,7 @@ mod keys;
 
 use keyrum_state::{
     CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, NoConditions, Refusal,
-    VpcService, XksProxyBackend, command, decide, key_store_secret_name, permit_account,
+    VpcService, XksProxyBackend, command, key_store_secret_name, permit_account,
 };
 use keyrum_types::{
     ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis, XksProxyConnectivity,
@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 pub(crate) use self::keys::BackendKey;
 use crate::request::pagination::{DESCRIBE_CUSTOM_KEY_STORES, Markers, Page, PageRequest};
-use crate::{RequestContext, Service, ServiceError};
+use crate::{Operations, RequestContext, ServiceError};
 
 /// The credential for an XKS proxy, as a request supplies it.
 pub struct ProxyCredential {
@@ -100,7 +100,7 @@ impl KeyStoreEntry {
     }
 }
 
-impl Service {
+impl Operations {
     /// Creates a disconnected custom key store, and returns its ID. If an identical store exists, returns that store's
     /// ID.
     pub async fn create_custom_key_store(
@@ -110,26 +110,18 @@ impl Service {
     ) -> Result<KeyStoreId, ServiceError> {
         // A custom key store ID is built from 9 random bytes.
         let mut random = [0; 9];
-        self.inner.world.entropy.fill(&mut random);
+        self.world.entropy.fill(&mut random);
         let id = KeyStoreId::new(random);
         let store = KeyStoreRef { account: ctx.caller.account, id };
         let name = input.name.clone().unwrap_or_default();
         let backend = self.build_backend(store, &input)?;
         let command = Command::CreateCustomKeyStore(command::CreateCustomKeyStore { store: id, name, backend });
 
-        let creating = async {
-            // The previewed events contain the store as it would be created.
-            if let Some(store) = self.preview_command(ctx, &command).await?.iter().find_map(store_in_event) {
-                self.key_stores().preflight_backend(ctx, "CreateCustomKeyStore", store).await?;
-            }
-            self.log().propose(ctx, command).await
-        };
-
-        match creating.await {
-            Ok(_) => Ok(id),
+        match self.propose_after_preflight(ctx, command).await {
+            Ok(()) => Ok(id),
             // A caller who retries after a lost response receives the same response.
             Err(ServiceError::Refused(Refusal::KeyStoreNameInUse { name })) => {
-                let state = self.log().read_latest().await?;
+                let state = self.log().read_latest(ctx).await?;
                 let existing = state.key_stores_in_account(store.account, None).find(|store| store.name == name);
                 match existing.filter(|existing| self.matches_request(existing, &input)) {
                     Some(existing) => Ok(existing.id),
@@ -174,11 +166,8 @@ impl Service {
         }
 
         let command = Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore { store: store.id, changes });
-        let events = self.preview_command(ctx, &command).await?;
-        if let Some(store) = events.iter().find_map(store_in_event)
-            && changes_backend
-        {
-            self.key_stores().preflight_backend(ctx, "UpdateCustomKeyStore", store).await?;
+        if changes_backend {
+            return self.propose_after_preflight(ctx, command).await;
         }
         self.log().propose(ctx, command).await.map(drop)
     }
@@ -187,18 +176,17 @@ impl Service {
     pub async fn connect_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
         let store = self.resolve_store_id(ctx, id, "ConnectCustomKeyStore").await?;
         // As in AWS KMS, connecting a CloudHSM store changes the crypto user's password.
-        let state = self.log().read_containing(|state| state.key_store(store).is_some()).await?;
+        let state = self.log().read_latest(ctx).await?;
         let kind = state.key_store(store).map(|existing| existing.kind());
         drop(state);
         let next_password = match kind {
             Some(KeyStoreType::Cloudhsm) => {
-                let password = keyrum_xks::generate_password(&*self.inner.world.entropy);
+                let password = keyrum_xks::generate_password(&*self.world.entropy);
                 Some(self.seal_secret(store, &*password))
             }
             Some(KeyStoreType::External) | None => None,
         };
         let command = Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore { store: store.id, next_password });
-        self.preview_command(ctx, &command).await?;
         self.log().propose(ctx, command).await.map(drop)
     }
 
@@ -206,7 +194,6 @@ impl Service {
     pub async fn disconnect_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
         let store = self.resolve_store_id(ctx, id, "DisconnectCustomKeyStore").await?;
         let command = Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore { store: store.id });
-        self.preview_command(ctx, &command).await?;
         self.log().propose(ctx, command).await.map(drop)
     }
 
@@ -214,7 +201,6 @@ impl Service {
     pub async fn delete_custom_key_store(&self, ctx: &RequestContext, id: &str) -> Result<(), ServiceError> {
         let store = self.resolve_store_id(ctx, id, "DeleteCustomKeyStore").await?;
         let command = Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store.id });
-        self.preview_command(ctx, &command).await?;
         self.log().propose(ctx, command).await.map(drop)
     }
 
@@ -272,31 +258,22 @@ impl Service {
         Err(ServiceError::KeyStoreNotFound)
     }
 
-    /// Returns the events that a command would cause in the latest state, or the reason why it would be rejected.
-    pub(crate) async fn preview_command(
-        &self,
-        ctx: &RequestContext,
-        command: &Command,
-    ) -> Result<Vec<Event>, ServiceError> {
+    /// Proposes a command that configures a store, after testing the backend that the store would then have.
+    async fn propose_after_preflight(&self, ctx: &RequestContext, mut command: Command) -> Result<(), ServiceError> {
+        let events = self.log().preview(ctx, &mut command).await?.events;
         if ctx.dry_run {
-            return Err(self.log().dry_run_on_latest(ctx, command).await);
+            return Err(ServiceError::DryRun);
         }
-        let caller = self.log().caller_for_log(ctx);
-        // Wait until all nodes are known to support the newest commands, because an older binary could not decode them.
-        self.scheduler().wait_for_latest_feature_level().await;
-        let state = self.log().read_latest().await?;
-        let now = self.inner.world.clock.now();
-        match decide(&state, Some(&caller), now, command) {
-            // The secrets were encrypted under a domain key version that has just been retired. This is not an error,
-            // because proposing the command re-encrypts them.
-            Err(Refusal::DomainKeyRetired { .. }) => Ok(Vec::new()),
-            decided => Ok(decided?),
+
+        if let Some(store) = events.iter().find_map(store_in_event) {
+            self.key_stores().preflight_backend(ctx, command.name(), store).await?;
         }
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Seals a store's password or proxy secret: encrypts it under the Region's domain key, bound to this store.
     pub(crate) fn seal_secret(&self, store: KeyStoreRef, secret: &[u8]) -> SealedMaterial {
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         let name = key_store_secret_name(store);
         self.secrets().keyring().seal_identity(&name, secret, entropy)
     }

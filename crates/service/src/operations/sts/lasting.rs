@@ -9,14 +9,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_state::{Caller, State};
+use keyrum_state::Caller;
 use keyrum_types::{AccountId, Region, UnixMillis, record};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::{Applicant, AssumeRoleInput, RoleRequest, trust};
-use crate::Service;
-use crate::identities::{CredentialError, Session, SessionOptions, caller_of_session, undeclared};
+use crate::identities::{CredentialError, IdentityReads, Session, SessionOptions, caller_of_session, undeclared};
 
 const PREFIX: &str = "Lasting";
 
@@ -70,15 +69,30 @@ pub(super) fn token(input: &AssumeRoleInput, session: &Session, region: &Region)
 
 impl Token {
     fn decode(text: &str) -> Option<Self> {
-        let bytes = STANDARD.decode(text).ok()?;
+        let bytes = STANDARD.decode(text.strip_prefix(PREFIX)?).ok()?;
         let (token, rest) = record::decode_prefix(&bytes).ok()?;
         rest.is_empty().then_some(token)
     }
 
-    /// Returns the session's caller, if the role exists in `state` and would grant the session now.
-    fn caller(&self, request: &RoleRequest<'_>, state: &State, client: &Caller) -> Option<Caller> {
-        let role = request.find_role(state, client, Ok(())).ok()?;
-        trust::authorize(request, state, client, role, self.issued).ok()?;
+    /// Returns the session's caller, if the role exists and would grant the session now.
+    fn caller(&self, reads: &mut IdentityReads<'_>, client: &Caller) -> Option<Caller> {
+        // Like any other session, this one is valid in all Regions of the cluster, whatever their partition.
+        let (from, to) = (self.region.partition(), reads.region().partition());
+        let input = AssumeRoleInput {
+            role_arn: Some(self.role_arn.replacen(&format!("arn:{from}:"), &format!("arn:{to}:"), 1)),
+            issued_in: Some(self.region.clone()),
+            session_name: self.session_name.clone(),
+            applicant: Applicant::TrustedService(self.source_arn.clone()),
+            ..AssumeRoleInput::default()
+        };
+        let request = RoleRequest::validate(&input, to).ok()?;
+
+        let role = reads.role(request.account, request.name).filter(|role| role.arn(to) == request.role_arn)?;
+        let accounts = [role.account, trust::source_account(role, self.source_arn.as_deref())];
+        if !reads.evaluate(&accounts, |state| trust::authorize(&request, state, client, role, self.issued).is_ok()) {
+            return None;
+        }
+
         let session = Session {
             access_key: self.access_key.clone(),
             secret: Zeroizing::default(),
@@ -88,71 +102,44 @@ impl Token {
             expires: self.expires,
             options: SessionOptions::default(),
         };
-        caller_of_session(state, &session)
+        caller_of_session(reads, &session)
     }
 }
 
-impl Service {
-    /// Returns the caller behind a token for which [`is_unverified_token`] holds. `client` has the access key and the
-    /// connection of the request.
-    pub async fn unverified_session(&self, client: &Caller, token: &str) -> Result<Caller, CredentialError> {
-        let access_key = &client.details.access_key;
-        let Some(encoded) = token.strip_prefix(PREFIX) else {
-            return self.identities().undeclared_session(access_key, token);
-        };
-
-        let token =
-            Token::decode(encoded).filter(|token| token.access_key == *access_key).ok_or(CredentialError::Unknown)?;
-        if self.inner.world.clock.now() >= token.expires {
-            return Err(CredentialError::Expired);
-        }
-        self.lasting_session(client, &token).await
+/// Returns the caller behind a lasting token. `client` has the access key and the connection of the request.
+pub(crate) fn caller_of_token(
+    reads: &mut IdentityReads<'_>,
+    client: &Caller,
+    token: &str,
+    now: UnixMillis,
+) -> Result<Caller, CredentialError> {
+    let token = Token::decode(token).filter(|token| token.access_key == client.details.access_key);
+    let token = token.ok_or(CredentialError::Unknown)?;
+    if now >= token.expires {
+        return Err(CredentialError::Expired);
     }
+    token.caller(reads, client).ok_or(CredentialError::Unknown)
+}
 
-    /// Returns the session of a selected role that takes the place of `client` for one request.
-    pub async fn selected_session(&self, client: &Caller, role: &SelectedRole) -> Result<Caller, CredentialError> {
-        // Only the role itself has its path. It may have just been created.
-        let arn_in = |state: &State| Some(state.role(role.account, &role.name)?.arn(self.region().partition()));
-        let known = arn_in(&self.inner.group.state());
-        let role_arn = match known {
-            Some(arn) => arn,
-            None => {
-                let latest = self.log().read_latest().await?;
-                arn_in(&latest).ok_or(CredentialError::Unknown)?
-            }
-        };
-
-        let now = self.inner.world.clock.now();
+impl SelectedRole {
+    /// Returns the session that takes the place of `client` for one request, if the role exists and would grant it.
+    pub(crate) fn caller(
+        &self,
+        reads: &mut IdentityReads<'_>,
+        client: &Caller,
+        issued_in: Region,
+        now: UnixMillis,
+    ) -> Option<Caller> {
         let token = Token {
             access_key: client.details.access_key.clone(),
-            role_arn,
-            source_arn: role.source_arn.clone(),
-            session_name: Some(role.session_name.clone()),
+            // Only the role itself has its path.
+            role_arn: reads.role(self.account, &self.name)?.arn(reads.region().partition()),
+            source_arn: self.source_arn.clone(),
+            session_name: Some(self.session_name.clone()),
             issued: now,
             expires: now,
-            // The test packages request their sessions there, so the trust policy gives the same result for both.
-            region: self.identities().identity_home(),
+            region: issued_in,
         };
-        self.lasting_session(client, &token).await
-    }
-
-    async fn lasting_session(&self, client: &Caller, token: &Token) -> Result<Caller, CredentialError> {
-        // Like any other session, this one is valid in all Regions of the cluster, whatever their partition.
-        let (from, to) = (token.region.partition(), self.region().partition());
-        let input = AssumeRoleInput {
-            role_arn: Some(token.role_arn.replacen(&format!("arn:{from}:"), &format!("arn:{to}:"), 1)),
-            issued_in: Some(token.region.clone()),
-            session_name: token.session_name.clone(),
-            applicant: Applicant::TrustedService(token.source_arn.clone()),
-            ..AssumeRoleInput::default()
-        };
-        let request = self.validate_assume_role(&input).await.map_err(|_| CredentialError::Unknown)?;
-        if let Some(caller) = token.caller(&request, &self.inner.group.state(), client) {
-            return Ok(caller);
-        }
-
-        // The test may have just created the role again.
-        let latest = self.log().read_latest().await?;
-        token.caller(&request, &latest, client).ok_or(CredentialError::Unknown)
+        token.caller(reads, client)
     }
 }

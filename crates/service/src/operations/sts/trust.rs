@@ -124,6 +124,11 @@ fn trusted_services(role: &Role) -> Vec<&str> {
     services.collect()
 }
 
+/// Returns the account of the resource for which an AWS service assumes a role.
+pub(super) fn source_account(role: &Role, source_arn: Option<&str>) -> AccountId {
+    source_arn.and_then(|arn| arn.split(':').nth(4)?.parse().ok()).unwrap_or(role.account)
+}
+
 /// Checks that the policies allow the request's applicant to assume the role for the requested time.
 pub(super) fn authorize(
     request: &RoleRequest<'_>,
@@ -191,10 +196,7 @@ impl TrustCheck<'_> {
             });
         }
 
-        let source_account = source_arn
-            .and_then(|arn| arn.split(':').nth(4)?.parse::<AccountId>().ok())
-            .unwrap_or(self.role.account)
-            .to_string();
+        let source_account = source_account(self.role, source_arn).to_string();
         let is_admitted = |service: &&str| {
             let mut service = self.outsider(caller, service);
             service.conditions.insert(SOURCE_ACCOUNT.to_owned(), vec![source_account.clone()]);
