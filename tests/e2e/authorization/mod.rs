@@ -10,6 +10,7 @@ mod key_stores;
 mod matrix;
 mod multiple_permissions;
 mod requests;
+mod revocations;
 mod sessions;
 mod stored_policies;
 mod table;

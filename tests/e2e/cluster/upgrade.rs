@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use keyrum_tests::http::RawRequest;
+use aws_sdk_kms::config::Credentials;
+use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 use keyrum_tests::writers::{self, Writers};
-use keyrum_tests::{keyrum, wait};
+use keyrum_tests::{ReadyFile, keyrum, wait};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::drop_in::iam::credentials_in;
 
 const TOPOLOGY: &str = "port = 0\ncredentials = \"any\"\nsnapshot_entries = 10\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }, { id = 2 }, { id = 3 }]\n";
 
@@ -53,15 +56,17 @@ fn status(dir: &Path, node: &str) -> Option<Value> {
     Some(line["status"].clone()).filter(|status| !status.is_null())
 }
 
-async fn create_cluster(previous_binary: &Path, dir: &Path, topology: &str) {
+async fn create_cluster(previous_binary: &Path, dir: &Path, topology: &str) -> ReadyFile {
     std::fs::write(dir.join("topology.toml"), topology).unwrap();
     // The previous release creates the data directory. The nodes then run as separate processes, so that each can be
     // restarted with another binary.
     let ready = dir.join("ready.json");
     let args = ["cluster", "up", "--ready-file", ready.to_str().unwrap()];
     let up = Process::start(previous_binary, dir, &args, "up");
-    wait::until_true("ready file", wait::LONG, async || ready.exists()).await;
+    let read = async || serde_json::from_slice(&std::fs::read(&ready).ok()?).ok();
+    let ready = wait::until("ready file", wait::LONG, read).await;
     up.stop().await;
+    ready
 }
 
 /// Starts the endpoint, and returns it with its URL.
@@ -73,6 +78,13 @@ async fn start_endpoint(dir: &Path) -> (Process, String) {
         url.split_once(' ').map(|(url, _)| url.to_owned())
     });
     (endpoint, url.await)
+}
+
+/// Sends an IAM request as the root user. `form` is the action, followed by the parameters.
+async fn call_iam(url: &str, form: &str) -> RawResponse {
+    let root = Credentials::new("test", "test", None, None, "tests");
+    let request = RawRequest::sts(format!("Version=2010-05-08&Action={form}"));
+    request.signed_with(&root, (url, FIRST_REGION, "iam")).send(url).await.unwrap()
 }
 
 /// Catches a release whose nodes cannot work with nodes of the previous release, or lose their data.
@@ -152,12 +164,7 @@ async fn identities_reach_a_region_that_is_not_upgraded() {
     level(FIRST_REGION).await;
     let has_groups = level(SECOND_REGION).await >= 15;
     let (_endpoint, url) = start_endpoint(dir).await;
-    let iam = async |form: &str| {
-        let root = aws_sdk_kms::config::Credentials::new("test", "test", None, None, "tests");
-        let request = RawRequest::sts(format!("Version=2010-05-08&Action={form}"));
-        let request = request.signed_with(&root, (&url, FIRST_REGION, "iam"));
-        request.send(&url).await.unwrap()
-    };
+    let iam = async |form: &str| call_iam(&url, form).await;
     let is_delivered = async || status(dir, "us-east-1/1").is_some_and(|status| status["channels"][0]["waiting"] == 0);
 
     let group = iam("CreateGroup&GroupName=early").await;
@@ -171,4 +178,100 @@ async fn identities_reach_a_region_that_is_not_upgraded() {
     level(SECOND_REGION).await;
     assert_eq!(iam("CreateGroup&GroupName=late").await.status, 200);
     wait::until_true("the group's delivery", wait::LONG, is_delivered).await;
+}
+
+/// Waits until the first Region's three nodes are ready at the same log index, asserts that their states are equal, and
+/// returns the status of one.
+async fn agreed_status(dir: &Path) -> Value {
+    let mut statuses = wait::until("three ready nodes at one log index", wait::LONG, async || {
+        let all: Vec<_> = (1..=3).map(|id| status(dir, &format!("{FIRST_REGION}/{id}"))).collect::<Option<_>>()?;
+        all.iter().all(|one| one["ready"] == true && one["applied"] == all[0]["applied"]).then_some(all)
+    })
+    .await;
+    assert!(
+        statuses.iter().all(|one| !one["digest"].is_null() && one["digest"] == statuses[0]["digest"]),
+        "{statuses:#?}"
+    );
+    statuses.remove(0)
+}
+
+/// Catches old and new nodes that apply a user's command differently, or that copy its caller differently into a message.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_users_writes_keep_old_and_new_nodes_equal() {
+    let Some(previous_binary) = std::env::var_os("KEYRUM_FORMER_BIN").map(PathBuf::from) else {
+        keyrum_prerequisites::Prerequisite::Released.skip();
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let topology =
+        format!("test_clock = true\n{TOPOLOGY}[[region]]\nname = '{SECOND_REGION}'\nnodes = [{{ id = 1 }}]\n");
+    let ready = create_cluster(&previous_binary, dir, &topology).await;
+    let start = |program: &Path, region, id: &str| {
+        Process::start(program, dir, &["node", "--region", region, "--node", id], &format!("{region}-{id}"))
+    };
+    let fault = |words: &[&str]| {
+        let output =
+            Command::new(keyrum()).arg("fault").args(words).arg("--data").arg(dir.join("data")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+
+    // Node 1 is upgraded first, and receives all requests.
+    let _second_region = start(&previous_binary, SECOND_REGION, "1");
+    let mut upgraded = vec![start(keyrum(), FIRST_REGION, "1")];
+    let old_nodes = ["2", "3"].map(|id| (id, start(&previous_binary, FIRST_REGION, id)));
+    agreed_status(dir).await;
+    let url = &ready.regions[FIRST_REGION].nodes[0].api;
+    let iam = async |form: &str| {
+        let response = call_iam(url, &format!("{form}&UserName=ada")).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.text()
+    };
+
+    let in_team = json!({"StringEquals": {"aws:PrincipalTag/team": "a"}});
+    let statement = json!({"Effect": "Allow", "Action": "*", "Resource": "*", "Condition": in_team});
+    let policy = json!({"Version": "2012-10-17", "Statement": statement});
+    iam("CreateUser&Tags.member.1.Key=team&Tags.member.1.Value=a").await;
+    iam(&format!("PutUserPolicy&PolicyName=team&PolicyDocument={policy}")).await;
+    let ada = credentials_in(&iam("CreateAccessKey").await);
+    let kms = async |operation, body: Value| {
+        RawRequest::kms(operation, body.to_string())
+            .signed_with(&ada, (url, FIRST_REGION, "kms"))
+            .send(url)
+            .await
+            .unwrap()
+    };
+
+    // Some of these commands reach the log after their caller has changed.
+    for round in 0..20 {
+        let retag = format!("TagUser&Tags.member.1.Key=round&Tags.member.1.Value={round}");
+        let (_, created) = tokio::join!(iam(&retag), kms("CreateKey", json!({})));
+        assert_eq!(created.status, 200, "{}", created.text());
+    }
+
+    // The hung disk keeps the move's message queued for the rest of the upgrade.
+    let key = kms("CreateKey", json!({"MultiRegion": true})).await.json()["KeyMetadata"]["KeyId"].clone();
+    assert_eq!(kms("ReplicateKey", json!({"KeyId": key, "ReplicaRegion": SECOND_REGION})).await.status, 200);
+    let is_delivered = |node| status(dir, node).is_some_and(|status| status["channels"][0]["waiting"] == 0);
+    wait::until_true("the replica", wait::LONG, async || is_delivered("eu-west-1/1") && is_delivered("us-east-1/1"))
+        .await;
+    fault(&["hung-disk", "eu-west-1/1"]);
+    let moved = kms("UpdatePrimaryRegion", json!({"KeyId": key, "PrimaryRegion": SECOND_REGION})).await;
+    assert_eq!(moved.header("x-keyrum-outcome"), Some("unknown"), "{}", moved.text());
+
+    for (id, node) in old_nodes {
+        assert_eq!(agreed_status(dir).await["channels"][0]["waiting"], 1);
+        node.stop().await;
+        upgraded.push(start(keyrum(), FIRST_REGION, id));
+        agreed_status(dir).await;
+        assert_eq!(kms("CreateKey", json!({})).await.status, 200);
+    }
+
+    fault(&["heal"]);
+    wait::until_true("the move and the new feature level", wait::LONG, async || {
+        let status = agreed_status(dir).await;
+        let described = kms("DescribeKey", json!({"KeyId": key})).await.text();
+        status["feature_level"] == status["supported_feature_level"] && described.contains("REPLICA")
+    })
+    .await;
 }

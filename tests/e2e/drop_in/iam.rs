@@ -25,7 +25,7 @@ pub(super) fn root() -> Credentials {
 }
 
 /// Sends an IAM request. `form` is the action, followed by the parameters.
-pub(super) async fn iam_as(dev: &Dev, caller: &Credentials, form: &str) -> RawResponse {
+pub(crate) async fn iam_as(dev: &Dev, caller: &Credentials, form: &str) -> RawResponse {
     let request = RawRequest::sts(format!("Version=2010-05-08&Action={form}"));
     send_signed(dev, caller, ("us-east-1", "iam"), request).await
 }
