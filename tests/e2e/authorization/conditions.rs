@@ -110,6 +110,7 @@ async fn apply_cell(
         }
         ["alias", "made"] => _ = fixture.new_alias(&key).await,
         ["by", "alias"] => request.body["KeyId"] = fixture.new_alias(&key).await.into(),
+        ["at", "CreateKey"] => {}
         ["by", "program", name] => client.user_agent = name,
         _ => {
             let changes = case.cell.replace("$key", &key);
@@ -175,6 +176,7 @@ async fn check_case(
     let outcome = match (case.allowed, condition_in_key_policy) {
         (true, _) => "yes",
         (false, true) => "R",
+        (false, false) if case.cell == "at CreateKey" => "I:CreateKey@*",
         (false, false) => "I",
     };
     let expected = expected_error(outcome, &case.permissions, &case.caller, &request);

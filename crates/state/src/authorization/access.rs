@@ -21,12 +21,11 @@ use keyrum_authz::{
 use keyrum_types::Mechanism;
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
 
-use crate::authorization::condition_keys::{ConditionSources, OtherRegionConditions, RequestConditions};
+use crate::authorization::condition_keys::{ConditionSources, RequestConditions};
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::authorization::trace;
 use crate::{
-    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, SEED_FILE, State, command,
-    legacy,
+    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, SEED_FILE, State, legacy,
 };
 
 /// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
@@ -329,6 +328,16 @@ pub(crate) struct PermittedAlias<'c> {
     _permit: Permit,
 }
 
+/// The subject of a check: a key that need not exist yet, or be in this Region.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyInRegion<'a> {
+    pub(crate) key: KeyRef,
+    pub(crate) region: &'a Region,
+    pub(crate) conditions: &'a dyn RequestConditions,
+    /// The existing key, which supplies the values that `conditions` lacks.
+    pub(crate) stored: Option<&'a Key>,
+}
+
 /// A caller's command, with everything that is needed to authorize and decide it.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'s> {
@@ -366,24 +375,18 @@ impl<'s> Call<'s> {
 
     /// Authorizes the command's action in the caller's account, on the resource `*`.
     pub(crate) fn permit_account(&self) -> Result<Permit, Refusal> {
-        self.permit_implied_action(self.action(), "*")
+        permit_account(self.state, self.caller, self.action(), "*", self.command)
     }
 
-    /// Authorizes an additional action that the command implies, such as TagResource for a CreateKey with tags.
-    pub(crate) fn permit_implied_action(&self, action: &'static str, resource: &str) -> Result<Permit, Refusal> {
-        permit_account(self.state, self.caller, action, resource, self.command)
-    }
-
-    /// Authorizes an action that the command performs in another Region.
-    pub(crate) fn permit_in_region(
-        &self,
-        region: &Region,
-        action: &'static str,
-        resource: &str,
-    ) -> Result<Permit, Refusal> {
-        let command = self.command;
-        let conditions = OtherRegionConditions { region, command };
-        permit_account(self.state, self.caller, action, resource, &conditions)
+    /// Authorizes the creation of a key, and its tags if it has any. Every Region has the same identities and identity
+    /// policies, so the checks of a replica's Region can be made here.
+    pub(crate) fn permit_creation(&self, new: KeyInRegion<'_>, has_tags: bool) -> Result<(), Refusal> {
+        let _permit = permit_account(self.state, self.caller, "CreateKey", "*", new.conditions)?;
+        if has_tags {
+            let arn = self.state.key_arn_in(new.region, new.key);
+            let _permit = permit_account(self.state, self.caller, "TagResource", &arn, new.conditions)?;
+        }
+        Ok(())
     }
 
     /// Authorizes the creation of the service-linked role that an account's first multi-Region key needs. Only
@@ -408,19 +411,15 @@ impl<'s> Call<'s> {
     /// Returns whether the caller could still call PutKeyPolicy if the key had `policy`. This is the lockout safety check.
     ///
     /// Deviation: in an account that is not enforced, a policy that delegates to the account is enough.
-    pub(crate) fn may_put_policy(&self, key: KeyRef, policy: &Policy) -> bool {
-        let (state, command) = (self.state, self.command);
-        let is_enforced = state.enforces_account_of(self.caller);
-        let region = match command {
-            Command::ReplicateKey(command::ReplicateKey { region, .. }) if is_enforced => region,
-            _ => state.region(),
-        };
-        let conditions = OtherRegionConditions { region, command };
+    pub(crate) fn may_put_policy(&self, target: KeyInRegion<'_>, policy: &Policy) -> bool {
+        let state = self.state;
         let identity = CallerIdentity::resolve(state, self.caller);
-        let check = AccessCheck::new(state, identity, "PutKeyPolicy", &conditions);
+        let check = AccessCheck::new(state, identity, "PutKeyPolicy", target.conditions);
+        let is_enforced = state.enforces_account_of(self.caller);
         let own_policies = if is_enforced { check.identity.policies() } else { IdentitySide::of_root() };
-        let (arn, existing) = (state.key_arn_in(region, key), state.key(key).map(Arc::as_ref));
-        check.with_request(&arn, existing, |request| !locks_out(policy, request, &own_policies))
+
+        let arn = state.key_arn_in(target.region, target.key);
+        check.with_request(&arn, target.stored, |request| !locks_out(policy, request, &own_policies))
     }
 
     /// Authorizes the command's action on an alias in the caller's account. The alias does not have to exist.

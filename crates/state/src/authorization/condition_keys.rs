@@ -257,20 +257,6 @@ fn key_type_values(
 impl RequestConditions for Command {
     fn values(&self, name: &str) -> Option<ConditionValues<'_>> {
         match self {
-            Self::CreateKey(command::CreateKey { key, spec, usage, origin, bypass_lockout_check, tags, .. }) => {
-                let role = key.is_multi_region().then_some(MultiRegionRole::Primary);
-                let key_type_value = |name| key_type_values(name, *spec, *usage, *origin, role);
-                request_tag_values(name, tags)
-                    .or_else(|| bypass_value(name, *bypass_lockout_check))
-                    .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
-            }
-            Self::CreateKeyInStore(command::CreateKeyInStore { origin, bypass_lockout_check, tags, .. }) => {
-                let (spec, usage) = (KeySpec::SymmetricDefault, KeyUsage::EncryptDecrypt);
-                let key_type_value = |name| key_type_values(name, spec, usage, *origin, None);
-                request_tag_values(name, tags)
-                    .or_else(|| bypass_value(name, *bypass_lockout_check))
-                    .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
-            }
             Self::ReplicateKey(command::ReplicateKey { region, bypass_lockout_check, tags, .. }) => match name {
                 "kms:replicaregion" => Some(text(region.as_str())),
                 name => request_tag_values(name, tags).or_else(|| bypass_value(name, *bypass_lockout_check)),
@@ -294,6 +280,8 @@ impl RequestConditions for Command {
             }
             Self::ImportKeyMaterial(command::ImportKeyMaterial { terms, .. }) => terms.values(name),
             Self::CreateGrant(command::CreateGrant { terms, .. }) => grant_values(name, terms),
+            // `NewKey` has the values for these.
+            Self::CreateKey(_) | Self::CreateKeyInStore(_) => None,
             Self::EnableKey(_)
             | Self::DisableKey(_)
             | Self::CancelKeyDeletion(_)
@@ -372,17 +360,38 @@ impl RequestConditions for NewPrimaryConditions<'_> {
     }
 }
 
-/// The condition keys of a command, for an action that it performs in another Region.
-pub(crate) struct OtherRegionConditions<'a> {
+/// The key that CreateKey or ReplicateKey is about to create, as the checks of CreateKey, TagResource and the policy
+/// lockout see it.
+pub(crate) struct NewKey<'a> {
     pub(crate) region: &'a Region,
-    pub(crate) command: &'a Command,
+    pub(crate) spec: KeySpec,
+    pub(crate) usage: KeyUsage,
+    pub(crate) origin: Origin,
+    pub(crate) role: Option<MultiRegionRole>,
+    pub(crate) tags: &'a [(String, String)],
+    pub(crate) bypass_lockout_check: bool,
 }
 
-impl RequestConditions for OtherRegionConditions<'_> {
+impl RequestConditions for NewKey<'_> {
     fn values(&self, name: &str) -> Option<ConditionValues<'_>> {
-        match name {
-            "aws:requestedregion" => Some(text(self.region.as_str())),
-            name => self.command.values(name),
+        if name == "aws:requestedregion" {
+            return Some(text(self.region.as_str()));
+        }
+        request_tag_values(name, self.tags)
+            .or_else(|| bypass_value(name, self.bypass_lockout_check))
+            .or_else(|| key_type_values(name.strip_prefix("kms:")?, self.spec, self.usage, self.origin, self.role))
+    }
+}
+
+/// A new replica as a later PutKeyPolicy would see it, which includes its tags. AWS's sources conflict on whether the
+/// other checks of a new key have `aws:ResourceTag`, so they do not.
+pub(crate) struct CreatedReplica<'a>(pub(crate) &'a NewKey<'a>);
+
+impl RequestConditions for CreatedReplica<'_> {
+    fn values(&self, name: &str) -> Option<ConditionValues<'_>> {
+        match name.strip_prefix("aws:resourcetag/") {
+            Some(tag_key) => request_tag_value(self.0.tags, tag_key),
+            None => self.0.values(name),
         }
     }
 }
@@ -468,7 +477,10 @@ fn request_tag_values<'a>(name: &str, tags: &'a [(String, String)]) -> Option<Co
     if name == "aws:tagkeys" {
         return (!tags.is_empty()).then(|| text_list(tags.iter().map(|(key, _)| key.as_str())));
     }
-    let tag_key = name.strip_prefix("aws:requesttag/")?;
+    request_tag_value(tags, name.strip_prefix("aws:requesttag/")?)
+}
+
+fn request_tag_value<'a>(tags: &'a [(String, String)], tag_key: &str) -> Option<ConditionValues<'a>> {
     let found = tags.iter().find(|(key, _)| key.eq_ignore_ascii_case(tag_key));
     found.map(|(_, value)| text(value))
 }

@@ -4,3 +4,4 @@
 pub(crate) mod authorization;
 pub(crate) mod identity_merge;
 pub(crate) mod partition;
+pub(crate) mod replica_checks;

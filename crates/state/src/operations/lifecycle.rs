@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use keyrum_types::{AliasName, CodeProbe, KeyState, MultiRegionRole, Origin, UnixMillis, WaitingDays};
 
-use crate::authorization::access::{Call, Permitted};
+use crate::authorization::access::{Call, KeyInRegion, Permitted};
+use crate::authorization::condition_keys::NewKey;
 use crate::command::CreateKey;
 use crate::operations::{grant, import, key_state, key_store, policy, tag};
 use crate::records::row::{Row, RowName};
@@ -42,13 +43,20 @@ pub const TICK_GRANTS_MAX: usize = 8192;
 /// This does not check that the key's spec and usage are compatible, because existing logs contain incompatible
 /// combinations and must replay with the same result. The `service` crate checks that before it generates key material.
 pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
-    let _permit = call.permit_account()?;
     let account = call.caller.account;
     let key = KeyRef { account, id: new.key };
-    if !new.tags.is_empty() {
-        let arn = call.state.key_arn(key);
-        let _permit = call.permit_implied_action("TagResource", &arn)?;
-    }
+    let described = NewKey {
+        region: call.state.region(),
+        spec: new.spec,
+        usage: new.usage,
+        origin: new.origin,
+        role: new.key.is_multi_region().then_some(MultiRegionRole::Primary),
+        tags: &new.tags,
+        bypass_lockout_check: new.bypass_lockout_check,
+    };
+    let subject = KeyInRegion { key, region: described.region, conditions: &described, stored: None };
+
+    call.permit_creation(subject, !new.tags.is_empty())?;
     if new.key.is_multi_region() {
         call.permit_service_linked_role()?;
     }
@@ -57,7 +65,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
     if call.state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
     }
-    let accept = |text| policy::accept(&call, key, text, new.bypass_lockout_check);
+    let accept = |text| policy::accept(&call, subject, text, new.bypass_lockout_check);
     let policy = new.policy.as_deref().map(accept).transpose()?;
     let tags = tag::validate(&new.tags)?;
     tag::check_count(tags.len())?;
@@ -78,7 +86,7 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
                 Some(_) => KeyState::Enabled,
                 None => KeyState::PendingImport,
             },
-            multi_region: new.key.is_multi_region().then_some(MultiRegionRole::Primary),
+            multi_region: described.role,
             created: call.at,
             deletion: None,
             description: new.description.as_str().into(),

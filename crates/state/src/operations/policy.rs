@@ -5,26 +5,31 @@
 
 use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind, normalize_policy};
 
-use crate::authorization::access::Call;
+use crate::authorization::access::{Call, KeyInRegion};
 use crate::{Enforcement, Event, Feature, KeyRef, Outcome, Refusal, SEED_FILE, State, StoredPolicy};
 
 /// The maximum size of a key policy, in bytes. The API's parameter validation allows 131,072 characters.
 /// Source: AWS KMS Developer Guide, "Resource quotas".
 pub const POLICY_BYTES_MAX: u32 = 32_768;
 
-/// Checks that `text` is a valid policy for `key`, which need not exist yet, and returns the text to store. Unless
+/// Checks that `text` is a valid policy for `target`, and returns the text to store. Unless
 /// `bypass_lockout_check` is set, this includes the lockout safety check.
-pub(crate) fn accept(call: &Call<'_>, key: KeyRef, text: &str, bypass_lockout_check: bool) -> Result<String, Refusal> {
+pub(crate) fn accept(
+    call: &Call<'_>,
+    target: KeyInRegion<'_>,
+    text: &str,
+    bypass_lockout_check: bool,
+) -> Result<String, Refusal> {
     let (state, caller) = (call.state, call.caller);
     if !state.has(Feature::Authorization) {
-        check_legacy(state, &caller.arn, key, text, bypass_lockout_check)?;
+        check_legacy(state, &caller.arn, target.key, text, bypass_lockout_check)?;
         return Ok(text.to_owned());
     }
     let policy = parse(state, text, state.enforcement_for(caller))?;
     if state.has(Feature::StrictKeyPolicies) && !caller.conditions.contains_key(SEED_FILE) {
         policy.check_strictly().map_err(Refusal::MalformedPolicy)?;
     }
-    if !bypass_lockout_check && !call.may_put_policy(key, &policy) {
+    if !bypass_lockout_check && !call.may_put_policy(target, &policy) {
         return Err(Refusal::MalformedPolicy(MalformedPolicy::LocksCallerOut));
     }
     Ok(stored_text(state, text))
@@ -119,7 +124,9 @@ fn check_legacy(
 /// Decides PutKeyPolicy, which is allowed in every key state, including PendingDeletion.
 pub(crate) fn put(call: Call<'_>, key: KeyRef, policy: &str, bypass_lockout_check: bool) -> Outcome {
     let target = call.permit_key(key)?;
-    let policy = accept(&call, key, policy, bypass_lockout_check)?;
+    let subject =
+        KeyInRegion { key, region: call.state.region(), conditions: call.command, stored: Some(target.key()) };
+    let policy = accept(&call, subject, policy, bypass_lockout_check)?;
     let existing = target.key().policy.as_ref();
     if existing.is_some_and(|existing| existing.text() == policy) {
         return Ok(vec![]);

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use keyrum_types::{KeyState, MultiRegionRole, Region};
 
-use crate::authorization::access::Call;
+use crate::authorization::access::{Call, KeyInRegion};
+use crate::authorization::condition_keys::{CreatedReplica, NewKey};
 use crate::command::ReplicateKey;
 use crate::event::FamilyChange;
 use crate::multi_region::{family_changed, family_of, require_not_creating, require_not_moving};
 use crate::operations::policy;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{Family, Message, ReplicaSettings, RosterEntry, Transition};
-use crate::{Feature, Key, KeyRef, Outcome, Refusal};
+use crate::{Feature, Key, KeyRef, Outcome, Refusal, legacy};
 
 pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
     match key.state {
@@ -25,16 +26,33 @@ pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
 pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
     let (key, region) = (replica.key, &replica.region);
     let target = call.permit_key(key)?;
-    // Every Region has the same identities and identity policies, so the replica Region's checks can be made here.
-    let _permit = call.permit_in_region(region, "CreateKey", "*")?;
-    if !replica.tags.is_empty() {
-        let arn = call.state.key_arn_in(region, key);
-        let _permit = call.permit_in_region(region, "TagResource", &arn)?;
-    }
     let primary_key = target.key();
-    let mut family = check_can_replicate(call, primary_key, region)?;
     let own_region = call.state.region();
-    let accept = |text| policy::accept(call, key, text, replica.bypass_lockout_check);
+    let described = NewKey {
+        region,
+        spec: primary_key.spec,
+        usage: primary_key.usage,
+        origin: primary_key.origin,
+        role: Some(MultiRegionRole::Replica),
+        tags: &replica.tags,
+        bypass_lockout_check: replica.bypass_lockout_check,
+    };
+    let subject = KeyInRegion { key, region, conditions: &described, stored: None };
+
+    if call.state.has(Feature::ReplicaConditions) {
+        call.permit_creation(subject, !replica.tags.is_empty())?;
+    } else {
+        legacy::replica_checks::permit_creation(call, replica)?;
+    }
+    let mut family = check_can_replicate(call, primary_key, region)?;
+
+    let accept = |text| {
+        if !call.state.has(Feature::ReplicaConditions) {
+            return legacy::replica_checks::accept_policy(call, replica, primary_key, text);
+        }
+        let created = KeyInRegion { conditions: &CreatedReplica(&described), ..subject };
+        policy::accept(call, created, text, replica.bypass_lockout_check)
+    };
     let policy = replica.policy.as_deref().map(accept).transpose()?;
     let tags = crate::operations::tag::validate(&replica.tags)?;
     crate::operations::tag::check_count(tags.len())?;

@@ -108,6 +108,8 @@ pub enum Feature {
     CallerRevisions,
     /// A forwarded membership change names the membership for which it was checked.
     MembershipPreconditions,
+    /// ReplicateKey's checks of CreateKey, TagResource and the policy lockout see the new replica, and not the primary.
+    ReplicaConditions,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -165,7 +167,7 @@ impl Feature {
             | Self::Stacks
             | Self::HeldRotations => const { supported(16) },
             Self::SeededSettings => const { supported(17) },
-            Self::CallerRevisions | Self::MembershipPreconditions => const { supported(18) },
+            Self::CallerRevisions | Self::MembershipPreconditions | Self::ReplicaConditions => const { supported(18) },
         }
     }
 

@@ -70,6 +70,13 @@ fn policies(names: Option<&str>) -> BTreeMap<String, StoredPolicy> {
     names
         .map(|name| match name.split_once(':') {
             Some((name, "none")) => (name.to_owned(), "none".into()),
+            // `NAME:KEY/VALUE` allows ReplicateKey, and every other action only if the condition key has that value.
+            Some((name, condition)) if let Some((key, value)) = condition.rsplit_once('/') => {
+                let replicate = r#"{"Effect":"Allow","Action":"kms:ReplicateKey","Resource":"*"}"#;
+                let condition = format!(r#""Condition":{{"StringEquals":{{"{key}":"{value}"}}}}"#);
+                let others = format!(r#"{{"Effect":"Allow","Action":"kms:*","Resource":"*",{condition}}}"#);
+                (name.to_owned(), format!(r#"{{"Statement":[{replicate},{others}]}}"#).into())
+            }
             // Pad the policy with `x` to 10,300 characters.
             Some((name, "long")) => (name.to_owned(), format!("{POLICY:x<10300}").into()),
             _ => (name.to_owned(), POLICY.into()),
