@@ -13,7 +13,7 @@ use std::sync::Arc;
 use keyrum_authz::DeniedResource;
 use keyrum_crypto::TokenKey;
 use keyrum_state::{
-    Command, Event, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
+    Command, Event, Feature, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
     cross_account_denial, permit_account, permit_key,
 };
 use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn};
@@ -136,7 +136,8 @@ impl Operations {
     ) -> Result<CreateGrantOutput, ServiceError> {
         let key_id = input.key_id.clone();
         let dry_run = input.dry_run;
-        let terms = validate_terms(self.region(), input)?;
+        let requested = validate_terms(input)?;
+        let terms = requested.in_region(self.region());
         let key = self.resolve_key_id(ctx, &key_id, AccountScope::Any)?;
         let state = self.log().read_latest(ctx).await?;
 
@@ -149,7 +150,8 @@ impl Operations {
             GrantId(random)
         });
 
-        let command = Command::CreateGrant(command::CreateGrant { key, grant, terms: terms.clone() });
+        let logged = if state.has(Feature::RequestedServiceNames) { requested } else { terms.clone() };
+        let command = Command::CreateGrant(command::CreateGrant { key, grant, terms: logged });
         permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?;
         if dry_run {
             return Err(self.log().dry_run(ctx, command).await);

@@ -18,7 +18,7 @@ use crate::authorization::condition_keys::{NoConditions, RetireGrantConditions};
 use crate::authorization::grant_lookup::matching_grants;
 use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
 use crate::records::row::{Row, RowName};
-use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, State, legacy};
+use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, SEED_FILE, State, legacy};
 
 /// The maximum number of grants on a key. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const GRANTS_PER_KEY_MAX: u32 = 50_000;
@@ -134,6 +134,9 @@ pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTer
 
     let state = call.state;
     let issuer = call.caller.account;
+    // A seed file describes a grant as AWS lists it.
+    let needs_region = state.has(Feature::RequestedServiceNames) && !call.caller.conditions.contains_key(SEED_FILE);
+    let terms = if needs_region { &terms.in_region(state.region()) } else { terms };
     if state.identical_grant(key, issuer, terms).is_some() {
         return Ok(vec![]);
     }

@@ -110,6 +110,8 @@ pub enum Feature {
     MembershipPreconditions,
     /// ReplicateKey's checks of CreateKey, TagResource and the policy lockout see the new replica, and not the primary.
     ReplicaConditions,
+    /// CreateGrant carries service principals as the request names them, and gives them their Region after authorization.
+    RequestedServiceNames,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -167,7 +169,10 @@ impl Feature {
             | Self::Stacks
             | Self::HeldRotations => const { supported(16) },
             Self::SeededSettings => const { supported(17) },
-            Self::CallerRevisions | Self::MembershipPreconditions | Self::ReplicaConditions => const { supported(18) },
+            Self::CallerRevisions
+            | Self::MembershipPreconditions
+            | Self::ReplicaConditions
+            | Self::RequestedServiceNames => const { supported(18) },
         }
     }
 

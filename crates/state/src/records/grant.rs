@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::Constraints;
-use keyrum_types::{AccountId, GrantId, GrantOperation, UnixMillis};
+use keyrum_types::{AccountId, GrantId, GrantOperation, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use crate::records::key::KeyRef;
@@ -62,6 +62,16 @@ pub struct GrantTerms {
 }
 
 impl GrantTerms {
+    /// Returns the terms with each service principal in the regional form that a grant stores and lists.
+    #[must_use]
+    pub fn in_region(&self, region: &Region) -> Self {
+        let regional = |principal: &GrantPrincipal| match principal {
+            GrantPrincipal::Service(name) => GrantPrincipal::Service(keyrum_authz::regional_service_name(region, name)),
+            GrantPrincipal::Aws(_) => principal.clone(),
+        };
+        Self { grantee: regional(&self.grantee), retiring: self.retiring.as_ref().map(regional), ..self.clone() }
+    }
+
     /// Returns whether two requests describe the same grant. The order of the operations does not matter.
     pub(crate) fn same_as(&self, other: &Self) -> bool {
         let operation_set = |terms: &Self| terms.operations.iter().copied().collect::<BTreeSet<_>>();

@@ -33,7 +33,7 @@ pub(super) fn invalid_parameters<T>(why: &'static str) -> Result<T, ServiceError
 /// precedes the key lookup.
 ///
 /// Deviation: AWS does not publish its error for a constraint that is too long.
-pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result<GrantTerms, ServiceError> {
+pub(super) fn validate_terms(input: CreateGrantInput) -> Result<GrantTerms, ServiceError> {
     let mut constraints = input.constraints;
     // An empty constraint counts as absent.
     for context in [&mut constraints.context_equals, &mut constraints.context_subset] {
@@ -59,9 +59,8 @@ pub(super) fn validate_terms(region: &Region, input: CreateGrantInput) -> Result
     if input.retiring.is_some() && input.retiring_service.is_some() {
         return Err(BOTH_RETIRING_PRINCIPALS_ERROR);
     }
-    let grantee =
-        principal(region, "GranteePrincipal", input.grantee, input.grantee_service)?.ok_or(ServiceError::Internal)?;
-    let retiring = principal(region, "RetiringPrincipal", input.retiring, input.retiring_service)?;
+    let grantee = principal("GranteePrincipal", input.grantee, input.grantee_service)?.ok_or(ServiceError::Internal)?;
+    let retiring = principal("RetiringPrincipal", input.retiring, input.retiring_service)?;
 
     if constraints.context_equals.is_some() && constraints.context_subset.is_some() {
         return invalid_parameters("More than one constraint supplied");
@@ -97,13 +96,12 @@ fn is_within_limits(context: &BTreeMap<String, String>) -> bool {
 
 /// Returns the principal that either the ARN parameter or the service parameter names, if any.
 fn principal(
-    region: &Region,
     arn_parameter_name: &'static str,
     arn: Option<String>,
     service: Option<String>,
 ) -> Result<Option<GrantPrincipal>, ServiceError> {
     let Some(arn) = arn else {
-        return Ok(service.map(|name| service_principal(region, &name)));
+        return Ok(service.map(GrantPrincipal::Service));
     };
     principal_account(&arn, |_| ServiceError::PrincipalIdUnknown { member: arn_parameter_name })?;
     Ok(Some(GrantPrincipal::Aws(arn)))
