@@ -102,9 +102,11 @@ impl<'q> RequestView<'q> {
             "aws:principalservicenameslist" if is_service => Some(ConditionValues::Many(vec![requester.arn.into()])),
             // The rules below feature level 6 do not derive this key.
             "aws:resourceaccount" if self.request.revised_rules => one(Cow::Owned(self.owner.to_string())),
-            // Source: AWS KMS Developer Guide, "AWS KMS condition keys". These keys are available only in IAM policies.
+            // Source: AWS KMS Developer Guide, "AWS KMS condition keys". A key policy cannot use these keys.
             "kms:resourcealiases" if self.is_resource_policy => None,
-            key if self.is_resource_policy && key.starts_with("aws:resourcetag/") => None,
+            key if self.is_resource_policy && self.request.service == "kms" && key.starts_with("aws:resourcetag/") => {
+                None
+            }
             key => self.request.context.values(key),
         }
     }

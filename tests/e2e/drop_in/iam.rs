@@ -226,3 +226,36 @@ async fn a_role_without_permissions_causes_the_creation_of_a_managed_key() {
     let response = call_as(&dev, &session, DEFAULT_REGION, "DescribeKey", &json!({"KeyId": "alias/aws/acm"})).await;
     assert_eq!(response.status, 200, "{}", response.text());
 }
+
+/// Catches a condition that does not see a new role's tags, the service that a role is passed to, or, in a trust policy,
+/// the role's own tags.
+#[tokio::test]
+async fn conditions_see_a_role_from_its_creation() {
+    let dev = small_cluster(&["--regions", DEFAULT_REGION]).await;
+    let ada = create_user(&dev, "ada").await;
+    let is_red = json!({"StringEquals": {"aws:ResourceTag/team": "red"}});
+    let is_for_ec2 = json!({"StringEquals": {"iam:PassedToService": "ec2.amazonaws.com"}});
+    let policy = json!({"Version": "2012-10-17", "Statement": [
+        {"Effect": "Allow", "Action": ["iam:CreateRole", "iam:TagRole"], "Resource": "*", "Condition": is_red},
+        {"Effect": "Allow", "Action": "iam:PassRole", "Resource": "*", "Condition": is_for_ec2},
+        {"Effect": "Allow", "Action": ["iam:*InstanceProfile", "sts:AssumeRole"], "Resource": "*"},
+    ]});
+    iam(&dev, &format!("PutUserPolicy&UserName=ada&PolicyName=own&PolicyDocument={policy}")).await;
+
+    let mut trust: serde_json::Value = serde_json::from_str(TRUST).unwrap();
+    trust["Statement"]["Condition"] = is_red;
+    let tagged = |team| format!("RoleName=app&Tags.member.1.Key=team&Tags.member.1.Value={team}");
+    for (form, status) in [
+        (format!("CreateRole&{}&AssumeRolePolicyDocument={trust}", tagged("blue")), 403),
+        (format!("CreateRole&{}&AssumeRolePolicyDocument={trust}", tagged("red")), 200),
+        ("CreateInstanceProfile&InstanceProfileName=web".to_owned(), 200),
+        ("AddRoleToInstanceProfile&InstanceProfileName=web&RoleName=app".to_owned(), 200),
+    ] {
+        assert_eq!(iam_as(&dev, &ada, &form).await.status, status, "{form}");
+    }
+
+    let assume = "AssumeRole&RoleArn=arn:aws:iam::000000000000:role/app&RoleSessionName=test";
+    assert_eq!(sts_as(&dev, &ada, DEFAULT_REGION, assume).await.status, 200);
+    iam(&dev, &format!("TagRole&{}", tagged("blue"))).await;
+    assert_eq!(sts_as(&dev, &ada, DEFAULT_REGION, assume).await.status, 403);
+}

@@ -214,29 +214,34 @@ impl<'c, 'a> Call<'c, 'a> {
 
     /// Checks that the caller may perform an action on a resource.
     pub(super) fn require(&mut self, action: &'static str, resource: &str) -> Result<(), ApiError> {
-        let conditions = self.conditions();
+        let conditions = self.conditions(action);
         let result = self.transaction.authorize(action, resource, &conditions);
         result.map_err(|denied| not_authorized("iam", &denied))
     }
 
     /// Returns the condition keys that describe the request and its target.
-    fn conditions(&self) -> BTreeMap<String, ConditionValues<'static>> {
+    fn conditions(&self, action: &str) -> BTreeMap<String, ConditionValues<'static>> {
         let mut conditions = BTreeMap::new();
         let mut add = |key: String, value: &str| {
             conditions.insert(key.to_ascii_lowercase(), ConditionValues::One(value.to_owned().into()));
         };
 
-        let target = self.target.as_ref().filter(|_| !self.is_creation());
-        for (key, value) in target.map(Entity::of).into_iter().flat_map(|entity| entity.tags) {
+        let takes = |parameter| self.takes(parameter);
+        let tags = if takes("Tags") { self.tags() } else { BTreeMap::new() };
+        let target = if self.is_creation() { None } else { self.target.as_ref() };
+        let resource_tags = if self.is_creation() { Some(&tags) } else { target.map(|target| Entity::of(target).tags) };
+        for (key, value) in resource_tags.into_iter().flatten() {
             add(format!("aws:ResourceTag/{key}"), value);
             add(format!("iam:ResourceTag/{key}"), value);
         }
 
-        let takes = |parameter| self.takes(parameter);
+        // Only AddRoleToInstanceProfile passes a role.
+        if action == "PassRole" {
+            add("iam:PassedToService".to_owned(), "ec2.amazonaws.com");
+        }
         if takes("AWSServiceName") {
             add("iam:AWSServiceName".to_owned(), self.text("AWSServiceName"));
         }
-        let tags = if takes("Tags") { self.tags() } else { BTreeMap::new() };
         for (key, value) in &tags {
             add(format!("aws:RequestTag/{key}"), value);
         }
