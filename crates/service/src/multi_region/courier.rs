@@ -107,6 +107,9 @@ pub(crate) struct Couriers {
     /// The pinned public key of each other Region, for which secrets are wrapped. Entries are added when Regions join.
     pub(crate) pinned_keys: watch::Sender<BTreeMap<Region, RegionPublicKey>>,
     statuses: Mutex<BTreeMap<Region, CourierStatus>>,
+    /// The node of each Region that responded last, which is tried first. Requests share it with the courier, so that
+    /// neither waits for a silent node once the other has found one that responds.
+    preferred_nodes: Mutex<BTreeMap<Region, NodeId>>,
 }
 
 /// What the courier to one Region records for status reports.
@@ -122,8 +125,6 @@ struct CourierStatus {
 /// A courier's in-memory state for delivering to one Region.
 pub(crate) struct Route {
     pub(crate) to: Region,
-    /// The node that responded last, which is tried first.
-    preferred_node: Option<NodeId>,
     /// The timeout for a delivery without messages.
     probe_timeout: AdaptiveTimeout,
     /// The timeout for a batch. It shrinks only at the end of a backlog, because a failure can repeat earlier batches.
@@ -169,7 +170,6 @@ impl Route {
     pub(crate) fn new(to: Region) -> Self {
         Self {
             to,
-            preferred_node: None,
             probe_timeout: AdaptiveTimeout::default(),
             batch_timeout: AdaptiveTimeout::default(),
             is_verified: false,
@@ -236,7 +236,12 @@ impl Couriers {
             check_permits: Semaphore::new(unused_channels::CHECKS_AT_ONCE),
             pinned_keys: watch::Sender::new(pinned),
             statuses: Mutex::default(),
+            preferred_nodes: Mutex::default(),
         }
+    }
+
+    pub(super) fn prefer(&self, region: &Region, node: NodeId) {
+        lock(&self.preferred_nodes).insert(region.clone(), node);
     }
 
     fn statuses(&self) -> MutexGuard<'_, BTreeMap<Region, CourierStatus>> {
@@ -448,10 +453,11 @@ impl Replication {
     ) -> Result<Receipt, String> {
         let group = &self.group;
         let mut nodes = group.nodes_of(&route.to);
+        let preferred = lock(&self.couriers.preferred_nodes).get(&route.to).copied();
         // Nodes that are seconds slower come last. Among the others, `false` moves the preferred node to the front.
         nodes.sort_by_cached_key(|node| {
             let round_trip = group.round_trip_to(&route.to, *node).unwrap_or_default();
-            (round_trip.as_secs(), Some(*node) != route.preferred_node)
+            (round_trip.as_secs(), Some(*node) != preferred)
         });
 
         let timeout = if delivery.messages.is_empty() { &mut route.probe_timeout } else { &mut route.batch_timeout };
@@ -466,7 +472,7 @@ impl Replication {
                     failure = "the request timed out".to_owned();
                 }
                 Ok(receipt) => {
-                    route.preferred_node = Some(node);
+                    self.couriers.prefer(&route.to, node);
                     route.probe_timeout.record_success(started.elapsed());
                     return Ok(receipt);
                 }
