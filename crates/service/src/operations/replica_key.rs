@@ -13,6 +13,7 @@ use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State
 use keyrum_types::{KeyState, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
 
+use crate::log::Preview;
 use crate::operations::lifecycle::missing_event;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
@@ -111,7 +112,9 @@ impl Operations {
         };
 
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
-        let preview = self.log().preview(ctx, &mut command(to)).await?.events;
+        let Preview { view, events: preview } = self.log().preview(ctx, &mut command(to)).await?;
+        let sent_before = view.channel(to).sent;
+        drop(view);
         check_tag_characters(&input.tags)?;
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
@@ -124,22 +127,16 @@ impl Operations {
         let view = timeout_at(deadline, self.log().view_including(index)).await;
         let view = view.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         let output = self.describe_new_replica(&view, key, to, &events, description, input.tags)?;
-        let sent = view.channel(to).sent;
+
+        // Wait only for this key's message, unless it is already delivered. No hold delays it, unlike those of other keys.
+        let queued = view.outbox_after(to, sent_before).filter(|(_, message)| message.key() == Some(key));
+        let number = queued.map(|(number, _)| number).max();
         drop(view);
-
-        self.wait_for_replica(to, sent, deadline).await?;
-        Ok(output)
-    }
-
-    /// Waits until the Region `to` has received the messages up to the number `sent`, which include the new replica.
-    async fn wait_for_replica(&self, to: &Region, sent: u64, deadline: Instant) -> Result<(), ServiceError> {
-        let arrived = timeout_at(deadline, self.replication().wait_until_received(to, sent)).await;
-        // The `hold_transient` setting delays messages to prolong the Creating state, possibly for longer than any
-        // request would wait. With that setting, a timeout is not an error.
-        if self.faults().hold().setting.is_zero() {
-            arrived.map_err(|_| ServiceError::OutcomeUnknown)?;
+        if let Some(number) = number {
+            let received = timeout_at(deadline, self.replication().wait_until_received(to, number)).await;
+            received.map_err(|_| ServiceError::OutcomeUnknown)?;
         }
-        Ok(())
+        Ok(output)
     }
 
     /// Builds the response to ReplicateKey from its events and the primary key, because the replica is stored in the
