@@ -52,8 +52,8 @@ pub(super) fn describe(calls: &[LoggedCall]) -> Vec<String> {
     let mut lines = Vec::from_iter(recent.iter().map(EarlyCall::describe));
     if !lines.is_empty() {
         lines.push(
-            "To wait, poll DescribeKey in each of the key's Regions until KeyState is Enabled. A test can call \
-             settle() instead, or run `keyrum test settle`."
+            "To wait, poll DescribeKey in each of the key's Regions until KeyState is Enabled, or PendingImport \
+             for a replica that needs imported material. A test can call settle() instead, or run `keyrum test settle`."
                 .to_owned(),
         );
     }
