@@ -332,8 +332,10 @@ impl IdentityManager {
             }
         }
 
-        // A trust policy may name an identity that comes later in the plan, so bind it only now.
-        let mut roles = report.changed();
+        // A trust policy may name an identity that comes later in the plan, so bind it only now. An interrupted
+        // call may have left roles unbound. A restart skips those, because it must succeed while IAM writes are frozen.
+        let binds_all = replace || self.group.state().is_new_region();
+        let mut roles = if binds_all { all.iter().map(PlannedIdentity::name).collect() } else { report.changed() };
         roles.retain(|name| matches!(name, IdentityName::Role(..)));
         for batch in roles.chunks(PROPOSAL_BATCH_SIZE) {
             let binding = batch.iter().map(|role| self.bind_trust_policy(role));
