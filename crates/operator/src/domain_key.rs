@@ -173,6 +173,20 @@ impl DomainKeyClient<'_> {
         admin.domain_key().await.ok()
     }
 
+    /// Names the nodes that hold up the others, none of which purges its log before all have caught up.
+    async fn describe_unready_nodes(&self) -> String {
+        let mut text = String::new();
+        for node in &self.addresses.nodes {
+            let problem = match AdminClient::for_node(&self.world, node).status().await {
+                Ok(status) if status.why_not_ready().is_none() => continue,
+                Ok(_) => "is not ready",
+                Err(_) => "does not respond",
+            };
+            text += &format!("; {}/{} {problem}", self.region, node.id);
+        }
+        text
+    }
+
     /// Polls the status until it satisfies `is_done`, and prints each change in what `version` is waiting for.
     /// Releases `turn` after [`LOCKED_WAIT_MAX`].
     async fn wait_for_status(
@@ -201,7 +215,7 @@ impl DomainKeyClient<'_> {
                 return Err(DomainKeyError::TimedOut {
                     region: self.region.clone(),
                     version,
-                    progress,
+                    progress: progress + &self.describe_unready_nodes().await,
                     waited: timeout,
                 });
             }
