@@ -208,6 +208,10 @@ impl DomainKeyClient<'_> {
             // operation.
             let progress = match read_report(&self.client).await {
                 Ok(status) if is_done(&status) => return Ok(status),
+                Ok(status) if status.version(version).is_none_or(|report| report.stage == "destroyed") => {
+                    let cause = format!("another command has discarded version {version} of the domain key");
+                    return Err(DomainKeyError::Failed { region: self.region.clone(), cause });
+                }
                 Ok(status) => describe_progress(&status, version),
                 Err(error) => format!("cannot be queried ({error})"),
             };
