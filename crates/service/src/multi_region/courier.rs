@@ -40,6 +40,7 @@
 //! raise the median. Trade-off: when many multi-Region keys change at once, each message is delayed by up to 20 ms.
 
 mod batch;
+mod bypass;
 mod catch_up;
 mod overtake;
 mod receive;
@@ -238,10 +239,6 @@ impl Couriers {
             statuses: Mutex::default(),
             preferred_nodes: Mutex::default(),
         }
-    }
-
-    pub(super) fn prefer(&self, region: &Region, node: NodeId) {
-        lock(&self.preferred_nodes).insert(region.clone(), node);
     }
 
     fn statuses(&self) -> MutexGuard<'_, BTreeMap<Region, CourierStatus>> {
@@ -467,12 +464,18 @@ impl Replication {
             let round_trip = group.round_trip_to(&route.to, node);
             let started = Instant::now();
             let limit = call_timeout(*timeout, delivery, round_trip);
-            match group.deliver(&route.to, node, delivery, limit).await {
+            let (responder, result) = tokio::select! {
+                biased;
+                result = group.deliver(&route.to, node, delivery, limit) => (node, result),
+                Some((other, receipt)) = self.bypass(&route.to, node, delivery, limit) => (other, Ok(receipt)),
+            };
+
+            match result {
                 Ok(_) if planted::is(Bug::FixedDeliveryTimeout) && started.elapsed() >= CALL_TIMEOUT => {
                     failure = "the request timed out".to_owned();
                 }
                 Ok(receipt) => {
-                    self.couriers.prefer(&route.to, node);
+                    lock(&self.couriers.preferred_nodes).insert(route.to.clone(), responder);
                     route.probe_timeout.record_success(started.elapsed());
                     return Ok(receipt);
                 }

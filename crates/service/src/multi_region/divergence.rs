@@ -27,7 +27,6 @@
 
 use std::time::Duration;
 
-use futures_util::TryFutureExt as _;
 use futures_util::future::select_ok;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
@@ -107,15 +106,13 @@ impl Replication {
     async fn probe_any_node(&self, region: &Region) -> Option<Result<(), Divergence>> {
         let group = &self.group;
         let (channel, probe) = self.build_probe(region);
-        let send_probe =
-            |node| Box::pin(group.deliver(region, node, &probe, PROBE_TIMEOUT).map_ok(move |receipt| (node, receipt)));
+        let send_probe = |node| Box::pin(group.deliver(region, node, &probe, PROBE_TIMEOUT));
         let probes: Vec<_> = group.nodes_of(region).into_iter().map(send_probe).collect();
         if probes.is_empty() {
             return None;
         }
 
-        let ((node, receipt), _) = select_ok(probes).await.ok()?;
-        self.couriers.prefer(region, node);
+        let (receipt, _) = select_ok(probes).await.ok()?;
         self.compare_sequence_numbers(region, channel, receipt).await.ok()
     }
 
