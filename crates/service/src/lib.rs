@@ -160,7 +160,7 @@ pub struct RequestContext {
     pub caller: Caller,
     /// The identities from which the caller was built, with their revisions. Every view and command checks them.
     pub based_on: Vec<(IdentityName, u64)>,
-    /// Present if the caller was authenticated again, because this node's own state was not enough.
+    /// What the request's attempts share. A read has it only once it has been authenticated again.
     pub retry: Option<Arc<Retry>>,
     /// How recent the state that the request reads must be.
     pub mode: ReadMode,

@@ -66,3 +66,24 @@ async fn a_rerun_is_still_one_request() {
     });
     assert_eq!(counts.await, [1, 5, 26]);
 }
+
+/// Catches a rerun that generates its RSA key again, during which its user is changed again.
+#[tokio::test]
+async fn a_slow_write_finishes_while_its_user_is_edited() {
+    let dev = small_cluster(&["--regions", REGION]).await;
+    let ada = team_member(&dev).await;
+    let edit_forever = async {
+        let mut interval = tokio::time::interval(std::time::Duration::from_millis(50));
+        for number in 0..u32::MAX {
+            interval.tick().await;
+            iam(&dev, &format!("TagUser&UserName=ada&Tags.member.1.Key=edit&Tags.member.1.Value={number}")).await;
+            interval.reset();
+        }
+    };
+
+    let request = json!({"KeySpec": "RSA_3072", "KeyUsage": "SIGN_VERIFY"});
+    tokio::select! {
+        () = edit_forever => unreachable!(),
+        created = call_as(&dev, &ada, REGION, "CreateKey", &request) => assert_eq!(created.status, 200, "{}", created.text()),
+    }
+}

@@ -60,7 +60,7 @@ impl LocalNodes {
             && (!headers.contains_key(CONSISTENCY_HEADER) || headers.contains_key(CONSISTENCY_IS_DEFAULT_HEADER));
         let mode = if is_lagging { ReadMode::Eventual } else { mode };
 
-        match self.identify(request, chosen, mode, None) {
+        match self.identify(request, chosen, mode, request.is_write().then(Arc::default)) {
             Err(error) if needs_latest_state(&error, request, mode) => {}
             result => return result,
         }

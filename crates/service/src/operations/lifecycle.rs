@@ -180,7 +180,8 @@ impl Operations {
             return Err(tag_error);
         }
 
-        let secret = match (custom.material, kind.origin) {
+        let kept = ctx.retry.as_ref().and_then(|retry| retry.take_material());
+        let secret = match (custom.material.or(kept), kind.origin) {
             (Some(given), _) => Some(given),
             (None, Origin::External) => None,
             (None, Origin::AwsKms | Origin::AwsCloudhsm | Origin::ExternalKeyStore) => {
@@ -208,7 +209,12 @@ impl Operations {
                     return Err(ServiceError::CustomIdTaken { arn });
                 }
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if attempts < KEY_ID_ATTEMPTS_MAX => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    if let Some(retry) = &ctx.retry {
+                        retry.keep_material(secret);
+                    }
+                    return Err(error);
+                }
                 Ok(events) => {
                     return KeyMetadata::from_events(&events, self.region()).ok_or_else(|| missing_event("CreateKey"));
                 }

@@ -1,14 +1,16 @@
-//! Holds what a request keeps between its attempts, once its node has had to authenticate it again.
+//! Holds what a request keeps between its attempts.
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use keyrum_crypto::MaterialSecret;
 use keyrum_runtime::lock;
 use keyrum_state::State;
 use tokio::sync::OwnedMutexGuard;
 
-/// The data that all further attempts of one request share.
-#[derive(Debug, Default)]
+/// The data that all attempts of one request share.
+#[derive(Default)]
 pub struct Retry {
     /// The linearizable view on which the caller is authenticated. The attempt's first read takes it, so that read needs
     /// no second round trip, and cannot find the caller stale again.
@@ -16,6 +18,14 @@ pub struct Retry {
     has_run: AtomicBool,
     /// The turn of an IAM write that has had a conflict.
     turn: Mutex<Option<OwnedMutexGuard<()>>>,
+    /// The material that CreateKey has generated. Generating it again would give the caller as long to change again.
+    material: Mutex<Option<MaterialSecret>>,
+}
+
+impl fmt::Debug for Retry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Retry").finish_non_exhaustive()
+    }
 }
 
 impl Retry {
@@ -38,6 +48,14 @@ impl Retry {
 
     pub(crate) fn take_view(&self) -> Option<Arc<State>> {
         lock(&self.view).take()
+    }
+
+    pub(crate) fn keep_material(&self, material: Option<MaterialSecret>) {
+        *lock(&self.material) = material;
+    }
+
+    pub(crate) fn take_material(&self) -> Option<MaterialSecret> {
+        lock(&self.material).take()
     }
 
     /// Waits for this request's turn in `queue`, unless it has it.
