@@ -178,12 +178,15 @@ impl LogClient {
 
         let has_audit_details = caller.details.audit.is_some();
         let target_key = command.target_key();
+        let checks_alias_first = matches!(command, Command::CreateAlias(_) | Command::UpdateAlias(_));
         let applied = self.propose_for(Some(caller), command).await?;
         let command_key = match applied.outcome {
             Err(Refusal::CredentialsInvalid | Refusal::IdentityChanged { .. }) => {
                 return Err(ServiceError::StaleCaller);
             }
             Err(Refusal::NoSuchKey { .. }) => None,
+            Err(Refusal::WrongState { key, .. }) => Some(key),
+            Err(_) if checks_alias_first => None,
             _ => target_key,
         };
 
