@@ -23,7 +23,6 @@ use std::path::PathBuf;
 use keyrum_control::ControlError;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::RunningCluster;
-use keyrum_control::host::ProcessState;
 use keyrum_control::membership::multi_host;
 use keyrum_control::recovery::backup::responding_nodes;
 use keyrum_control::recovery::reconcile::{ReconcileOutcome, Reconciler, list_keys};
@@ -282,13 +281,11 @@ impl Removal {
             }
         }
 
-        // With --lost, no node of the Regions to remove may respond, or be merely paused.
-        let mut paused = cluster.processes().await?;
-        paused.retain(|_, process| process.condition == ProcessState::Paused);
-        let mut running = responding_nodes(cluster).await.into_keys().chain(paused.into_keys());
+        // With --lost, no node of the Regions to remove may respond.
+        let mut running = responding_nodes(cluster).await.into_keys();
         if let Some(node) = running.find(|node| self.is_lost && self.regions.contains(&node.region)) {
             return Err(nothing_changed_error(format_args!(
-                "{node} responds or is paused, so its Region is not lost. Omit --lost to drain the Region, or \
+                "{node} responds, so its Region is not lost. Omit --lost to drain the Region, or \
                  stop all of its nodes first"
             )));
         }

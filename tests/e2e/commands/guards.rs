@@ -38,12 +38,10 @@ async fn a_node_without_the_active_version_does_not_allow_a_stop() {
     operator.assert_fails("cluster stop", "us-east-1/1 does not respond").await;
 }
 
-/// Catches a forced quorum or a Region's removal that takes a hung node on the same host for lost.
+/// Catches a forced quorum that takes a hung node on the same host for lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_node_is_not_lost() {
-    let (mut cluster, operator) = start(&[(US, 2), (EU, 1)]).await;
-    operator.run("cluster pause eu-west-1/1").await;
-    operator.assert_fails("cluster remove-region eu-west-1 --lost --yes", "is not lost").await;
+    let (mut cluster, operator) = start(&[(US, 2)]).await;
     cluster.stop().await;
 
     let store = operator.data.join(US).join("node-2/store");

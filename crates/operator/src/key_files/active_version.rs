@@ -17,7 +17,7 @@ use crate::Failure;
 use crate::domain_key::read_report;
 
 /// Returns the active version, and warns unless a quorum has confirmed it. Returns `None` if only this host's key files
-/// can name it. Fails if nothing can.
+/// can name it. Fails if the nodes' data on this host could, but cannot be read.
 pub(super) async fn find(data_dir: &DataDir, region: &Region) -> Result<Option<u32>, Failure> {
     // On one host, all nodes share the key files, whose marker names the active version.
     let has_shared_files = !data_dir.record().is_multi_host();
@@ -30,8 +30,10 @@ pub(super) async fn find(data_dir: &DataDir, region: &Region) -> Result<Option<u
         Err(cause) => (cause.to_string(), None),
     };
 
-    let version = if has_shared_files { reported } else { reported.max(newest_stored(data_dir, region)) };
-    if version.is_none() && !has_shared_files {
+    let (stored, problem) = if has_shared_files { (None, None) } else { newest_stored(data_dir, region) };
+    let version = reported.max(stored);
+    // A host without any node's data only gets the warning, because its cluster may never have started.
+    if let (None, Some(cause)) = (version, problem) {
         return Err(KeyFilesError::VersionUnknown { region: region.clone(), cause }.into());
     }
 
@@ -53,10 +55,9 @@ async fn highest_in_memory(cluster: &RunningCluster, region: &Region) -> Option<
     join_all(versions).await.into_iter().flatten().max()
 }
 
-/// Returns the active version according to the most recent log of this host's stopped nodes.
-fn newest_stored(data_dir: &DataDir, region: &Region) -> Option<u32> {
-    let (logs, _) = data_dir.stored_logs(region);
-    let (_, node) = logs.into_iter().max()?;
-    let outline = data_dir.stored_state(&node).ok()?.outline(region).ok()?;
-    Some(outline.state.active_domain_key_version())
+/// Returns the active version according to the most recent log of this host's stopped nodes, and why a log is unreadable.
+fn newest_stored(data_dir: &DataDir, region: &Region) -> (Option<u32>, Option<String>) {
+    let (logs, problem) = data_dir.stored_logs(region);
+    let outline = logs.into_iter().max().and_then(|(_, node)| data_dir.stored_state(&node).ok()?.outline(region).ok());
+    (outline.map(|outline| outline.state.active_domain_key_version()), problem)
 }
