@@ -30,6 +30,7 @@ pub(super) enum Notice {
     DeclaresKey,
     DeclaresIdentity,
     IamWrite,
+    Tagging,
     NoUpstreamSession,
     NoRegion,
     NoReset,
@@ -59,6 +60,10 @@ impl Notice {
                 "KMS ignores the users, roles and policies of the upstream's IAM (--forward), and treats their access \
                  keys as root; start Keyrum with --enforce-iam (ENFORCE_IAM=1) to apply them"
             }
+            Self::Tagging => {
+                "a request for the tagging API or Resource Groups was forwarded, but the upstream (--forward) can \
+                 neither find nor tag Keyrum's keys; use KMS's ListKeys, ListResourceTags and TagResource for them"
+            }
             Self::NoUpstreamSession => {
                 "the upstream (--forward) issued no credentials for AssumeRole, so it will not know the role's \
                  account; the credentials still work in KMS"
@@ -82,7 +87,7 @@ impl Notice {
             Self::DeclaresKey => Some(&DECLARES_KEY),
             Self::DeclaresIdentity => Some(&DECLARES_IDENTITY),
             Self::IamWrite => Some(&IAM_WRITE),
-            Self::NoUpstreamSession | Self::NoRegion | Self::NoReset => None,
+            Self::Tagging | Self::NoUpstreamSession | Self::NoRegion | Self::NoReset => None,
         }
     }
 }
@@ -127,6 +132,10 @@ impl Notices {
         let query = parts.uri.query().unwrap_or_default();
         let extension = parts.uri.path().rsplit('.').next().unwrap_or_default();
         let service = signed_service(parts);
+        if matches!(service.as_deref(), Some("tagging" | "ResourceGroupsTaggingAPI_20170126" | "resource-groups")) {
+            self.log(Notice::Tagging);
+        }
+
         let signs = self.markers.inspect(parts, service.as_deref());
         let wanted = match service.as_deref() {
             Some("iam") => &[Notice::IamWrite],
@@ -188,7 +197,7 @@ mod tests {
     use hyper::Request;
     use hyper::http::request::Builder;
 
-    use super::Notice::{DeclaresIdentity, DeclaresKey, IamWrite, NamesKey};
+    use super::Notice::{DeclaresIdentity, DeclaresKey, IamWrite, NamesKey, Tagging};
     use super::*;
     use crate::forward::Marker;
     use crate::forward::tests::signed_for;
@@ -220,12 +229,14 @@ mod tests {
             ("s3", "/b/o.yaml", "Type: AWS::IAM::Policy", Some(DeclaresIdentity)),
             ("iam", "/", "Action=CreateUser&UserName=a", Some(IamWrite)),
             ("iam", "/", "Action=ListUsers", None),
+            ("tagging", "/", "{}", Some(Tagging)),
+            ("s3", "/b?tagging", "", None),
         ];
         for (service, uri, body, expected) in cases {
             let directory = tempfile::tempdir().unwrap();
             let notices = Arc::new(Notices::new(directory.path()));
             pass(&notices, Request::put(uri).header("authorization", signed_for(service)), body);
-            let logged = [NamesKey, DeclaresKey, DeclaresIdentity, IamWrite]
+            let logged = [NamesKey, DeclaresKey, DeclaresIdentity, IamWrite, Tagging]
                 .into_iter()
                 .find(|notice| notices.is_logged(*notice));
             assert_eq!(logged, expected, "{service} {uri} {body}");
