@@ -16,10 +16,17 @@ const QUERY_LIMIT = 4000;
  * @param {string} output
  */
 async function report(endpoint, endedFaults, output) {
-  const query = (/** @type {string} */ path, /** @type {(body: any) => string[]} */ format) =>
-    request(endpoint, 'GET', path, { timeout: QUERY_LIMIT }).then(format, (error) => [`unknown: ${error.message}`]);
-  const [calls, faults] = await Promise.all([query('calls', callLines), query('faults', faultLines)]);
+  const query = (/** @type {string} */ path) => request(endpoint, 'GET', path, { timeout: QUERY_LIMIT });
+  const unknown = (/** @type {Error} */ error) => [`unknown: ${error.message}`];
+  const log = query('calls');
+  const [others, calls, faults] = await Promise.all([
+    log.then((body) => body.other_failures).catch(() => undefined),
+    log.then(callLines, unknown),
+    query('faults').then(faultLines, unknown),
+  ]);
+
   const sections = [section('KMS calls', calls), section('Active faults', faults)];
+  if (others) sections.unshift(section('Failed requests to other services', others));
   if (endedFaults.length > 0) sections.push(section('Faults of scopes that have ended', endedFaults));
   if (output) sections.push(`The cluster's output ends with:\n${output}\n`);
   return sections.join('');

@@ -99,6 +99,7 @@ test('a fixture with --forward serves all services, and can take them down', asy
   const status = async () => (await fetch(`${process.env.AWS_ENDPOINT_URL}/cards`, { headers: { authorization } })).status;
   assert.equal(await cluster.outage('eu-west-1', status), 200);
   assert.equal(await cluster.outage('eu-west-1', { allServices: true }, status), 503);
+  assert.match(await cluster.report(), /other services:\n {2}s3 GET in eu-west-1 failed with ServiceUnavailable/);
 
   process.env.AWS_ENDPOINT_URL = url;
   assert.equal(cluster.environment.AWS_ENDPOINT_URL, undefined);

@@ -27,7 +27,8 @@ def _calls(cluster: Cluster) -> str:
     lines = [_call(call) for call in log["calls"][-CALLS_SHOWN:]]
     if omitted := log["dropped"] + len(log["calls"]) - len(lines):
         lines.insert(0, f"({omitted} earlier calls are not shown)")
-    return "\n".join([*log.get("missed_waits", []), *lines]) or "The cluster received no KMS calls."
+    causes = [*log.get("other_failures", []), *log.get("missed_waits", [])]
+    return "\n".join(causes + (lines or ["The cluster received no KMS calls."]))
 
 
 def _call(call: Call) -> str:

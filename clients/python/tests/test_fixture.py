@@ -134,6 +134,19 @@ def test_a_failure_shows_what_the_cluster_said(pytester: pytest.Pytester) -> Non
     result.stdout.fnmatch_lines(["*keyrum dev*", "*keyrum is ready*"])
 
 
+def test_a_failure_shows_a_failed_sts_request(pytester: pytest.Pytester) -> None:
+    """Catches a report that lists only KMS calls, although the outage failed another service."""
+    pytester.makepyfile(
+        """
+        def test_it(keyrum_cluster):
+            with keyrum_cluster.outage("us-east-1"):
+                keyrum_cluster.client("sts").get_caller_identity()
+        """
+    )
+    shown = ["*- keyrum calls -*", "sts GetCallerIdentity in us-east-1 failed with ServiceUnavailable*", "*no KMS*"]
+    pytester.runpytest_subprocess("--tb=short").stdout.fnmatch_lines(shown)
+
+
 @pytest.mark.gate
 def test_a_failure_shows_calls_and_faults(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(FAILING)

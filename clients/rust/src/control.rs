@@ -54,6 +54,9 @@ pub(crate) struct CallLog {
     /// Lines about the calls that did not wait for a key.
     #[serde(default)]
     pub(crate) missed_waits: Vec<String>,
+    /// Lines about the requests to other services that a fault has failed.
+    #[serde(default)]
+    pub(crate) other_failures: Vec<String>,
 }
 
 impl CallLog {

@@ -40,10 +40,18 @@ impl EndedFaults {
 }
 
 impl Cluster {
-    /// Returns the text that is printed when a test panics: the recent KMS calls, the active faults, the faults whose
-    /// guards have ended, and the end of the cluster's output. A failed query is reported in the text.
+    /// Returns the text that is printed when a test panics: the requests to other services that a fault failed, the
+    /// recent KMS calls, the active faults, the faults whose guards have ended, and the end of the cluster's output.
+    /// A failed query is reported in the text.
     pub fn report(&self) -> String {
-        let mut report = section("KMS calls", &self.query("calls", call_lines));
+        let mut report = String::new();
+        let calls = self.query("calls", |log: CallLog| {
+            if !log.other_failures.is_empty() {
+                report += &section("Failed requests to other services", &log.other_failures);
+            }
+            call_lines(log)
+        });
+        report += &section("KMS calls", &calls);
         report += &section("Active faults", &self.query("faults", fault_lines));
         let ended = self.ended_faults.lines();
         if !ended.is_empty() {
@@ -56,7 +64,7 @@ impl Cluster {
         report
     }
 
-    fn query<T: DeserializeOwned>(&self, path: &str, lines: fn(T) -> Vec<String>) -> Vec<String> {
+    fn query<T: DeserializeOwned>(&self, path: &str, lines: impl FnOnce(T) -> Vec<String>) -> Vec<String> {
         let response = self.send(Request::new("GET", path).timeout(QUERY_TIMEOUT));
         let body = response.and_then(|response| response.json());
         body.map_or_else(|error| vec![format!("unknown: {error}")], lines)

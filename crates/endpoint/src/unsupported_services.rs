@@ -24,7 +24,7 @@ pub const SERVICES: [&str; 3] = ["iam", "kms", "sts"];
 const SERVICE_NAME_BYTES_MAX: usize = 64;
 
 /// The header with which requests and responses name Smithy's protocol RPC v2 CBOR, and its value.
-const PROTOCOL_HEADER: &str = "smithy-protocol";
+pub(crate) const PROTOCOL_HEADER: &str = "smithy-protocol";
 const RPC_V2_CBOR: &str = "rpc-v2-cbor";
 
 /// The content type of the older CBOR protocol, which the Java SDK uses for Kinesis.

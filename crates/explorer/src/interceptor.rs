@@ -21,7 +21,7 @@ use keyrum_control::controller::LocalCluster;
 use keyrum_control::faults::{FaultInjector, FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
 use keyrum_control::propagation;
-use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog};
+use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog, NO_RESPONSE, OtherFailure};
 use keyrum_endpoint::hook_response;
 use keyrum_endpoint::route::classify;
 use keyrum_lab::workload::recorder::Recorder;
@@ -322,6 +322,7 @@ impl Interceptor {
             }
             Fault::Silence => {
                 // Withhold the response until the client gives up or the command ends.
+                self.log_sts_failure(call, NO_RESPONSE);
                 cancellable(self.command_end()).await;
                 (ApiFaultEffect::Reset, None)
             }
@@ -352,10 +353,29 @@ impl Interceptor {
         let took_effect = replaced.as_ref().is_some_and(|response| response.status().is_success());
         let injected = effect.injected_error(FAULT_NUMBER, call.observed.summary.operation.name(), took_effect);
         match (injected, replaced) {
-            (Some(injected), replaced) => injected.respond(call.request, replaced),
+            (Some(injected), replaced) => {
+                self.log_sts_failure(call, injected.error.code);
+                injected.respond(call.request, replaced)
+            }
             // The operation cannot return this error, so the client gets the real response. Execute the call only once.
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
+        }
+    }
+
+    /// Logs an injected error for the report of a failed test, unless the call is in the list of KMS calls.
+    fn log_sts_failure(&self, call: &ApiCall<'_>, error: &str) {
+        let summary = &call.observed.summary;
+        if call.request.service == ApiService::Sts
+            && let Ok(region) = summary.region.parse()
+        {
+            self.effects.log.add_other_failure(OtherFailure {
+                region,
+                service: ApiService::Sts.name().to_owned(),
+                operation: summary.operation.name().to_owned(),
+                error: error.to_owned(),
+                fault: FAULT_NUMBER,
+            });
         }
     }
 

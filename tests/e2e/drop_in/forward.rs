@@ -128,6 +128,7 @@ async fn get_object(dev: &Dev, region: &str) -> BoxStream {
 
 /// Catches an outage of all services that lets a request reach the upstream or fails another Region's, hanging requests
 /// that use up the 256 forwarding slots, and a plain outage that fails forwarded requests or does not mention them.
+/// Also catches a failed request that a test's report would omit.
 #[tokio::test]
 async fn an_outage_of_all_services_fails_forwarded_requests() {
     let (dev, mut listener) = start_with_upstream().await;
@@ -169,6 +170,13 @@ async fn an_outage_of_all_services_fails_forwarded_requests() {
         assert!(read_until(client, "\r\n").await.starts_with("HTTP/1.1 503"));
     }
     assert_next_forwarded("eu-west-1").await;
+
+    let log = control(&dev, "GET", "calls", json!({})).await;
+    let failures = log["other_failures"].to_string();
+    for part in ["s3 GET in us-east-1", "ServiceUnavailable", "ConnectionReset", "NoResponse", "260 times"] {
+        assert!(failures.contains(part), "{log}");
+    }
+    assert_eq!(log["calls"], json!([]));
 }
 
 /// Responds to every request with success.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use aws_sdk_kms::Client;
 use aws_sdk_kms::types::KeyState;
 use keyrum::{Answer, Cluster, OutageMode};
+use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 
 /// Starts a cluster, and returns it with SDK clients for the first and the second Region.
@@ -69,6 +70,20 @@ async fn a_guard_clears_only_its_own_fault() {
     assert!(cluster.calls("No such operation", None).is_err());
     let unknown = cluster.outage("nowhere", OutageMode::Hanging).unwrap_err();
     assert!(unknown.to_string().contains("nowhere"), "{unknown}");
+}
+
+/// Catches a report without the STS request that an outage failed, and one that still has it after a reset.
+#[tokio::test]
+async fn the_report_names_a_failed_sts_request() {
+    let (cluster, ..) = start();
+    let outage = cluster.outage(FIRST_REGION, OutageMode::Unavailable).unwrap();
+    RawRequest::sts("Action=GetCallerIdentity").send(cluster.endpoint()).await.unwrap();
+    drop(outage);
+
+    assert!(cluster.report().contains("sts GetCallerIdentity in us-east-1 failed with ServiceUnavailable"));
+    assert_eq!(cluster.calls(None, None).unwrap(), []);
+    cluster.reset().unwrap();
+    assert!(!cluster.report().contains("GetCallerIdentity"));
 }
 
 /// Catches a lag or a hold without effect, and a `settle` that returns too early.

@@ -23,6 +23,8 @@ use keyrum_server::protocol::json::Value;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
+use super::other_failures::{OtherFailure, OtherFailures};
+
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -86,6 +88,9 @@ pub struct CallList {
     /// Lines of text about the calls that did not wait for a key that was Creating or Updating.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_waits: Vec<String>,
+    /// Lines of text about the requests to STS, IAM and forwarded services that a fault has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_failures: Vec<String>,
 }
 
 /// The call log of one endpoint.
@@ -106,6 +111,7 @@ struct LogState {
     before_reset: u64,
     /// The number of dropped calls, by operation and Region.
     dropped: BTreeMap<(Cow<'static, str>, Option<Region>), u64>,
+    other_failures: OtherFailures,
 }
 
 #[derive(Clone)]
@@ -145,7 +151,7 @@ impl RetainedCall {
 }
 
 impl CallFilter {
-    fn matches(&self, operation: &str, region: Option<&Region>) -> bool {
+    pub(super) fn matches(&self, operation: &str, region: Option<&Region>) -> bool {
         self.operation.as_deref().is_none_or(|filter| filter == operation)
             && self.region.as_ref().is_none_or(|filter| Some(filter) == region)
     }
@@ -236,6 +242,11 @@ impl CallLog {
         self.edit(ticket, |retained| retained.set_decision(response));
     }
 
+    /// Logs that a fault has failed a request to a service other than KMS.
+    pub fn add_other_failure(&self, failure: OtherFailure) {
+        lock(&self.0).other_failures.add(failure);
+    }
+
     fn edit(&self, ticket: u64, change: impl FnOnce(&mut RetainedCall)) {
         let log = &mut *lock(&self.0);
         // A reset may have removed the call.
@@ -258,10 +269,11 @@ impl CallLog {
         let dropped = log.dropped.iter();
         let dropped = dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
         let dropped = dropped.map(|(_, count)| count).sum();
+        let other_failures = log.other_failures.describe(filter);
         drop(log);
 
         let calls = Vec::from_iter(retained.into_iter().map(RetainedCall::decode));
-        CallList { missed_waits: super::missed_waits::describe(&calls), calls, dropped, warning: None }
+        CallList { missed_waits: super::missed_waits::describe(&calls), other_failures, calls, dropped, warning: None }
     }
 
     /// Resets the log, which forgets all calls.

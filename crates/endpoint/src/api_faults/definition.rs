@@ -306,7 +306,7 @@ impl ApiFaultEffect {
         let (code, status, breakage) = match self {
             Self::Silence | Self::SlowMs(_) => return None,
             // No client receives these two codes. They name the fault in metrics and in the list of calls.
-            Self::Reset => ("ConnectionReset", 500, Some(Breakage::Reset)),
+            Self::Reset => (super::CONNECTION_RESET, 500, Some(Breakage::Reset)),
             Self::Truncate => ("TruncatedResponse", 500, Some(Breakage::Truncate)),
             Self::Error(name) => {
                 let (code, status) = ApiOperation::named(operation)?.error(name)?;

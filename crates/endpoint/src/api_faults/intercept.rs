@@ -10,7 +10,7 @@ use keyrum_server::{ApiAction, ApiError, ApiRequest, FeedRecorder};
 use keyrum_types::Region;
 use tokio::time::Instant;
 
-use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames};
+use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE, OtherFailure};
 use crate::executor::{Executor, HttpResponse, Monitors};
 
 // Values for the `executed` argument of `ApiFaults::apply`.
@@ -41,13 +41,13 @@ impl ApiFaults {
                     region,
                     ticket,
                     started_at: Instant::now(),
-                    is_listed: AtomicBool::new(false),
+                    has_failed: AtomicBool::new(false),
                 };
                 Box::pin(call.execute(executor)).await
             }
             // The upstream may serve an IAM action that Keyrum does not know.
             (None, Some(region)) if let Some(outage) = self.select_forwarded(region.as_str()) => {
-                Box::pin(outage.error()).await.respond(request, None)
+                Box::pin(outage.fail(&request.http.parts, &request.http.body)).await.respond(request, None)
             }
             // A request for an unknown action or Region gets its usual error.
             _ => executor.execute(request, monitors).await,
@@ -70,8 +70,8 @@ struct FaultedCall<'c> {
     /// The call's place in the log, which has only KMS calls.
     ticket: Option<u64>,
     started_at: Instant,
-    /// Whether the feed lists the call as failed by a fault.
-    is_listed: AtomicBool,
+    /// Whether a fault has already failed the call.
+    has_failed: AtomicBool,
 }
 
 impl FaultedCall<'_> {
@@ -92,7 +92,7 @@ impl FaultedCall<'_> {
         };
 
         // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
-        let on_silence = |fault| self.log_failure(fault, &ApiError::server("NoResponse", ""));
+        let on_silence = |fault| self.log_failure(fault, &ApiError::server(NO_RESPONSE, ""));
         let apply = |executed| faults.apply(operation, region, &names, executed, on_silence);
         let fail = |injected: InjectedError, real_response| {
             metrics.faulted(&timer, injected.error.code);
@@ -120,19 +120,26 @@ impl FaultedCall<'_> {
         response
     }
 
-    /// Adds a fault's failure of a KMS call to the log, and to the feed, which otherwise lists the responses of nodes.
+    /// Logs that a fault has failed the call. A KMS call also goes to the feed, which otherwise lists nodes' responses.
     fn log_failure(&self, fault: u64, error: &ApiError) {
-        let Some((ticket, operation)) = self.ticket.zip(self.request.kms_operation()) else {
-            return;
-        };
-        self.faults.log.set_fault(ticket, self.request, fault);
-        let feed = self.monitors.feed.as_ref();
         // A silence ends with an error, which is not a second failure.
-        if !self.is_listed.swap(true, Ordering::Relaxed)
-            && let Some(mut recorder) = FeedRecorder::begin(feed, operation, self.request.http)
-        {
-            recorder.set_region(&self.region);
-            recorder.end_at_endpoint(self.request, error, Some(fault), self.started_at.elapsed());
+        let is_first = !self.has_failed.swap(true, Ordering::Relaxed);
+
+        if let Some((ticket, operation)) = self.ticket.zip(self.request.kms_operation()) {
+            self.faults.log.set_fault(ticket, self.request, fault);
+            let feed = self.monitors.feed.as_ref();
+            if is_first && let Some(mut recorder) = FeedRecorder::begin(feed, operation, self.request.http) {
+                recorder.set_region(&self.region);
+                recorder.end_at_endpoint(self.request, error, Some(fault), self.started_at.elapsed());
+            }
+        } else if is_first {
+            self.faults.log.add_other_failure(OtherFailure {
+                region: self.region.clone(),
+                service: self.request.service.name().to_owned(),
+                operation: self.action.name().to_owned(),
+                error: error.code.to_owned(),
+                fault,
+            });
         }
     }
 }

@@ -15,6 +15,7 @@ mod key_and_caller;
 mod messages;
 mod missed_waits;
 mod operations;
+mod other_failures;
 #[cfg(test)]
 mod tests;
 
@@ -39,9 +40,16 @@ pub use definition::{
 pub(crate) use key_and_caller::KeyAndCallerNames;
 pub use key_and_caller::can_name_key;
 pub use operations::ApiOperation;
+pub use other_failures::OtherFailure;
 
 /// The response header that marks an injected response. Its value is the fault's number.
 pub const FAULT_HEADER: &str = "x-keyrum-fault";
+
+/// The error that is logged for a request whose response a fault withholds. No client receives it.
+pub const NO_RESPONSE: &str = "NoResponse";
+
+/// The error that is logged for a request whose connection a fault resets.
+const CONNECTION_RESET: &str = "ConnectionReset";
 
 /// The active API faults of a test cluster's endpoint, and the log of the calls that the endpoint has received.
 #[derive(Default)]

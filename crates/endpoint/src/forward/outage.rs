@@ -16,6 +16,9 @@ use crate::unsupported_services::{error_for, signed_service};
 /// How long the body of a failed request may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How much of that body is searched for the operation's name. Some SDKs put it at the end of a form.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
 impl Upstream {
     /// Returns the failure of a request to a lost Region, or `None` if the request must be forwarded.
     pub(super) async fn outage_response(
@@ -32,10 +35,16 @@ impl Upstream {
         let outage = faults.select_forwarded(claim.region())?;
 
         // A client that is still uploading would see a broken connection instead of the response.
-        let discard = async { while let Some(Ok(_)) = body.frame().await {} };
-        let _ = timeout(BODY_TIMEOUT, discard).await;
+        let mut start = Vec::new();
+        let receive = async {
+            while let Some(Ok(frame)) = body.frame().await {
+                let chunk = frame.into_data().unwrap_or_default();
+                start.extend_from_slice(&chunk[..chunk.len().min(KEPT_BYTES_MAX - start.len())]);
+            }
+        };
+        let _ = timeout(BODY_TIMEOUT, receive).await;
 
-        let injected = outage.error().await;
+        let injected = outage.fail(parts, &start).await;
         Some(injected.mark(error_for(signed_service(parts).as_deref(), parts, id, &injected.error)))
     }
 }

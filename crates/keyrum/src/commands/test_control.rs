@@ -30,7 +30,9 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
             if let Some(warning) = &calls.warning {
                 output::print_stderr(&format!("keyrum: warning: {warning}"));
             }
-            (table(&calls), json!(calls))
+            let mut text = table(&calls);
+            text.extend(calls.missed_waits.iter().chain(&calls.other_failures).map(|line| format!("{line}\n")));
+            (text, json!(calls))
         }
         cli::Test::Snapshot(cluster) => {
             let saved = controller(&cluster).await?.snapshot().await?;
@@ -74,7 +76,7 @@ fn describe_step(step: &StepResponse) -> String {
 
 fn table(list: &CallList) -> String {
     if list.calls.is_empty() && list.dropped == 0 {
-        return "no calls\n".to_owned();
+        return "no KMS calls\n".to_owned();
     }
 
     let mut rows = vec![["CALL", "REGION", "OPERATION", "KEY", "RESULT", "DECISION"].map(str::to_owned)];
@@ -110,7 +112,6 @@ fn table(list: &CallList) -> String {
         text += &format!("{row}\n");
         text.extend(summary.iter().skip(1).map(|line| format!("      {line}\n")));
     }
-    text.extend(list.missed_waits.iter().map(|line| format!("{line}\n")));
     text
 }
 
