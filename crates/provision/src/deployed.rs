@@ -37,7 +37,7 @@ mod export;
 mod identities;
 mod inventory;
 mod keys;
-mod repair;
+pub(crate) mod repair;
 mod report;
 mod terraform;
 mod undefined_keys;

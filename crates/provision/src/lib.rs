@@ -28,6 +28,7 @@ mod stack_names;
 mod target;
 mod template;
 mod unknown_format;
+mod unread;
 mod yaml;
 
 pub use catalog::{Catalog, LoadedResource, LoadedStack, PolicyLines, StackFormat};

@@ -14,7 +14,7 @@
 //! | Collect | `stacks` | The stacks, including nested ones, each with its resources |
 //! | Evaluate | `resource`, `sam` | The properties of each loaded resource, without intrinsic functions |
 //! | Translate | `keys`, `identities`, `policy` | The key seeds and identities, with their policies as JSON |
-//! | Check | `policy_checks`, `dependencies`, `custom_resources` | Warnings about templates that would not deploy, and notes for the failover check |
+//! | Check | `policy_checks`, `unread`, `dependencies`, `custom_resources` | Warnings about templates that would not deploy, and notes for the failover check |
 //!
 //! Evaluation relies on `functions` and `interpolation` for intrinsic functions, and on `references`, `parameters` and
 //! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values
@@ -43,6 +43,7 @@ use crate::description::Description;
 use crate::position::Position;
 use crate::stack_names::{Claim, StackFiles, default_name};
 use crate::target::Target;
+use crate::unread::Rule;
 
 mod consumers;
 mod custom_resources;
@@ -67,6 +68,7 @@ mod report;
 mod resource;
 mod sam;
 mod stacks;
+mod unread;
 
 /// The resource types that Keyrum loads, each with all of its properties, which are separated by spaces.
 const TYPES: [(&str, &str); 12] = [
@@ -237,6 +239,7 @@ fn translate_stacks(
 
     // An evaluator fails once its results exceed a total size. These steps ignore values that cannot be evaluated, and
     // would not report that failure, so each gets a new evaluator.
+    unread::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
     custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
     consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
@@ -284,10 +287,6 @@ fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
 const SKIPPED_IAM_TYPES: &str =
     "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
 
-/// The skipped types that may hold policies: service control policies, and nested stacks that are not local files.
-const UNCHECKED_TYPES: &str =
-    "AWS::Organizations::Policy AWS::CloudFormation::Stack AWS::CloudFormation::StackSet AWS::Serverless::Application";
-
 /// Returns whether a type that Keyrum does not load belongs to KMS or IAM, and might therefore change a decision.
 /// The prefix is compared in any case, so that a misspelled `AWS::Kms::Key` is rejected rather than skipped.
 fn is_unknown_kms_or_iam_type(kind: &str) -> bool {
@@ -313,20 +312,8 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
                 None if is_unknown_kms_or_iam_type(kind) => {
                     return Err(resource.node.at.problem(format!("{kind} is not a resource type that Keyrum knows")));
                 }
-                None if is_listed(UNCHECKED_TYPES, kind) => {
-                    report.note_skipped(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
-                    // Assume that the resource is deployed if its `Condition` cannot be evaluated.
-                    if scope.is_deployed(&resource.node).unwrap_or(true) {
-                        let reason = format!("{} ({kind}) is not loaded", resource.id);
-                        let at = &resource.node.at;
-                        report.add_gap(resource.stack, at, Gap::new(&resource.id, GapKind::Permissions, &reason));
-                        // A stack set is the usual way to create a replica in another Region.
-                        if kind == "AWS::CloudFormation::StackSet" {
-                            let reason = format!("{reason}, and may create replicas");
-                            report.add_gap(resource.stack, at, Gap::new(&resource.id, GapKind::Key, reason));
-                        }
-                    }
-                }
+                // `unread` reports these.
+                None if Rule::of(kind).is_some() => {}
                 None => report.note_skipped(resource, kind),
                 Some(_) if !scope.is_deployed(&resource.node)? => {
                     report.note_skipped(resource, "the condition is false")

@@ -54,7 +54,7 @@ pub(super) fn allowing_nothing(kind: PolicyKind) -> String {
 }
 
 /// Returns whether a policy could allow or deny a KMS request.
-pub(super) fn policy_concerns_kms(text: &str) -> bool {
+pub(crate) fn policy_concerns_kms(text: &str) -> bool {
     RawPolicy::parse(text).is_none_or(|policy| policy.statements().any(concerns_kms))
 }
 

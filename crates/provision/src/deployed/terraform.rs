@@ -19,10 +19,10 @@ use self::context::Context;
 pub(super) use self::document::State;
 use self::instance::{Instance, Kind};
 use super::inventory::{HolderKind, Inventory};
-use super::repair::policy_concerns_kms;
 use super::report::Definition;
 use crate::defaults::SeedDefaults;
 use crate::target::Target;
+use crate::unread::{Effect, PropertyValue, Rule};
 
 mod configuration;
 mod consumers;
@@ -34,19 +34,6 @@ mod kms;
 mod links;
 mod outlook;
 mod policy_document;
-
-/// The starts of the CloudFormation types that may create keys or aliases, directly or through templates and code.
-const KEY_TYPES: [&str; 6] = [
-    "AWS::KMS::",
-    "AWS::CloudFormation::Stack",
-    "AWS::CloudFormation::CustomResource",
-    "AWS::Serverless::Application",
-    "Custom::",
-    "Fn::Transform",
-];
-
-/// The starts of the CloudFormation types that may change permissions.
-const PERMISSION_TYPES: [&str; 4] = ["AWS::IAM::", "AWS::Serverless::", "AWS::Organizations::", "AWS::SSO::"];
 
 /// The reading of one state or plan.
 pub(super) struct Reading<'a>(Context<'a>);
@@ -107,13 +94,7 @@ impl<'a> Reading<'a> {
                 Kind::ServiceLinkedRole => context.define_service_linked_role(instance, inventory),
                 Kind::ManagedPolicy => context.define_policy(instance, inventory),
                 Kind::Data => Context::note_path(instance, inventory),
-                Kind::OrganizationPolicy
-                | Kind::Stack
-                | Kind::CloudControl
-                | Kind::PermissionSetPolicy
-                | Kind::SessionPolicy
-                | Kind::Endpoint
-                | Kind::Unread { .. } => self.note_unread(instance, inventory),
+                Kind::Unread(rule) => self.note_unread(instance, rule, inventory),
                 _ => {}
             }
         }
@@ -207,52 +188,34 @@ impl<'a> Reading<'a> {
     }
 
     /// Adds the gaps of a resource that is not loaded, although it can have keys or permissions.
-    fn note_unread(&self, instance: &Instance, inventory: &mut Inventory) {
-        // The aliases and key policies of an unread stack can also change what a loaded key allows.
-        let by_types = |text: Option<&str>| {
-            let has_any = |types: &[&str]| text.is_none_or(|text| types.iter().any(|start| text.contains(start)));
-            (has_any(&KEY_TYPES), has_any(&KEY_TYPES) || has_any(&PERMISSION_TYPES))
-        };
-        let (has_keys, has_permissions) = match instance.kind {
-            Kind::Stack => by_types(instance.text("template_body")),
-            Kind::CloudControl => by_types(instance.text("type_name")),
-            Kind::SessionPolicy => {
-                (false, instance.text("policy").map_or(instance.is_unknown("policy"), policy_concerns_kms))
-            }
-            Kind::PermissionSetPolicy => (false, instance.text("inline_policy").is_none_or(policy_concerns_kms)),
-            Kind::Endpoint => (false, may_restrict_kms(instance)),
-            Kind::Unread { has_keys } => (has_keys, true),
-            // An organization also has policies for tags and backups.
-            _ => (false, instance.text("type").is_none_or(|kind| kind.ends_with("_CONTROL_POLICY"))),
+    fn note_unread(&self, instance: &Instance, rule: Rule, inventory: &mut Inventory) {
+        let Some(effect) = rule.effect(|name| values_of(instance, name)) else {
+            return;
         };
 
         // Once its text is known, the resource may turn out not to concern KMS.
-        let is_late = !matches!(instance.kind, Kind::Unread { .. })
-            && ["template_body", "policy", "inline_policy"].iter().any(|name| instance.is_unknown(name));
+        let texts = ["template_body", "policy", "policy_document", "inline_policy", "resource_arn", "resource_arns"];
+        let is_late = !matches!(rule, Rule::Always(_)) && texts.iter().any(|name| instance.is_unknown(name));
         let late = is_late.then_some(UnknownValue::Resource);
 
         let definition = self.0.definition(instance);
-        if has_keys {
+        if effect == Effect::KeysAndPermissions {
             let reason =
                 "Keyrum does not read this type of resource, which may have keys; load an export of the account";
             inventory.report.late_key_gap(&definition, GapKind::Key, &[], None, reason, late.clone());
         }
-        if has_permissions {
-            let reason = "Keyrum does not read this type of resource, which may change permissions";
-            inventory.report.late_permissions_gap(&definition, None, reason, late);
-        }
+        let reason = "Keyrum does not read this type of resource, which may change permissions";
+        inventory.report.late_permissions_gap(&definition, None, reason, late);
     }
 }
 
-/// Returns whether a VPC endpoint's policy may deny a KMS request. The default policy allows everything to everyone.
-fn may_restrict_kms(endpoint: &Instance) -> bool {
-    let is_for_kms = endpoint.text("service_name").map(|name| name.ends_with(".kms") || name.ends_with(".kms-fips"));
-    let Some(policy) = endpoint.text("policy") else {
-        return is_for_kms == Some(true) && endpoint.is_unknown("policy");
-    };
+/// Returns the values of an unread resource's attribute, without the future ARNs of other services' resources.
+fn values_of(instance: &Instance, name: &str) -> Vec<PropertyValue> {
+    let known = instance.text(name).into_iter().chain(instance.texts(name));
+    let mut values = Vec::from_iter(known.map(|text| PropertyValue::Known(text.to_owned())));
 
-    // A policy that is a resource of its own does not name its service.
-    let rest = policy.replace("kms:*", "*");
-    is_for_kms.unwrap_or_else(|| policy.contains("kms:"))
-        && ["Deny", "Not", "Condition", "arn:", "kms:"].iter().any(|word| rest.contains(word))
+    if instance.is_unknown(name) && !instance.shares_other_services {
+        values.push(PropertyValue::Unknown);
+    }
+    values
 }

@@ -213,6 +213,11 @@ fn what_no_file_defines_is_a_gap() {
         (("aws_serverlessapplicationrepository_cloudformation_stack", "s", json!({})), "kind:permissions"),
         (("aws_eks_pod_identity_association", "a", json!({ "policy": policy("A", None) })), "kind:permissions"),
         (("aws_eks_pod_identity_association", "a", json!({ "policy": null })), "!{gap"),
+        (("awscc_sso_permission_set", "p", json!({ "inline_policy": policy("A", None) })), "kind:permissions"),
+        (("aws_ram_resource_association", "a", json!({ "resource_arn": "arn:aws:kms:::key/1" })), "kind:permissions"),
+        (("aws_ram_resource_association", "a", json!({ "resource_arn": "arn:aws:ec2:::subnet/1" })), "!{gap"),
+        (("aws_cloudformation_stack", "s", json!({ "template_body": "AWS::EC2::VPCEndpoint kms Policy" })), "{gap"),
+        (("aws_cloudformation_stack", "s", json!({ "template_body": "AWS::EC2::VPCEndpoint s3 Policy" })), "!{gap"),
         (("aws_organizations_policy", "p", json!({ "type": "SERVICE_CONTROL_POLICY" })), "kind:permissions"),
         (("aws_cloudcontrolapi_resource", "r", json!({ "type_name": "AWS::KMS::ReplicaKey" })), "kind:key,"),
         (("aws_cloudcontrolapi_resource", "r", json!({ "type_name": "AWS::S3::Bucket" })), "!{gap"),
@@ -234,6 +239,32 @@ fn what_no_file_defines_is_a_gap() {
         ),
     ] {
         check(&[raw_state(&[keys(), vec![resource]].concat())], &[expected]);
+    }
+}
+
+/// Catches a planned share of a new key that passes, and one of a new subnet that does not.
+#[test]
+fn a_planned_share_is_a_gap_if_it_may_include_a_key() {
+    for (references, expected) in [
+        (json!(["aws_kms_key.k.arn", "aws_kms_key.k"]), "kind:permissions"),
+        (json!(["var.arn"]), "kind:permissions"),
+        (json!(["aws_subnet.s.arn", "aws_subnet.s"]), "!{gap"),
+        (json!(["aws_subnet.s", "count.index"]), "!{gap"),
+    ] {
+        let share = json!({
+            "address": "aws_ram_resource_association.a",
+            "mode": "managed",
+            "type": "aws_ram_resource_association",
+            "change": { "actions": ["create"], "after_unknown": { "resource_arn": true } },
+            "expressions": { "resource_arn": { "references": references } },
+        });
+        let plan = json!({
+            "format_version": "1.2",
+            "terraform_version": "1.11.5",
+            "resource_changes": [share],
+            "configuration": { "root_module": { "resources": [share] } },
+        });
+        check(&[plan.to_string()], &[expected]);
     }
 }
 

@@ -561,3 +561,52 @@ fn policies_of_absent_holders_become_notes() {
     let holders = ["role/orders", "group/team"].map(|name| format!("holder:arn:aws:iam::111122223333:{name},name:p"));
     check(template, &[], &[&holders[0], &holders[1]]);
 }
+
+/// Catches a policy or share that may treat a replica differently and leaves no gap, and a gap for another service's.
+#[test]
+fn unread_resources_leave_a_gap_where_they_can_matter() {
+    let allow =
+        |action, resource| format!("{{Statement: [{{Effect: Allow, Action: {action}, Resource: {resource}}}]}}");
+    let endpoint = |service, policy: &str| {
+        ("EC2::VPCEndpoint", format!("ServiceName: !Sub 'com.amazonaws.{service}', PolicyDocument: {policy}"))
+    };
+    let permission_set = |policy: &str| ("SSO::PermissionSet", format!("InlinePolicy: {policy}"));
+    let pod = |action| {
+        let policy = format!(r#"{{"Statement": {{"Action": "{action}", "Resource": "${{Required}}"}}}}"#);
+        ("EKS::PodIdentityAssociation", format!("Policy: !Sub '{policy}'"))
+    };
+    let share = |arns| ("RAM::ResourceShare", format!("ResourceArns: [{arns}]"));
+    let one_key = allow("'kms:Decrypt'", "!GetAtt Key.Arn");
+
+    for ((kind, properties), is_gap) in [
+        (endpoint("${AWS::Region}.kms", &one_key), true),
+        (endpoint("${Required}", &one_key), true),
+        (endpoint("${Required}.kms", &allow("'*'", "!Ref Required")), true),
+        (endpoint("${Required}.s3", &allow("'*'", "!Ref Required")), false),
+        (endpoint("eu-west-1.kms", &allow("'kms:*'", "'*', Principal: '*'")), false),
+        (endpoint("eu-west-1.kms", &allow("'s3:*'", "'*', Principal: '*'")), true),
+        (endpoint("eu-west-1.kms", &allow("'*'", "'*', Principal: {AWS: '999999999999'}")), true),
+        (endpoint("eu-west-1.kms", "!Ref AWS::NoValue"), false),
+        (permission_set(&one_key), true),
+        (permission_set("!Ref Required"), true),
+        (permission_set("{Statement: [!Ref Required]}"), true),
+        (permission_set(&allow("!Ref Required", "'*'")), true),
+        (permission_set(&allow("'s3:*'", "!Ref Required")), false),
+        (permission_set("!Ref AWS::NoValue"), false),
+        (pod("kms:Decrypt"), true),
+        (pod("${Required}"), true),
+        (pod("s3:GetObject"), false),
+        (share("!GetAtt Key.Arn, !GetAtt Bucket.Arn"), true),
+        (share("!Ref Required"), true),
+        (share("!GetAtt Bucket.Arn, !Sub 'arn:aws:ec2:${Required}'"), false),
+        (("Organizations::Policy", "Type: TAG_POLICY".to_owned()), true),
+        (("ServiceCatalog::CloudFormationProvisionedProduct", String::new()), true),
+    ] {
+        for (condition, expected) in [("", is_gap), ("Condition: IsProd,", false)] {
+            let resource = format!("{{Type: AWS::{kind}, {condition} Properties: {{{properties}}}}}");
+            let text = describe(Path::new("app.yaml"), Some(&format!("{}\n  It: {resource}", with_key(""))), &[]);
+            assert!(text.contains("skipped It"), "{resource}: {text}");
+            assert_eq!(text.contains("{gap:"), expected, "{resource}: {text}");
+        }
+    }
+}

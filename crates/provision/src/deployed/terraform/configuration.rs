@@ -122,6 +122,18 @@ impl References {
         first.rsplit_once('.').filter(|_| others.iter().all(|other| other == first))
     }
 
+    /// Returns whether a path refers only to resources outside KMS: to their ARNs, or with a computed index.
+    fn are_arns_of_other_services(&self, path: &str) -> bool {
+        let is_other_service = |reference: &String| {
+            let reference = without_indexes(reference);
+            let (kind, rest) = reference.split_once('.').unwrap_or_default();
+            kind.starts_with("aws") && !kind.contains("kms") && (rest.ends_with(".arn") || !rest.contains('.'))
+        };
+        let references = self.0.get(path).into_iter().flatten();
+        let mut targets = references.filter(|it| !["count.index", "each.key"].contains(&it.as_str())).peekable();
+        targets.peek().is_some() && targets.all(is_other_service)
+    }
+
     /// Returns whether the configuration has a path's block, but leaves the attribute to its default.
     fn omits(&self, path: &str) -> bool {
         !self.0.contains_key(path) && path.rsplit_once('.').is_none_or(|(block, _)| self.0.contains_key(block))
@@ -228,6 +240,10 @@ impl<'c> Index<'c> {
                     target: format!("{module}{target}"),
                     attribute: attribute.to_owned(),
                 });
+            }
+            if let (Some(resource), name @ ("resource_arn" | "resource_arns")) = (resource, path.trim_end_matches(".*"))
+            {
+                instance.shares_other_services = resource.expressions.are_arns_of_other_services(name);
             }
             instance.unknown.insert(path);
         }

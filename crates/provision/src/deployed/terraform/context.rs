@@ -12,6 +12,7 @@ use super::outlook::Outlook;
 use crate::deployed::inventory::{Inventory, account_of};
 use crate::deployed::report::Definition;
 use crate::target::Target;
+use crate::unread::Rule;
 
 /// The accounts and Regions that some ARNs have.
 #[derive(Default)]
@@ -50,7 +51,7 @@ impl<'a> Context<'a> {
             let arn = instance.text("arn").or(instance.text("policy_arn"));
             // A data source can describe another account's key, and an organization's policy belongs to its manager.
             let arn = arn.filter(|arn| instance.kind != Kind::Data || !arn.contains(":kms:"));
-            let Some(arn) = arn.filter(|_| instance.kind != Kind::OrganizationPolicy) else {
+            let Some(arn) = arn.filter(|_| instance.kind != Kind::Unread(Rule::OrganizationPolicy)) else {
                 continue;
             };
 

@@ -21,7 +21,7 @@ use super::policy_document::LateDocument;
 use crate::deployed::inventory::HolderKind;
 
 /// The attributes that Keyrum reads, in order. `grant_token` and `key_material_base64` are not among them.
-const ATTRIBUTES: [&str; 64] = [
+const ATTRIBUTES: [&str; 68] = [
     "arn",
     "assume_role_policy",
     "bucket",
@@ -29,6 +29,7 @@ const ATTRIBUTES: [&str; 64] = [
     "custom_key_store_id",
     "customer_master_key_spec",
     "description",
+    "desired_state",
     "enable_key_rotation",
     "enabled",
     "grant_id",
@@ -57,12 +58,15 @@ const ATTRIBUTES: [&str; 64] = [
     "policy",
     "policy_arn",
     "policy_arns",
+    "policy_document",
     "policy_id",
     "policy_names",
     "primary_key_arn",
     "region",
     "replica",
     "replication_configuration",
+    "resource_arn",
+    "resource_arns",
     "retiring_principal",
     "role",
     "role_name",
@@ -533,6 +537,7 @@ fn instance_of(address: &str, kind: Kind, attributes: Attributes) -> Instance {
         attributes: attributes.0,
         unknown: BTreeSet::new(),
         links: Vec::new(),
+        shares_other_services: false,
         is_new: false,
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use crate::deployed::inventory::HolderKind;
+use crate::unread::Rule;
 
 /// What a resource is to Keyrum.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,21 +39,8 @@ pub(super) enum Kind {
     Bucket,
     BucketEncryption,
     BucketReplication,
-    OrganizationPolicy,
-    /// A CloudFormation stack or stack set.
-    Stack,
-    /// A resource of any CloudFormation type.
-    CloudControl,
-    /// The inline policy of a permission set, from which IAM Identity Center creates roles.
-    PermissionSetPolicy,
-    /// A resource whose `policy` narrows the sessions of a role.
-    SessionPolicy,
-    /// A VPC endpoint, or its policy.
-    Endpoint,
-    /// A resource that has keys or permissions, in a form that Keyrum does not read.
-    Unread {
-        has_keys: bool,
-    },
+    /// A resource that may have keys or permissions, in a form that Keyrum does not read.
+    Unread(Rule),
 }
 
 impl Kind {
@@ -83,25 +71,7 @@ impl Kind {
             "aws_s3_bucket" => Self::Bucket,
             "aws_s3_bucket_server_side_encryption_configuration" => Self::BucketEncryption,
             "aws_s3_bucket_replication_configuration" => Self::BucketReplication,
-            "aws_organizations_policy" | "awscc_organizations_policy" => Self::OrganizationPolicy,
-            "aws_cloudformation_stack"
-            | "aws_cloudformation_stack_set"
-            | "aws_serverlessapplicationrepository_cloudformation_stack"
-            | "aws_servicecatalog_provisioned_product"
-            | "awscc_cloudformation_stack"
-            | "awscc_cloudformation_stack_set" => Self::Stack,
-            "aws_eks_pod_identity_association" => Self::SessionPolicy,
-            "aws_cloudcontrolapi_resource" => Self::CloudControl,
-            "aws_ssoadmin_permission_set_inline_policy" => Self::PermissionSetPolicy,
-            "aws_vpc_endpoint" | "aws_vpc_endpoint_policy" => Self::Endpoint,
-            "awscc_kms_key" | "awscc_kms_replica_key" | "awscc_kms_alias" => Self::Unread { has_keys: true },
-            "awscc_iam_role"
-            | "awscc_iam_user"
-            | "awscc_iam_group"
-            | "awscc_iam_managed_policy"
-            | "awscc_iam_role_policy"
-            | "awscc_iam_user_policy"
-            | "awscc_iam_group_policy" => Self::Unread { has_keys: false },
+            _ if let Some(rule) = Rule::of(name) => Self::Unread(rule),
             _ => return Self::of_holder(name.strip_prefix("aws_iam_")?),
         })
     }
@@ -137,6 +107,8 @@ pub(super) struct Instance {
     /// The paths of the values that a plan does not know, such as `policy` or `tags.team`.
     pub(super) unknown: BTreeSet<String>,
     pub(super) links: Vec<Link>,
+    /// Whether the unknown ARNs in a share of AWS RAM are all those of other services' resources, such as new subnets.
+    pub(super) shares_other_services: bool,
     /// Whether a plan creates the object.
     pub(super) is_new: bool,
 }

@@ -1,0 +1,75 @@
+//! Applies the table in [`crate::unread`] to the skipped resources of CloudFormation templates.
+
+use keyrum_control::failover::{Gap, GapKind, Note};
+use serde_json::{Value as Json, json};
+
+use super::functions::{Evaluator, Scope};
+use super::node::{Missing, Result, TemplateNode, Value};
+use super::report::Report;
+use super::stacks::Resource;
+use crate::unread::{Effect, PropertyValue, Rule};
+
+/// Reports each resource that has a rule as skipped, and adds its gaps.
+pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
+    // A resource with a `child` is a nested stack that was read.
+    for (scope, resource) in evaluator.resources().filter(|(_, resource)| resource.child.is_none()) {
+        let Resource { id, kind, node, .. } = resource;
+        let Some(rule) = Rule::of(kind) else { continue };
+
+        // Assume that the resource is deployed if its `Condition` cannot be evaluated.
+        let is_deployed = scope.is_deployed(node).unwrap_or(true);
+        let values = |name: &str| values_of(scope, resource, name).unwrap_or_else(|_| vec![PropertyValue::Unknown]);
+        if is_deployed && let Some(effect) = rule.effect(values) {
+            report.note_skipped(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
+            let reason = format!("{id} ({kind}) is not loaded");
+            report.add_gap(resource.stack, &node.at, Gap::new(id, GapKind::Permissions, &reason));
+            if effect == Effect::KeysAndPermissions {
+                let reason = format!("{reason}, and may create replicas");
+                report.add_gap(resource.stack, &node.at, Gap::new(id, GapKind::Key, reason));
+            }
+        } else {
+            report.note_skipped(resource, kind);
+            report.notes.push((resource.stack, Note::PossibleGap { name: id.clone() }));
+        }
+    }
+}
+
+/// Returns the values of the property whose name is given in snake case.
+fn values_of(scope: Scope<'_>, resource: &Resource, name: &str) -> Result<Vec<PropertyValue>> {
+    let name = String::from_iter(name.split('_').map(|word| word[..1].to_ascii_uppercase() + &word[1..]));
+    let property = scope.property(resource, &name)?;
+    if property.is_none() && scope.property(resource, "Fn::Transform")?.is_some() {
+        return Ok(vec![PropertyValue::Unknown]);
+    }
+
+    let items = property.iter().flat_map(TemplateNode::one_or_many);
+    Ok(Vec::from_iter(items.filter_map(|item| match &item.value {
+        Value::Text(text) if text.is_empty() => None,
+        Value::Text(text) => Some(PropertyValue::Known(text.clone())),
+        Value::Unknown(problem) => Some(problem.missing.as_deref().map_or(PropertyValue::Unknown, with_wildcards)),
+        _ if item.require_known().is_ok() => Some(PropertyValue::Known(policy_json(item).to_string())),
+        _ => Some(PropertyValue::Partial(policy_json(item).to_string())),
+    })))
+}
+
+/// Returns the known parts of a text, with `*` for the others.
+fn with_wildcards(missing: &Missing) -> PropertyValue {
+    // The prefix can say more than the pattern's start, as for the ARN of a skipped resource.
+    let mut text = missing.prefix.clone();
+    for part in missing.pattern.split("${").skip(1) {
+        text.push('*');
+        text.push_str(part.split_once('}').map_or("", |(_, known)| known));
+    }
+    PropertyValue::Partial(text)
+}
+
+/// Returns a policy as JSON. An unknown part gets a value that concerns KMS both as a statement and as an action.
+fn policy_json(node: &TemplateNode) -> Json {
+    match &node.value {
+        Value::Null => Json::Null,
+        Value::Text(text) => text.as_str().into(),
+        Value::List(items) => items.iter().map(policy_json).collect(),
+        Value::Map(fields) => fields.iter().map(|(name, field)| (name.clone(), policy_json(field))).collect(),
+        Value::Unknown(_) => json!({ "Action": "kms:*" }),
+    }
+}

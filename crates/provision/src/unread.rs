@@ -1,0 +1,195 @@
+//! Decides whether a resource that Keyrum does not load may have keys or change permissions, and so is a gap in the
+//! failover check. Templates and Terraform share one table, so that a deployment cannot pass in only one of its forms.
+
+use keyrum_authz::{Element, RawPolicy, RawStatement};
+
+use crate::deployed::repair::policy_concerns_kms;
+
+/// The resource types of CloudFormation and Terraform, by the rule that judges them.
+const TYPES: &[(Rule, &[&str])] = &[
+    (
+        Rule::Endpoint,
+        &["AWS::EC2::VPCEndpoint", "aws_vpc_endpoint", "aws_vpc_endpoint_policy", "awscc_ec2_vpc_endpoint"],
+    ),
+    (
+        Rule::Policy { property: "inline_policy", is_required: false },
+        &["AWS::SSO::PermissionSet", "awscc_sso_permission_set"],
+    ),
+    (Rule::Policy { property: "inline_policy", is_required: true }, &["aws_ssoadmin_permission_set_inline_policy"]),
+    (
+        Rule::Policy { property: "policy", is_required: false },
+        &["AWS::EKS::PodIdentityAssociation", "aws_eks_pod_identity_association", "awscc_eks_pod_identity_association"],
+    ),
+    (
+        Rule::Share,
+        &[
+            "AWS::RAM::ResourceShare",
+            "AWS::RAM::ResourceAssociation",
+            "aws_ram_resource_association",
+            "aws_ram_resource_share_associations_exclusive",
+            "awscc_ram_resource_share",
+            "awscc_ram_resource_association",
+        ],
+    ),
+    (Rule::OrganizationPolicy, &["aws_organizations_policy", "awscc_organizations_policy"]),
+    (
+        Rule::Embeds { property: "template_body" },
+        &[
+            "AWS::ServiceCatalog::CloudFormationProvisionedProduct",
+            "aws_cloudformation_stack",
+            "aws_cloudformation_stack_set",
+            "aws_serverlessapplicationrepository_cloudformation_stack",
+            "aws_servicecatalog_provisioned_product",
+            "awscc_cloudformation_stack",
+            "awscc_cloudformation_stack_set",
+            "awscc_servicecatalog_cloudformation_provisioned_product",
+        ],
+    ),
+    (Rule::Embeds { property: "type_name" }, &["aws_cloudcontrolapi_resource"]),
+    // A stack set is the usual way to create a replica in another Region.
+    (
+        Rule::Always(Effect::KeysAndPermissions),
+        &["AWS::CloudFormation::StackSet", "awscc_kms_key", "awscc_kms_replica_key", "awscc_kms_alias"],
+    ),
+    (
+        Rule::Always(Effect::Permissions),
+        &[
+            "AWS::Organizations::Policy",
+            "AWS::CloudFormation::Stack",
+            "AWS::Serverless::Application",
+            "awscc_iam_role",
+            "awscc_iam_user",
+            "awscc_iam_group",
+            "awscc_iam_managed_policy",
+            "awscc_iam_role_policy",
+            "awscc_iam_user_policy",
+            "awscc_iam_group_policy",
+        ],
+    ),
+];
+
+/// The starts of the CloudFormation types that may create keys or aliases, directly or through templates and code.
+const KEY_TYPES: [&str; 6] = [
+    "AWS::KMS::",
+    "AWS::CloudFormation::Stack",
+    "AWS::CloudFormation::CustomResource",
+    "AWS::Serverless::Application",
+    "Custom::",
+    "Fn::Transform",
+];
+
+/// The starts of the CloudFormation types that may change permissions.
+const PERMISSION_TYPES: [&str; 4] = ["AWS::IAM::", "AWS::Serverless::", "AWS::Organizations::", "AWS::SSO::"];
+
+/// What an unread resource may change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Permissions,
+    /// Unread aliases and key policies can also change what a loaded key allows.
+    KeysAndPermissions,
+}
+
+/// How the properties of a resource determine its [`Effect`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// A VPC endpoint, or its policy.
+    Endpoint,
+    /// The policy of a permission set, or one that narrows the sessions of a role.
+    Policy {
+        property: &'static str,
+        is_required: bool,
+    },
+    /// The resources of a share of AWS RAM.
+    Share,
+    OrganizationPolicy,
+    /// A text that names other resources by their CloudFormation types.
+    Embeds {
+        property: &'static str,
+    },
+    Always(Effect),
+}
+
+/// A property's value, or one item of a list. A mapping is JSON text.
+pub(crate) enum PropertyValue {
+    Known(String),
+    /// A text with a wildcard for each unknown part.
+    Partial(String),
+    Unknown,
+}
+
+impl PropertyValue {
+    fn text(&self) -> Option<&str> {
+        match self {
+            Self::Known(text) | Self::Partial(text) => Some(text),
+            Self::Unknown => None,
+        }
+    }
+}
+
+impl Rule {
+    /// Returns the rule of a resource type, if it has one.
+    pub(crate) fn of(resource_type: &str) -> Option<Self> {
+        TYPES.iter().find(|(_, types)| types.contains(&resource_type)).map(|(rule, _)| *rule)
+    }
+
+    /// Returns a resource's effect, or `None` if it cannot concern KMS. `values` returns the values of a property, whose
+    /// name is in snake case. An absent property has none.
+    pub(crate) fn effect(self, values: impl Fn(&str) -> Vec<PropertyValue>) -> Option<Effect> {
+        let value = |name: &str| values(name).pop();
+        let text = |name: &str| value(name)?.text().map(str::to_owned);
+
+        let changes_permissions = match self {
+            Self::Always(effect) => return Some(effect),
+            Self::Embeds { property } => match text(property) {
+                Some(types) if !KEY_TYPES.iter().any(|start| types.contains(start)) => {
+                    embeds_permissions(&types, text("desired_state").as_deref().unwrap_or(&types))
+                }
+                _ => return Some(Effect::KeysAndPermissions),
+            },
+            Self::Endpoint => {
+                let policy = value("policy").or_else(|| value("policy_document"))?;
+                may_restrict_kms(text("service_name").as_deref(), &policy)
+            }
+            Self::Policy { property, is_required } => {
+                value(property).map_or(is_required, |policy| policy.text().is_none_or(policy_concerns_kms))
+            }
+            Self::Share => values("resource_arn").iter().chain(&values("resource_arns")).any(may_be_key),
+            // An organization also has policies for tags and backups.
+            Self::OrganizationPolicy => text("type").is_none_or(|kind| kind.ends_with("_CONTROL_POLICY")),
+        };
+        changes_permissions.then_some(Effect::Permissions)
+    }
+}
+
+/// Returns whether embedded resources may change permissions, given the unparsed texts of their types and properties.
+fn embeds_permissions(types: &str, properties: &str) -> bool {
+    let mut rules = types.split(|c: char| !c.is_ascii_alphanumeric() && c != ':').filter_map(Rule::of);
+    let names_kms = properties.to_ascii_lowercase().contains("kms");
+    PERMISSION_TYPES.iter().any(|start| types.contains(start))
+        || (names_kms && rules.any(|rule| rule == Rule::Share || properties.contains("Policy")))
+}
+
+/// Returns whether a VPC endpoint's policy may deny a KMS request. The default policy allows everything to everyone.
+fn may_restrict_kms(service: Option<&str>, policy: &PropertyValue) -> bool {
+    let is_for_kms = match service {
+        Some(name) if !name.ends_with('*') => name.ends_with(".kms") || name.ends_with(".kms-fips"),
+        // A policy that is a resource of its own does not name its service.
+        _ => policy.text().is_some_and(|policy| policy.contains("kms:")),
+    };
+    let PropertyValue::Known(policy) = policy else {
+        return is_for_kms;
+    };
+
+    let rest = policy.replace("kms:*", "*");
+    let has_limit = ["Deny", "Not", "Condition", "arn:", "kms:"].iter().any(|word| rest.contains(word));
+    let is_open = |statement: RawStatement<'_>| {
+        statement.covers_action("kms:*")
+            && (statement.value(Element::Principal) == "*" || statement.aws_principals().any(|name| name == "*"))
+    };
+    is_for_kms && (has_limit || !RawPolicy::parse(policy).is_some_and(|policy| policy.statements().any(is_open)))
+}
+
+fn may_be_key(arn: &PropertyValue) -> bool {
+    let service = arn.text().and_then(|arn| arn.strip_prefix("arn:")?.split(':').nth(1));
+    service.is_none_or(|service| service == "kms" || service.contains('*'))
+}
