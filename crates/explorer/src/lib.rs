@@ -46,6 +46,7 @@ mod runner;
 mod selectors;
 mod session;
 mod test_reports;
+mod usual_output;
 mod verdict;
 
 use std::future::pending;

@@ -25,6 +25,7 @@ use crate::plan::{PlannedCall, PlannedCase, Planner};
 use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
 use crate::test_reports::TestReports;
+use crate::usual_output::UsualWarnings;
 
 /// A command that repeats one request this often before the timeout has no limit on its retries, and no backoff.
 const ENDLESS_ATTEMPTS: usize = 40;
@@ -50,6 +51,7 @@ pub(crate) struct VerdictRules<'o> {
     usual_successes: BTreeMap<CallShape, usize>,
     usual_time_after_last_call: Duration,
     usual_tests: &'o TestReports,
+    usual_warnings: UsualWarnings,
 }
 
 /// Returns the verdict that a call's cases have until they are run.
@@ -66,6 +68,7 @@ impl<'o> VerdictRules<'o> {
             usual_successes: planner.usual_successes(),
             usual_time_after_last_call: first.time_after_last_call().max(second.time_after_last_call()),
             usual_tests: &second.observations.tests,
+            usual_warnings: UsualWarnings::new([&first.output, &second.output]),
         }
     }
 
@@ -186,7 +189,7 @@ impl<'o> VerdictRules<'o> {
             PrintedAssertion::ErrorStatus if has_looked_for_harm => None,
             PrintedAssertion::Weak => Some(Doubt::ToleratedUnlessStrict),
             PrintedAssertion::ErrorStatus | PrintedAssertion::Strong => {
-                let may_hide_harm = !has_looked_for_harm && is_needed(run, call, fault_position);
+                let may_hide_harm = !has_looked_for_harm && self.is_needed(run, call, fault_position);
                 Some(if may_hide_harm { Doubt::Inconclusive } else { Doubt::ToleratedUnlessStrict })
             }
         }
@@ -272,7 +275,31 @@ impl<'o> VerdictRules<'o> {
 
     /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
     fn lacks_needed_work(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
-        self.is_left_undone(run, call, fault_position) && is_needed(run, call, fault_position)
+        self.is_left_undone(run, call, fault_position) && self.is_needed(run, call, fault_position)
+    }
+
+    /// Returns whether the command cannot do its work without the faulted call.
+    fn is_needed(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
+        let calls = &run.observations.calls;
+        let kind = properties(calls[fault_position].summary.operation);
+        if kind.uses_key() {
+            return true;
+        }
+
+        // The other calls of error handling, such as a cleanup, are often only an attempt. A short page is no error, so
+        // the call for the next page does not count as error handling.
+        let handles_error = call.parent.as_ref().is_some_and(|parent| parent.fault != Fault::ShortPage);
+        if handles_error || kind.work == Work::GeneratesRandom {
+            return false;
+        }
+        // The `properties` table marks the writes whose failure a program must not ignore, such as ReplicateKey.
+        if kind.is_essential_write {
+            return true;
+        }
+
+        // Any other call, such as a lookup, is optional if the command reports the failure, or goes on to use a key.
+        let is_key_use = |call: &ObservedCall| call.exchange.succeeded && properties(call.summary.operation).uses_key();
+        !self.usual_warnings.has_new(&run.output) && !calls[fault_position..].iter().any(is_key_use)
     }
 
     /// Returns whether the fault has failed the call, and neither a retry nor a substitute has done its work.
@@ -343,41 +370,9 @@ fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
     }
 }
 
-/// Returns whether the command cannot do its work without the faulted call.
-fn is_needed(run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
-    let calls = &run.observations.calls;
-    let kind = properties(calls[fault_position].summary.operation);
-    if kind.uses_key() {
-        return true;
-    }
-
-    // The other calls of error handling, such as a cleanup, are often only an attempt. A short page is no error, so the
-    // call for the next page does not count as error handling.
-    let handles_error = call.parent.as_ref().is_some_and(|parent| parent.fault != Fault::ShortPage);
-    if handles_error || kind.work == Work::GeneratesRandom {
-        return false;
-    }
-    // The `properties` table marks the writes whose failure a program must not ignore, such as ReplicateKey.
-    if kind.is_essential_write {
-        return true;
-    }
-
-    // Any other call, such as a lookup, is optional if the command reports the failure, or goes on to use a key.
-    let is_key_use = |call: &ObservedCall| call.exchange.succeeded && properties(call.summary.operation).uses_key();
-    !mentions_failure(run) && !calls[fault_position..].iter().any(is_key_use)
-}
-
 /// Returns whether a case's fault or its parent's is an outage.
 fn is_in_outage(case: &PlannedCase) -> bool {
     case.fault.is_outage() || case.call.parent.as_ref().is_some_and(is_in_outage)
-}
-
-/// Returns whether the command printed a warning or an error.
-fn mentions_failure(run: &CommandRun) -> bool {
-    const WORDS: [&str; 10] =
-        ["warn", "error", "exception", "fail", "unavailable", "unknown", "cannot", "could not", "unable", "skip"];
-    let mut lines = run.output.iter().map(|printed| printed.line.to_lowercase());
-    lines.any(|line| WORDS.iter().any(|word| line.contains(word)))
 }
 
 #[cfg(test)]
