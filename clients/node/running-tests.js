@@ -10,7 +10,7 @@ const { KeyrumError } = require('./errors.js');
 const { examinesCaughtError } = require('./examination.js');
 const { failedCalls } = require('./failed-calls.js');
 const { watchRejections } = require('./rejections.js');
-const { hasRaised, judge } = require('./verdict.js');
+const { failedAssertion, hasRaised, judge } = require('./verdict.js');
 
 /**
  * A framework's view of a test. `errors` is missing if the framework does not expose them.
@@ -82,6 +82,7 @@ class RunningTests {
             ...(kind === 'violation' && { invariant: `an assertion in ${name}` }),
             ...(kind === 'child-failed' && { started_ms: Math.floor(childAt - this.#startedAt) }),
           });
+          if (kind !== 'safe' && kind !== 'violation') await this.#notify('assertion', failedAssertion(failure));
         }
         this.#lateErrors = () => errors().slice(failures.length);
       }
@@ -93,7 +94,10 @@ class RunningTests {
   async reportLateErrors() {
     const errors = this.#lateErrors();
     this.#lateErrors = () => [];
-    if (errors.some((error) => !error?.$metadata)) await this.#notify('failure', { kind: 'unclear' });
+    for (const failure of errors.filter((error) => !error?.$metadata)) {
+      await this.#notify('failure', { kind: 'unclear' });
+      await this.#notify('assertion', failedAssertion(failure));
+    }
   }
 
   /** @param {() => unknown} condition */

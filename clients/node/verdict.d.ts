@@ -1,4 +1,13 @@
 /**
+ * Returns the place and the values of a failure, for the explorer's report.
+ * @param {any} failure
+ * @returns {{ location: string | null, output: string[] }}
+ */
+export function failedAssertion(failure: any): {
+    location: string | null;
+    output: string[];
+};
+/**
  * Returns whether a failure is a call's error, or came out of a function below the test that had made the call.
  * @param {FailedCall} call
  * @param {any} failure

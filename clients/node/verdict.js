@@ -11,7 +11,7 @@
  */
 'use strict';
 
-const { stripVTControlCharacters } = require('node:util');
+const { inspect, stripVTControlCharacters } = require('node:util');
 
 const { framesOf } = require('./failed-calls.js');
 
@@ -19,6 +19,10 @@ const { framesOf } = require('./failed-calls.js');
 
 /** A shorter text occurs in other data by chance. */
 const TEXT_LENGTH_MIN = 4;
+
+/** How many lines of a failure's message are reported, and how many characters of each. */
+const MESSAGE_LINES_MAX = 20;
+const LINE_CHARACTERS_MAX = 1000;
 
 /** The messages with which the assertion libraries report a rejection that the test did not expect. */
 const REJECTION = /promise rejected|\.rejects\.|to throw error|unwanted (rejection|exception)/;
@@ -139,4 +143,22 @@ function findsPlaintext(failure, { plaintext }) {
   return negations.some((start) => messageOf(failure).includes(`${start}${plaintext}${start.at(-1)}`));
 }
 
-module.exports = { hasRaised, judge };
+/**
+ * Returns the place and the values of a failure, for the explorer's report.
+ * @param {any} failure
+ * @returns {{ location: string | null, output: string[] }}
+ */
+function failedAssertion(failure) {
+  const lines = messageOf(failure).split('\n').filter((line) => line.trim()).slice(0, MESSAGE_LINES_MAX);
+  // Vitest abbreviates the value in its message, and a custom message omits it.
+  if (failure?.actual !== undefined) {
+    const actual = typeof failure.actual === 'string' ? failure.actual : inspect(failure.actual);
+    lines.push(`actual: ${actual.replace(/\s+/g, ' ')}`);
+  }
+
+  // The round trip replaces half of a surrogate pair, which the explorer would reject.
+  const output = lines.map((line) => Buffer.from(line.slice(0, LINE_CHARACTERS_MAX)).toString());
+  return { location: framesOf(failure)[0]?.line ?? null, output };
+}
+
+module.exports = { failedAssertion, hasRaised, judge };

@@ -24,12 +24,13 @@ isolateEnvironment();
  * @param {string[]} args
  */
 async function reportsOf(context, args) {
-  /** @type {{ name: string, invariants: number, kinds: Set<string> }[]} */
+  /** @type {{ name: string, invariants: number, kinds: Set<string>, output?: string[] }[]} */
   const tests = [];
   const server = http.createServer(async (request, response) => {
     const body = JSON.parse((await text(request)) || '{}');
     if (body.event === 'end') tests.push({ ...body, kinds: new Set() });
     if (body.kind) tests.at(-1)?.kinds.add(body.kind);
+    if (body.output) tests[tests.length - 1].output = body.output;
     const error = { __type: 'DisabledException', message: 'the key is disabled' };
     response.statusCode = request.url === '/' ? 400 : 200;
     response.end(JSON.stringify(request.url === '/' ? error : { calls: [], faults: [], nodes: [] }));
@@ -45,9 +46,11 @@ async function reportsOf(context, args) {
 }
 
 for (const [framework, args] of Object.entries(FRAMEWORKS)) {
-  // Catches an added assertion that turns harm into a pass, and harm in a correct program.
+  // Catches an added assertion that turns harm into a pass, harm in a correct program, and an unclear failure
+  // without its message.
   test(`in ${framework}, the verdict does not depend on the spelling`, async (context) => {
-    const wrong = (await reportsOf(context, args)).filter(({ name, kinds }) => {
+    const wrong = (await reportsOf(context, args)).filter(({ name, kinds, output }) => {
+      if (kinds.has('unclear') && !output?.length) return true;
       const reported = [...kinds].join();
       if (name.endsWith('child')) return reported !== 'child-failed';
       if (/buggyLeaks.* (differs|toContain|violates)/.test(name)) return !kinds.has('violation');

@@ -128,8 +128,8 @@ def explore(
 
 
 def _list_unclear(calls: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return two lines for each statement that has failed in unclear cases: the statement, and those cases."""
-    cases: dict[str, list[str]] = {}
+    """Return the lines for each different failure in unclear cases: the statement, its message and those cases."""
+    cases: dict[tuple[str, ...], list[str]] = {}
     for call in calls:
         for fault, case in call["cases"].items():
             if case["verdict"] == "unclear" and not case["accepted"]:
@@ -137,11 +137,12 @@ def _list_unclear(calls: Sequence[Mapping[str, Any]]) -> list[str]:
                 assertion = case.get("assertion", {})
                 place = ": ".join(filter(None, [assertion.get("location"), *assertion.get("output", [])[:1]]))
                 operation = call["id"].split("/")[1]
-                cases.setdefault(place or "the test", []).append(f"{fault} at {operation}")
+                message = [f"  {line}" for line in assertion.get("output", [])[1:2]]
+                cases.setdefault((place or "the test", *message), []).append(f"{fault} at {operation}")
 
     lines = []
-    for place, names in cases.items():
-        lines += [place, f"  fails under {', '.join(dict.fromkeys(names))}"]
+    for failure, names in cases.items():
+        lines += [*failure, f"  fails under {', '.join(dict.fromkeys(names))}"]
     return lines
 
 

@@ -21,8 +21,9 @@ LINE_HEADER = "x-keyrum-test-line"
 # The directory in which pytest has started. A test can change the current one.
 START_DIRECTORY = Path.cwd()
 
-# How many lines of an error message are reported, and how many characters of each.
-MESSAGE_LINES_MAX = 3
+# How many lines of an error message are reported, and how many characters of each. The values in which two
+# collections differ come after several lines of headings.
+MESSAGE_LINES_MAX = 20
 LINE_CHARACTERS_MAX = 1000
 
 

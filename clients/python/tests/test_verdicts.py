@@ -557,6 +557,32 @@ def test_an_unclear_test_with_an_invariant_passes_with_a_warning(pytester: pytes
     assert str(result.stdout).count("expects success") == 1
 
 
+SCANNER = """
+import boto3
+
+def scan():
+    errors = []
+    for name in ("list_keys", "list_aliases"):
+        try:
+            getattr(boto3.client("kms"), name)()
+        except Exception:
+            errors.append(name)
+    return {"account": "a" * 40, "errors": errors, "region": "r" * 40}
+
+def test_scan(keyrum_cluster, monkeypatch):
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    assert scan() == {"account": "a" * 40, "errors": [], "region": "r" * 40}
+"""
+
+
+def test_each_different_unclear_failure_is_shown(pytester: pytest.Pytester) -> None:
+    """Catches failures of one assertion that are merged, or cut off before the values in which they differ."""
+    pytester.makepyfile(test_app=SCANNER)
+    result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=outage")
+    result.stdout.fnmatch_lines(["  | *'list_keys', 'list_aliases'*", "  Replay: *ListKeys*"])
+    result.stdout.fnmatch_lines(["  | *: ?'list_aliases'*", "  Replay: *ListAliases*"])
+
+
 @pytest.mark.gate
 def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester) -> None:
     """Catches an invariant that passes although it is false, or was never run."""

@@ -41,14 +41,11 @@ const LIBRARY_PATHS: [&str; 10] = [
 /// The extensions of source files in stack traces.
 const EXTENSIONS: [&str; 9] = ["py", "js", "mjs", "cjs", "ts", "rs", "go", "rb", "sh"];
 
-/// Returns where a run's test has failed, in up to `lines_max` lines: as the pytest plugin has reported it, or else as
-/// the output suggests.
+/// Returns where a run's test has failed: as its test package has reported it, or else in up to `lines_max` lines of
+/// the output.
 pub(crate) fn failed_assertion(run: &CommandRun, lines_max: usize) -> FailedAssertion {
     match run.observations.tests.assertions.first() {
-        Some(reported) => FailedAssertion {
-            location: reported.location.clone(),
-            output: reported.output.iter().take(lines_max).map(|line| shorten(line)).collect(),
-        },
+        Some(reported) => reported.clone(),
         None => FailedAssertion { location: own_line(&run.output), output: last_lines(&run.output, lines_max) },
     }
 }

@@ -20,6 +20,7 @@ use serde::Serialize;
 
 use crate::fault::Fault;
 use crate::test_reports::FailedAssertion;
+use crate::usual_output::without_times_and_ids;
 
 /// The result of one case, which is one fault injected at one call. A case that fails is repeated in a *confirming
 /// run*, to tell a real failure from a flaky one. The `runner` omits that run if the case is accepted, or if the
@@ -227,7 +228,8 @@ impl Finding {
     }
 }
 
-/// The unclear cases in which a test failed at the same place. `assertion` and `replay` are those of the first.
+/// The unclear cases in which a test failed at the same place, with the same values.
+/// `assertion` and `replay` are those of the first.
 struct UnclearCases<'e> {
     assertion: &'e FailedAssertion,
     replay: &'e str,
@@ -246,9 +248,10 @@ impl FailedAssertion {
         [quoted(&self.output), headed("Code:", &self.location)].concat()
     }
 
-    /// Returns whether two failures are at the same line, or have the same output if the line is unknown.
-    fn has_place_of(&self, other: &Self) -> bool {
-        self.location == other.location && (self.location.is_some() || self.output == other.output)
+    /// Returns the lines by which failures are compared. One assertion can fail harmlessly with one value, and reveal a
+    /// bug with another.
+    fn comparable(&self) -> Vec<String> {
+        self.output.iter().map(|line| without_times_and_ids(line)).chain(self.location.clone()).collect()
     }
 }
 
@@ -324,16 +327,17 @@ impl Exploration {
         self.calls.iter().flat_map(|call| call.cases.iter().map(move |(fault, case)| (call, *fault, case)))
     }
 
-    /// Returns the unclear cases that are not accepted, grouped by the place of their failure.
+    /// Returns the unclear cases that are not accepted, grouped by the place and the values of their failure.
     fn unclear_cases(&self) -> Vec<UnclearCases<'_>> {
-        let mut groups: Vec<UnclearCases<'_>> = Vec::new();
+        let mut groups = Vec::new();
+        let mut indexes = BTreeMap::new();
         for (call, fault, case) in self.cases().filter(|(_, _, case)| !case.accepted) {
             let Some(assertion) = &case.assertion else { continue };
-            let name = format!("{} {fault}", call.id);
-            match groups.iter_mut().find(|group| group.assertion.has_place_of(assertion)) {
-                Some(group) => group.cases.push(name),
-                None => groups.push(UnclearCases { assertion, replay: &case.replay, cases: vec![name] }),
-            }
+            let index = *indexes.entry(assertion.comparable()).or_insert_with(|| {
+                groups.push(UnclearCases { assertion, replay: &case.replay, cases: Vec::new() });
+                groups.len() - 1
+            });
+            groups[index].cases.push(format!("{} {fault}", call.id));
         }
         groups
     }
@@ -381,5 +385,22 @@ impl Exploration {
         let mut document = serde_json::json!(self);
         document["status"] = serde_json::json!(self.status());
         format!("{document:#}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a bug that is listed under another case's harmless values, and one failure that is shown for every case.
+    #[test]
+    fn unclear_failures_differ_by_their_values() {
+        let comparable = |line: &str| {
+            FailedAssertion { location: Some("test.py:7".to_owned()), output: vec![line.to_owned()] }.comparable()
+        };
+        assert_ne!(comparable("assert 0 == 3"), comparable("assert 2 == 3"));
+        assert_ne!(comparable("assert not ['key1']"), comparable("assert not ['key2']"));
+        assert_eq!(comparable("<Scan at 0x7f3a10> in 0.5s"), comparable("<Scan at 0x7fbb20> in 12.1s"));
+        assert_eq!(comparable(&format!("mrk-{:032x}", 1)), comparable(&format!("mrk-{:032x}", u128::MAX)));
     }
 }
