@@ -11,6 +11,8 @@ mod failover;
 mod impact;
 mod latency;
 pub(crate) mod metrics;
+#[cfg(test)]
+mod model_test;
 mod observations;
 mod spread;
 mod text;
@@ -63,6 +65,9 @@ pub struct Measurements {
     /// For each duration that began and ended with a fault, the length of that fault in milliseconds.
     #[serde(skip)]
     pub fault_lengths_ms: BTreeMap<String, f64>,
+    /// The calls behind each share, in words such as `3 of 40 failed`.
+    #[serde(skip)]
+    pub counts: BTreeMap<String, String>,
 }
 
 impl Measurements {
@@ -97,6 +102,7 @@ impl Measurements {
         for metric in &METRICS {
             let Some(value) = (metric.value)(&run) else { continue };
             measured.values.insert(metric.name.to_owned(), value);
+            measured.counts.extend(metric.counts.map(|counts| (metric.name.to_owned(), counts(&run))));
 
             let span = (metric.spans)(&run).into_iter().find(|span| span.period.length_ms() == value);
             if let Some(length_ms) = span.and_then(|span| span.fault_length_ms(experiment, SAMPLING_GAP_US)) {
@@ -155,12 +161,10 @@ struct LogicalCall<'e> {
     /// The time that the client spent on the call, including the pause that follows. Availability is weighted by this
     /// time, because a blocked client makes few calls, so a share of calls would hide an outage.
     weight_us: u64,
-    /// Whether the last attempt was throttled.
-    is_throttled: bool,
     /// Whether the call is a write, or a read that only a Region with a leader serves.
     needs_leader: bool,
-    /// When the client's next call started.
-    next_us: Option<u64>,
+    /// How many elections, and starts and ends of faults, came before the call.
+    phase: usize,
 }
 
 impl LogicalCall<'_> {
@@ -182,6 +186,14 @@ struct Period {
 }
 
 impl Period {
+    fn new(from_us: u64, until_us: u64) -> Self {
+        Self { from_us, until_us }
+    }
+
+    fn of(fault: &FaultWindow) -> Self {
+        Self::new(fault.from_us, fault.until_us.unwrap_or(u64::MAX))
+    }
+
     fn length_us(&self) -> u64 {
         self.until_us.saturating_sub(self.from_us)
     }
@@ -225,6 +237,10 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
     // If every client is marked as unmeasured, measure all of them instead of nothing.
     let has_measured = experiment.calls.iter().any(|call| is_measured(&call));
 
+    let edges_us = experiment.faults.iter().map(Period::of).flat_map(|fault| [fault.from_us, fault.until_us]);
+    let mut changes_us = Vec::from_iter(elections(experiment).iter().map(|election| election.at_us).chain(edges_us));
+    changes_us.sort_unstable();
+
     let mut calls: Vec<LogicalCall<'_>> = Vec::new();
     // The index in `calls` of each client's latest call.
     let mut latest_by_client = BTreeMap::new();
@@ -244,10 +260,9 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
             is_rejected: matches!(attempt.outcome, Outcome::Refused { .. }),
             is_retried: attempt.is_retry,
             weight_us: 0,
-            is_throttled: attempt.outcome.error() == Some("ThrottlingException"),
             needs_leader: is_write(&attempt.operation)
                 || !matches!(attempt.reads.as_deref(), Some("local" | "eventual")),
-            next_us: None,
+            phase: 0,
         };
 
         // A retry extends the client's latest call. Any other attempt starts a new call, and the pause before it is
@@ -259,7 +274,6 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
                     && start_us < experiment.load_until_us
                 {
                     previous.weight_us += start_us.saturating_sub(previous.end_us).min(PAUSE_US_MAX);
-                    previous.next_us = Some(start_us);
                 }
                 calls.push(call);
                 calls.len() - 1
@@ -267,6 +281,7 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
         };
         call.start_us = calls[index].start_us;
         call.weight_us = end_us.saturating_sub(call.start_us);
+        call.phase = changes_us.partition_point(|at_us| *at_us <= call.start_us);
         calls[index] = call;
         latest_by_client.insert(attempt.client, index);
     }
@@ -278,11 +293,43 @@ fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
     calls
 }
 
-/// Returns the percentage of the clients' time that was spent on calls that were served within `DEADLINE_US`.
+/// Returns each client's calls, and the share of each call's time that counts as available.
+///
+/// A call, or a series of failures, that takes longer than `DEADLINE_US` has none. The other calls of a phase all get
+/// the share of them that was served. An error that returns at once therefore weighs as much as a success.
+fn served_shares<'e>(calls: &[LogicalCall<'e>]) -> Vec<(Vec<LogicalCall<'e>>, Vec<f64>)> {
+    let of_client = |calls: &[LogicalCall<'e>]| {
+        let mut brief = Vec::new();
+        let mut index = 0;
+        for series in calls.chunk_by(|one, next| !one.is_served && !next.is_served) {
+            let last = series[series.len() - 1];
+            if last.end_us + last.excluded_us <= series[0].start_us + DEADLINE_US {
+                brief.extend(index..index + series.len());
+            }
+            index += series.len();
+        }
+
+        let mut shares = vec![0.0; calls.len()];
+        for phase in brief.chunk_by(|one, next| calls[*one].phase == calls[*next].phase) {
+            let served = phase.iter().filter(|index| calls[**index].is_served).count();
+            phase.iter().for_each(|index| shares[*index] = served as f64 / phase.len() as f64);
+        }
+        (calls.to_vec(), shares)
+    };
+    let mut calls = calls.to_vec();
+    calls.sort_by_key(|call| call.client);
+    calls.chunk_by(|one, next| one.client == next.client).map(of_client).collect()
+}
+
+/// Returns the percentage of the clients' time in which they were served within `DEADLINE_US`.
 fn availability(calls: &[LogicalCall<'_>]) -> Option<f64> {
-    let total: u64 = calls.iter().map(|call| call.weight_us).sum();
-    let in_time = calls.iter().filter(|call| call.is_in_time());
-    (total > 0).then(|| 100.0 * in_time.map(|call| call.weight_us).sum::<u64>() as f64 / total as f64)
+    let shares = served_shares(calls).into_iter().flat_map(|(calls, shares)| calls.into_iter().zip(shares));
+    let available_us = shares.map(|(call, share)| share * call.weight_us as f64).sum();
+    percent(available_us, calls.iter().map(|call| call.weight_us).sum())
+}
+
+fn percent(part: f64, whole: u64) -> Option<f64> {
+    (whole > 0).then(|| 100.0 * (part / whole as f64))
 }
 
 /// Returns the elections, as the new leader's first observation of itself. Each Region's first election is omitted.
@@ -352,8 +399,6 @@ fn periods_violating(experiment: &Experiment, condition: impl Fn(&[&MemberObserv
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
 
     /// Catches percentiles that are off by one, and a percentile of no values.
@@ -377,29 +422,11 @@ mod tests {
     /// election that counts as a failover, and a period without a primary that is confused with the whole move.
     #[test]
     fn a_known_history_has_known_measurements() {
-        let region = "us-east-1".to_owned();
-        let call = |(start_ms, end_ms, operation, succeeded): (u64, u64, &str, bool)| Call {
-            client: 0,
-            start_us: start_ms * 1_000,
-            end_us: Some(end_ms * 1_000),
-            region: region.clone(),
-            node: None,
-            operation: operation.to_owned(),
-            caller: None,
-            reads: None,
-            input: Value::Null,
-            outcome: if succeeded { Outcome::Done(Value::Null) } else { Outcome::Unknown(String::new()) },
-            role: None,
-            is_retry: false,
-            decision: None,
+        let call = |(start_ms, end_ms, operation, succeeded): (u64, u64, &str, bool)| {
+            let words = [operation, if succeeded { "ok" } else { "fails" }];
+            metrics::tests::call(start_ms * 1_000, end_ms * 1_000, None, &words)
         };
-        let leader = |(at_ms, node, term): (u64, u64, u64)| LeaderObservation {
-            at_us: at_ms * 1_000,
-            region: region.clone(),
-            node,
-            term,
-            leader: Some(node),
-        };
+        let events = "1100 1800 fault crash @1, 1600 1600 elected @2, 1650 1650 elected @2, 1900 1900 elected @3";
         let member = |(at_ms, region, state, primary): (u64, &str, &'static str, bool)| MemberObservation {
             at_us: at_ms * 1_000,
             key: "mrk-1".to_owned(),
@@ -419,18 +446,6 @@ mod tests {
             .map(call)
             .into(),
             load_until_us: 2_000_000,
-            // Time (ms), node, term.
-            leaders: [(700, 1, 1), (1_600, 2, 2), (1_650, 2, 2), (1_900, 3, 3)].map(leader).into(),
-            faults: vec![FaultWindow {
-                kind: "crash".into(),
-                description: String::new(),
-                region: Some(region.clone()),
-                nodes: vec![1],
-                from_us: 1_100_000,
-                until_us: Some(1_800_000),
-                effects: Some(1),
-                ..FaultWindow::default()
-            }],
             // Time (ms), Region, key state, whether it is the primary.
             members: [
                 (0, "a", "Enabled", true),
@@ -443,7 +458,7 @@ mod tests {
             ]
             .map(member)
             .into(),
-            ..Experiment::default()
+            ..metrics::tests::record(events)
         };
 
         // Real clients go on calling while the lab restarts a node, and `expect metric` must see those calls.
@@ -455,21 +470,21 @@ mod tests {
         let items = METRICS.iter().filter_map(|metric| Some(format!("{} {}", metric.label, measured.text(metric)?)));
         assert_eq!(
             crate::formatting::list(items),
-            "sub-second availability 20 %, read availability 10 %, p50 10 ms (omits failures), \
-             p99 100 ms (omits failures), read p50 10 ms (none sent in a fault), \
-             mean failover 500 ms, elections 2, stale reads 0 %, \
+            "sub-second availability 20 % (1 of 3 failed), read availability 10 % (0 of 1 failed), \
+             p50 10 ms (omits failures), p99 100 ms (omits failures), read p50 10 ms (none sent in a fault), \
+             mean failover 500 ms, elections 2, stale reads within a Region 0 % (0 of 1), \
              mean Creating or Updating 110 ms, mean no primary 40 ms, longest outage 900 ms, \
              max 100 ms (omits failures), \
              longest failover 500 ms, longest Creating or Updating 200 ms, \
              longest no primary 40 ms, Creating p50 20 ms, \
              Creating p99 20 ms, Updating p50 200 ms, Updating p99 200 ms, no primary p50 40 ms, no primary p99 40 ms, \
-             write availability 0 % while observed, write p50 100 ms (omits failures), \
+             write availability 0 % while observed (1 of 2 failed), write p50 100 ms (omits failures), \
              write p99 100 ms (omits failures), read p99 10 ms (none sent in a fault), \
              longest outage of writes 900 ms or more, \
              longest outage of reads 900 ms, writes unobserved 10 %, reads unobserved 0 %, measured time 1000 ms, \
              calls 3, failed calls 1, failed reads 0 (none sent in a fault), failed writes 1, \
              retried calls 0, rejected calls 0, \
-             slowest failure 800 ms, in-fault writes failed 100 %, in-fault write p50 failed, \
+             slowest failure 800 ms, in-fault writes failed 100 % (1 of 1 failed), in-fault write p50 failed, \
              in-fault write p99 failed, calm read p50 10 ms, calm read p99 10 ms, in-fault longest wait 800 ms"
         );
         assert!(measured.to_string().contains("No call observed writes for 10 % of the time."));

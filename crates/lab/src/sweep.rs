@@ -147,6 +147,13 @@ impl Cell {
         text
     }
 
+    /// Returns the calls behind a share's median. Runs arrive in any order, so the text decides among equal ones.
+    pub(crate) fn median_counts(&self, metric: &Metric) -> Option<&String> {
+        let median = self.spread(metric)?.median;
+        let runs = self.runs.iter().filter(|run| run.values.get(metric.name) == Some(&median));
+        runs.filter_map(|run| run.counts.get(metric.name)).min()
+    }
+
     /// Returns the numbers of runs by status, such as "9 passed, 1 inconclusive".
     pub fn verdicts(&self) -> String {
         let counts = self.counts().into_iter().filter(|(_, runs)| *runs > 0);

@@ -1,7 +1,8 @@
 //! The result that a simulation's process passes to the series or the sweep that started it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_lab::measure::Measurements;
 use keyrum_lab::summary::Summary;
 use serde::{Deserialize, Serialize};
 
@@ -13,19 +14,21 @@ pub struct ChildResult {
     verdict: Verdict,
     summary: Summary,
     lower_bounds: BTreeSet<String>,
+    counts: BTreeMap<String, String>,
 }
 
 impl ChildResult {
     /// Wraps a verdict.
     pub fn of(verdict: &Verdict) -> Self {
-        let lower_bounds = verdict.measurements.iter().flat_map(|measured| measured.lower_bounds.clone()).collect();
-        Self { verdict: verdict.clone(), summary: verdict.summary.clone(), lower_bounds }
+        let Measurements { lower_bounds, counts, .. } = verdict.measurements.clone().unwrap_or_default();
+        Self { verdict: verdict.clone(), summary: verdict.summary.clone(), lower_bounds, counts }
     }
 
     /// Returns the complete verdict.
     pub fn into_verdict(mut self) -> Verdict {
         if let Some(measured) = &mut self.verdict.measurements {
             measured.lower_bounds = self.lower_bounds;
+            measured.counts = self.counts;
         }
         Verdict { summary: self.summary, ..self.verdict }
     }

@@ -67,8 +67,8 @@ fn a_sweep_shows_the_trade_off_of_read_modes() {
     // Released columns keep their positions.
     assert_eq!(rows[0][54..56], ["no_primary_max_ms_max", "replay"]);
     assert_eq!(rows[0].last(), Some(&"fault_wait_max_ms_p90"));
-    assert!(read("r.html").contains(replay) && read("r.html").contains(">stale reads (%)<"));
-    assert!(read("r.svg").contains(">stale reads (%)<"));
+    assert!(read("r.html").contains(replay) && read("r.html").contains(">stale reads within a Region (%)<"));
+    assert!(read("r.svg").contains(">stale reads within a Region (%)<"));
 
     // The report opens with the question and a few plots, in which read modes are bars.
     let report = read("r.html");

@@ -2,14 +2,14 @@
 //!
 //! A call is *served* if KMS executed or rejected it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_terminal::output::columns;
 use serde::{Deserialize, Serialize};
 
 use super::latency::{BRIEF_FAULT_US, Latency, calm_calls, fault_period};
 use super::text::{indent, paragraph};
-use super::timeline::{State, Timeline, timelines};
+use super::timeline::{Timeline, timelines};
 use super::{Cleanup, Period, availability, failovers, format_rounded, has_primary, is_in_region, measured_period};
 use crate::experiment::Experiment;
 use crate::formatting::{count, list};
@@ -153,10 +153,8 @@ pub fn impacts(experiment: &Experiment) -> Vec<FaultImpact> {
     let no_primary_periods = cleanup.periods_violating(has_primary);
     let failovers = failovers(experiment, &calls, &elections);
 
-    let mut regions: Vec<&str> = calls.iter().map(|call| call.region).collect();
+    let mut regions = BTreeSet::from_iter(calls.iter().map(|call| call.region));
     regions.extend(experiment.faults.iter().filter_map(|fault| fault.region.as_deref()));
-    regions.sort_unstable();
-    regions.dedup();
     let measured = measured_period(experiment, &calls);
     let timelines = timelines(experiment, &calls, &elections, measured);
 
@@ -234,10 +232,10 @@ fn observe(timeline: Option<&Timeline>, fault: Period, has_calls: bool) -> (Opti
         return (None, fault.length_us() as f64 / 1e3);
     };
     let overlap_us = |period: Period| period.intersection(fault.from_us, fault.until_us).length_us();
-    let unobserved_us: u64 = timeline.periods(State::Unobserved).map(overlap_us).sum();
+    let unobserved_us: u64 = timeline.unobserved.iter().copied().map(overlap_us).sum();
 
     let is_observed = has_calls && unobserved_us == 0;
-    let outage_ms = longest_ms(timeline.periods(State::Unserved), fault).or(is_observed.then_some(0.0));
+    let outage_ms = longest_ms(timeline.outages.iter().copied(), fault).or(is_observed.then_some(0.0));
     (outage_ms, unobserved_us as f64 / 1e3)
 }
 

@@ -41,7 +41,7 @@ impl Latency {
         [false, true].map(|is_write| Self::of(&Vec::from_iter(calls.iter().filter(|call| call.is_write == is_write))))
     }
 
-    fn of(calls: &[&LogicalCall<'_>]) -> Self {
+    pub(super) fn of(calls: &[&LogicalCall<'_>]) -> Self {
         let to_ms = |us: u64| us as f64 / 1e3;
         let mut ranked = Vec::from_iter(calls.iter().map(|call| (!call.is_served, call.period().length_us())));
         ranked.sort_unstable();
@@ -63,6 +63,10 @@ impl Latency {
     /// Returns the share of the calls that failed, or `None` without calls.
     pub(super) fn failed_percent(&self) -> Option<f64> {
         (self.calls > 0).then(|| 100.0 * self.failed as f64 / self.calls as f64)
+    }
+
+    pub(super) fn failed_counts(&self) -> String {
+        format!("{} of {} failed", self.failed, self.calls)
     }
 
     /// Returns the figures as cells of a table.

@@ -2,10 +2,9 @@
 
 use keyrum_types::similar_names;
 
-use super::availability;
 use super::observations::CallKind::{self, Reads, Writes};
 use super::observations::{BOTH, Observations, Span, mean_ms, percentile_ms};
-use super::timeline::{available_percent, unobserved_percent};
+use super::{availability, percent};
 
 /// The definition of one metric.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +20,8 @@ pub struct Metric {
     /// Returns the value, or `None` if the run had nothing to measure.
     pub(super) value: fn(&Observations<'_>) -> Option<f64>,
     pub(super) caveat: Option<CaveatRule>,
+    /// Returns the counts of calls that stand beside a share.
+    pub(super) counts: Option<fn(&Observations<'_>) -> String>,
     /// Returns the spans among which the value is one length, if a fault's length can decide it.
     pub(super) spans: for<'e> fn(&Observations<'e>) -> Vec<Span<'e>>,
 }
@@ -28,11 +29,9 @@ pub struct Metric {
 /// What a metric's value can leave out.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum CaveatRule {
-    /// Time that no call of either kind observed.
-    SubSecondAvailability,
-    /// Unobserved time, or at 100 % a failed call.
-    Availability(CallKind),
     /// Time that none of these kinds of calls observed.
+    Availability(&'static [CallKind]),
+    /// The rest of an outage in such time.
     Outage(&'static [CallKind]),
     /// Failed calls, or the faults if no such call met one.
     Latency(CallKind),
@@ -47,6 +46,10 @@ pub(super) enum CaveatRule {
 impl Metric {
     const fn with_caveat(self, rule: CaveatRule) -> Self {
         Self { caveat: Some(rule), ..self }
+    }
+
+    const fn with_counts(self, counts: fn(&Observations<'_>) -> String) -> Self {
+        Self { counts: Some(counts), ..self }
     }
 
     const fn with_spans(self, spans: for<'e> fn(&Observations<'e>) -> Vec<Span<'e>>) -> Self {
@@ -81,7 +84,7 @@ const fn metric(
     description: &'static str,
     value: fn(&Observations<'_>) -> Option<f64>,
 ) -> Metric {
-    Metric { name, label, unit, description, value, caveat: None, spans: |_| Vec::new() }
+    Metric { name, label, unit, description, value, caveat: None, counts: None, spans: |_| Vec::new() }
 }
 
 /// All metrics, in the order of their introduction, which CSV files keep.
@@ -90,18 +93,20 @@ pub const METRICS: [Metric; 50] = [
         "availability_percent",
         "sub-second availability",
         "%",
-        "The share of the clients' time that was spent on calls that KMS executed or rejected within one second.",
+        "The share of the clients' time in which KMS executed or rejected their calls within one second.",
         |run| availability(&run.calls),
     )
-    .with_caveat(CaveatRule::SubSecondAvailability),
+    .with_caveat(CaveatRule::Availability(BOTH))
+    .with_counts(|run| run.failed_counts(BOTH)),
     metric(
         "read_availability_percent",
         "read availability",
         "%",
         "The share of the observed time in which reads and cryptographic calls were served within one second.",
-        |run| available_percent(&run.timelines(&[Reads])),
+        |run| run.available_percent(&[Reads]),
     )
-    .with_caveat(CaveatRule::Availability(Reads)),
+    .with_caveat(CaveatRule::Availability(&[Reads]))
+    .with_counts(|run| run.failed_counts(&[Reads])),
     metric("p50_ms", "p50", "ms", "The median latency of the calls that KMS executed or rejected.", |run| {
         percentile_ms(&run.served(BOTH), 50)
     })
@@ -132,11 +137,12 @@ pub const METRICS: [Metric; 50] = [
     ),
     metric(
         "stale_reads_percent",
-        "stale reads",
+        "stale reads within a Region",
         "%",
-        "The share of reads that missed a write that had completed before they started.",
-        |run| run.stale_reads_percent(),
-    ),
+        "The share of reads that missed a write that had completed in their own Region before they started.",
+        |run| percent(run.stale_ages.as_ref()?.len() as f64, run.served_reads),
+    )
+    .with_counts(|run| format!("{} of {}", run.stale_ages.as_ref().map_or(0, Vec::len), run.served_reads)),
     metric(
         "stale_age_ms",
         "median stale age",
@@ -250,9 +256,10 @@ pub const METRICS: [Metric; 50] = [
         "write availability",
         "%",
         "The share of the observed time in which writes were served within one second.",
-        |run| available_percent(&run.timelines(&[Writes])),
+        |run| run.available_percent(&[Writes]),
     )
-    .with_caveat(CaveatRule::Availability(Writes)),
+    .with_caveat(CaveatRule::Availability(&[Writes]))
+    .with_counts(|run| run.failed_counts(&[Writes])),
     metric(
         "write_p50_ms",
         "write p50",
@@ -296,14 +303,14 @@ pub const METRICS: [Metric; 50] = [
         "writes unobserved",
         "%",
         "The share of the time in which no call shows whether writes were served.",
-        |run| unobserved_percent(&run.timelines(&[Writes])),
+        |run| run.unobserved_percent(&[Writes]),
     ),
     metric(
         "read_unobserved_percent",
         "reads unobserved",
         "%",
         "The share of the time in which no call shows whether reads were served.",
-        |run| unobserved_percent(&run.timelines(&[Reads])),
+        |run| run.unobserved_percent(&[Reads]),
     ),
     metric(
         "measured_ms",
@@ -358,14 +365,16 @@ pub const METRICS: [Metric; 50] = [
         "%",
         "The share of the reads during a fault of their Region that failed.",
         |run| run.in_faults(Reads).failed_percent(),
-    ),
+    )
+    .with_counts(|run| run.in_faults(Reads).failed_counts()),
     metric(
         "fault_write_failed_percent",
         "in-fault writes failed",
         "%",
         "The share of the writes during a fault of their Region that failed.",
         |run| run.in_faults(Writes).failed_percent(),
-    ),
+    )
+    .with_counts(|run| run.in_faults(Writes).failed_counts()),
     metric(
         "fault_read_p50_ms",
         "in-fault read p50",
@@ -525,4 +534,4 @@ pub(crate) static TOPICS: [Topic; 9] = [
 ];
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -6,13 +6,13 @@ use keyrum_checkers::stale_read_ages;
 
 use super::cleanup::Cleanup;
 use super::failover::failovers;
-use super::latency::{Latency, calls_in_faults, calm_calls};
-use super::timeline::{RegionTimelines, State, Timeline, available_percent, misses_fault, timelines};
+use super::latency::{BRIEF_FAULT_US, Latency, calls_in_faults, calm_calls};
+use super::timeline::{RegionTimelines, STALL_US, Timeline, timelines};
 use super::{
     AFTERMATH_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, is_slowdown, measured_period,
-    percentile,
+    percent, percentile,
 };
-use crate::experiment::{Experiment, FaultWindow, LeaderObservation};
+use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
 use crate::scenario::FaultKind;
 
 /// Reads, which include cryptographic calls, or writes.
@@ -84,6 +84,17 @@ pub(super) fn mean_ms(spans: &[Span<'_>]) -> Option<f64> {
     (!spans.is_empty()).then(|| sum_us as f64 / spans.len() as f64 / 1e3)
 }
 
+/// Returns whether a call is a served read of the load. A `random` client's reads count too: it calls dead nodes on
+/// purpose, which distorts the other metrics, but its stale reads are real.
+fn is_served_read(experiment: &Experiment, call: &Call) -> bool {
+    let is_helper = experiment.unmeasured.contains(&call.client)
+        && experiment
+            .clients
+            .get(call.client)
+            .is_some_and(|name| name.starts_with("script/") || name.contains("/setup"));
+    !is_helper && !is_write(&call.operation) && call.outcome.is_definite() && call.start_us < experiment.load_until_us
+}
+
 /// What one run showed, without the effects of its clean-up.
 pub(super) struct Observations<'e> {
     experiment: &'e Experiment,
@@ -99,6 +110,8 @@ pub(super) struct Observations<'e> {
     pub(super) failovers: Vec<Span<'e>>,
     /// From each missed write to its stale read. `None` if no read was served, or if some could not be classified.
     pub(super) stale_ages: Option<Vec<Span<'e>>>,
+    /// The number of reads among which the stale ones are counted.
+    pub(super) served_reads: u64,
 
     // The periods in which a multi-Region key was in each condition.
     pub(super) unsettled: Vec<Span<'e>>,
@@ -113,8 +126,8 @@ impl<'e> Observations<'e> {
         let elections = cleanup.elections();
         let measured = measured_period(experiment, &calls);
         let in_faults = calls_in_faults(experiment, &calls, measured);
-        let has_served_read = calls.iter().any(|call| call.is_served && !call.is_write);
-        let stale_ages = if has_served_read { stale_read_ages(experiment) } else { None };
+        let served_reads = experiment.calls.iter().filter(|call| is_served_read(experiment, call)).count() as u64;
+        let stale_ages = if served_reads > 0 { stale_read_ages(experiment) } else { None };
 
         let failover = |(fault, (region, length_us)): (usize, (&'e str, u64))| {
             let from_us = experiment.faults[fault].from_us;
@@ -122,7 +135,8 @@ impl<'e> Observations<'e> {
         };
         let stale_age = |(read, age_us): (usize, u64)| {
             let read = &experiment.calls[read];
-            Span::new(&read.region, read.start_us.saturating_sub(age_us), read.start_us)
+            let written_us = read.start_us.saturating_sub(age_us);
+            is_served_read(experiment, read).then(|| Span::new(&read.region, written_us, read.start_us))
         };
         let spans = |periods: Vec<Period>| periods.into_iter().map(|period| Span { region: None, period }).collect();
 
@@ -134,7 +148,8 @@ impl<'e> Observations<'e> {
             calm: Latency::of_reads_and_writes(&calm_calls(experiment, &calls)),
             timelines: timelines(experiment, &calls, &elections, measured),
             failovers: failovers(experiment, &calls, &elections).into_iter().map(failover).collect(),
-            stale_ages: stale_ages.map(|ages| ages.into_iter().map(stale_age).collect()),
+            stale_ages: stale_ages.map(|ages| ages.into_iter().filter_map(stale_age).collect()),
+            served_reads,
             unsettled: spans(cleanup.periods_violating(is_settled)),
             no_primary: spans(cleanup.periods_violating(has_primary)),
             creating: spans(cleanup.periods_violating(|members| !has_state(members, "Creating"))),
@@ -149,10 +164,15 @@ impl<'e> Observations<'e> {
         Some(self.calls.iter().filter(|call| condition(call)).count() as f64)
     }
 
+    fn calls_of(&self, kinds: &[CallKind]) -> impl Iterator<Item = &LogicalCall<'e>> {
+        self.calls
+            .iter()
+            .filter(|call| kinds.contains(if call.is_write { &CallKind::Writes } else { &CallKind::Reads }))
+    }
+
     /// Returns the served calls of these kinds.
     pub(super) fn served(&self, kinds: &[CallKind]) -> Vec<Span<'e>> {
-        let kind = |call: &LogicalCall<'_>| if call.is_write { CallKind::Writes } else { CallKind::Reads };
-        self.calls.iter().filter(|call| call.is_served && kinds.contains(&kind(call))).map(Span::of_call).collect()
+        self.calls_of(kinds).filter(|call| call.is_served).map(Span::of_call).collect()
     }
 
     pub(super) fn failures(&self) -> Vec<Span<'e>> {
@@ -169,28 +189,31 @@ impl<'e> Observations<'e> {
         kind.select(reads, writes)
     }
 
-    pub(super) fn stale_reads_percent(&self) -> Option<f64> {
-        let stale = self.stale_ages.as_ref()?.len();
-        Some((100.0 * stale as f64 / self.served(&[CallKind::Reads]).len() as f64).min(100.0))
+    pub(super) fn failed_counts(&self, kinds: &[CallKind]) -> String {
+        Latency::of(&Vec::from_iter(self.calls_of(kinds))).failed_counts()
     }
 
     /// Returns each Region's timelines of these kinds, with the Region's name.
     fn named_timelines(&self, kinds: &[CallKind]) -> Vec<(&'e str, &Timeline)> {
-        let mut named = Vec::new();
-        for (region, both) in &self.timelines {
-            named.extend(kinds.iter().map(|kind| (*region, kind.select(&both.reads, &both.writes))));
-        }
-        named
+        let pairs = self.timelines.iter().flat_map(|region| kinds.iter().map(move |kind| (region, kind)));
+        pairs.map(|((region, both), kind)| (*region, kind.select(&both.reads, &both.writes))).collect()
     }
 
-    pub(super) fn timelines(&self, kinds: &[CallKind]) -> Vec<&Timeline> {
-        self.named_timelines(kinds).into_iter().map(|(_, timeline)| timeline).collect()
+    pub(super) fn available_percent(&self, kinds: &[CallKind]) -> Option<f64> {
+        let timelines = self.named_timelines(kinds).into_iter().map(|(_, timeline)| timeline);
+        percent(timelines.clone().map(|of| of.available_us).sum(), timelines.map(|of| of.observed_us).sum())
+    }
+
+    pub(super) fn unobserved_percent(&self, kinds: &[CallKind]) -> Option<f64> {
+        let timelines = self.named_timelines(kinds);
+        let all_us = self.measured.length_us() * timelines.len() as u64;
+        percent((all_us - timelines.iter().map(|(_, of)| of.observed_us).sum::<u64>()) as f64, all_us)
     }
 
     pub(super) fn outages(&self, kinds: &[CallKind]) -> Vec<Span<'e>> {
         let mut outages = Vec::new();
         for (region, timeline) in self.named_timelines(kinds) {
-            outages.extend(timeline.periods(State::Unserved).map(|period| Span { region: Some(region), period }));
+            outages.extend(timeline.outages.iter().map(|&period| Span { region: Some(region), period }));
         }
         outages
     }
@@ -203,21 +226,19 @@ impl<'e> Observations<'e> {
 
     /// Returns whether these kinds of calls observed nothing, or all missed an election or a part of a fault.
     fn may_miss_outage(&self, kinds: &[CallKind]) -> bool {
-        let misses_election = self.elections.iter().any(|election| {
-            let Some(both) = self.timelines.get(election.region.as_str()) else { return false };
-            kinds.iter().all(|kind| {
-                let mut unobserved = kind.select(&both.reads, &both.writes).periods(State::Unobserved);
-                unobserved.any(|period| period.overlaps(election.at_us, election.at_us))
-            })
-        });
-
-        let timelines = self.timelines(kinds);
-        let misses_fault = if kinds == BOTH {
-            self.timelines.iter().any(|(region, both)| both.miss_fault_in(region, self.experiment))
-        } else {
-            misses_fault(&timelines, self.experiment)
+        let hides_change = |region: &str, pause: Period| {
+            let faults = self.experiment.faults.iter().filter(|fault| is_in_region(fault, region));
+            let mut hidden = faults.map(|fault| Period::of(fault).intersection(pause.from_us, pause.until_us));
+            pause.length_us() >= STALL_US && hidden.any(|part| part.length_us() >= BRIEF_FAULT_US)
+                || self.elections.iter().any(|won| won.region == region && pause.overlaps(won.at_us, won.at_us))
         };
-        available_percent(&timelines).is_none() || misses_election || misses_fault
+        let misses_change = self.timelines.iter().any(|(region, both)| {
+            let [first, last] =
+                [0, kinds.len() - 1].map(|nth| &kinds[nth].select(&both.reads, &both.writes).unobserved);
+            let mut pairs = first.iter().flat_map(|one| last.iter().map(move |other| (one, other)));
+            pairs.any(|(one, other)| hides_change(region, one.intersection(other.from_us, other.until_us)))
+        });
+        self.available_percent(kinds).is_none() || misses_change
     }
 
     /// Returns the names of the metrics whose outage was still going on at the clean-up.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::latency::FAILED;
 use super::metrics::CaveatRule;
-use super::observations::{BOTH, CallKind};
+use super::observations::CallKind;
 use super::{Measurements, Metric, TOPICS, format_rounded};
 
 /// From this share on, unobserved time gets a warning.
@@ -34,7 +34,7 @@ pub(crate) enum Caveat {
     PartlyObserved,
     /// A duration may have continued in time that no call observed, or was cut short by the clean-up.
     LowerBound,
-    /// A latency, or an availability of 100 %, omits calls that failed.
+    /// A latency omits calls that failed.
     OmitsFailures,
     /// A latency or a count of failures covers a kind of call that no client sent during a fault.
     NoneInFault,
@@ -81,9 +81,7 @@ impl Measurements {
         let misses_faults = |kind| self.values.contains_key("fault_wait_max_ms") && !self.has_calls_in_faults(kind);
 
         match metric.caveat? {
-            CaveatRule::SubSecondAvailability if BOTH.iter().all(is_unobserved) => Some(Caveat::PartlyObserved),
-            CaveatRule::Availability(kind) if is_unobserved(&kind) => Some(Caveat::PartlyObserved),
-            CaveatRule::Availability(kind) if value >= 100.0 && has_failures(kind) => Some(Caveat::OmitsFailures),
+            CaveatRule::Availability(kinds) if kinds.iter().all(is_unobserved) => Some(Caveat::PartlyObserved),
             CaveatRule::Outage(kinds) if value > 0.0 && kinds.iter().all(is_unobserved) => Some(Caveat::LowerBound),
             CaveatRule::Latency(kind) if has_failures(kind) => Some(Caveat::OmitsFailures),
             CaveatRule::Latency(kind) | CaveatRule::Failures(kind) if misses_faults(kind) => Some(Caveat::NoneInFault),
@@ -103,13 +101,14 @@ impl Measurements {
             && matches!(rule, Some(CaveatRule::RanksFailures(kind)) if self.has_calls_in_faults(kind))
     }
 
-    /// Returns a metric's value with its unit and its caveat, or `None` if the run had nothing to measure for it.
+    /// Returns a metric's value with its unit, caveat and counts, or `None` if the run had nothing to measure for it.
     pub(crate) fn text(&self, metric: &Metric) -> Option<String> {
         if self.falls_on_failure(metric.name) {
             return Some(FAILED.to_owned());
         }
         let value = format!("{} {}", format_rounded(*self.values.get(metric.name)?), metric.unit);
-        Some(value.trim_end().to_owned() + self.caveat(metric).map_or("", Caveat::words))
+        let counts = self.counts.get(metric.name).map(|counts| format!(" ({counts})")).unwrap_or_default();
+        Some(value.trim_end().to_owned() + self.caveat(metric).map_or("", Caveat::words) + &counts)
     }
 
     /// Returns one indented paragraph for each topic that the run measured.

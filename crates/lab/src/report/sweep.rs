@@ -134,12 +134,13 @@ fn table(sweep: &Sweep) -> String {
             let _ = match cell.spread(metric) {
                 Some(Spread { min, max, p10, p90, .. }) => write!(
                     html,
-                    "<td>{}<small>{}–{}</small><small>({}–{})</small></td>",
+                    "<td>{}<small>{}–{}</small><small>({}–{})</small>{}</td>",
                     cell.median_text(metric),
                     format_rounded(p10),
                     format_rounded(p90),
                     format_rounded(min),
-                    format_rounded(max)
+                    format_rounded(max),
+                    cell.median_counts(metric).map(|counts| format!("<small>{counts}</small>")).unwrap_or_default()
                 ),
                 None if cell.median_text(metric) == FAILED => write!(html, "<td>{FAILED}</td>"),
                 None => write!(html, "<td class=\"zero\">–</td>"),

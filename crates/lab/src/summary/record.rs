@@ -40,11 +40,16 @@ impl Record<'_> {
             None if measured.falls_on_failure(metric.name) => LineValue::Text(FAILED.to_owned()),
             None => LineValue::Text("not measured".to_owned()),
         };
+        let label = match label {
+            Some(label) if metric.name == "stale_reads_percent" => format!("{label} (within a Region)"),
+            _ => label.unwrap_or(metric.label).to_owned(),
+        };
         Row {
+            counts: BTreeMap::from_iter(measured.counts.get(metric.name).map(|counts| (self.seed, counts.clone()))),
             unit: metric.unit.to_owned(),
             caveats: Vec::from_iter(measured.caveat(metric)),
             fault_lengths_ms: Vec::from_iter(measured.fault_lengths_ms.get(metric.name).copied()),
-            ..self.row(Source::Metric(metric.name.to_owned()), label.unwrap_or(metric.label), value)
+            ..self.row(Source::Metric(metric.name.to_owned()), &label, value)
         }
     }
 

@@ -88,6 +88,8 @@ pub(crate) struct Row {
     pub(super) caveats: Vec<Caveat>,
     /// The length of the fault, for each run in which the row's duration only repeats it.
     pub(super) fault_lengths_ms: Vec<f64>,
+    /// The calls behind a share, by seed.
+    pub(super) counts: BTreeMap<u64, String>,
     /// The words that follow the value of a single run.
     pub(super) evidence: String,
 }
@@ -105,6 +107,7 @@ impl Row {
             withheld_seeds: BTreeSet::new(),
             caveats: Vec::new(),
             fault_lengths_ms: Vec::new(),
+            counts: BTreeMap::new(),
             evidence: String::new(),
         }
     }
@@ -134,6 +137,7 @@ impl Row {
         self.wait_results.extend_from_slice(&other.wait_results);
         self.withheld_seeds.extend(&other.withheld_seeds);
         self.caveats.extend(&other.caveats);
+        self.counts.extend(other.counts.clone());
         self.fault_lengths_ms.extend(&other.fault_lengths_ms);
     }
 
@@ -222,7 +226,7 @@ impl Row {
         }
     }
 
-    /// Returns the median with its caveats, its range if that matters, and the length of a fault that it repeats.
+    /// Returns the median with its caveats and counts, its range if that matters, and the length of a fault that it repeats.
     fn describe_numbers(&self, spread: Spread, samples: &[Sample]) -> String {
         let in_seconds = self.unit == "ms" && spread.median >= 1e3;
         let unit = if in_seconds { "s" } else { self.unit.as_str() };
@@ -234,11 +238,14 @@ impl Row {
         let mut text = format!("{} {unit}", figure(spread.median)).trim_end().to_owned();
         text.extend(Caveat::ALL.into_iter().filter(|caveat| self.caveats.contains(caveat)).map(Caveat::words));
 
-        let mut remarks = Vec::new();
+        let median_seeds = seeds(samples.iter().filter(|sample| sample.number() == Some(spread.median)));
+        let mut remarks = Vec::from_iter(median_seeds.iter().filter_map(|seed| self.counts.get(seed)).min().cloned());
         let runs = seeds(samples.iter().filter(|sample| sample.number().is_some())).len();
         let needs_range = spread.is_wide(&self.unit) || matches!(self.source, Source::Line(_));
         if needs_range && figure(spread.min) != figure(spread.max) {
-            remarks.push(format!("{} to {}", figure(spread.min), figure(spread.max)));
+            // After counts, a range without its unit would read as one of calls.
+            let suffix = if remarks.is_empty() { "" } else { " %" };
+            remarks.push(format!("{} to {}{suffix}", figure(spread.min), figure(spread.max)));
 
             let extreme = spread.extreme();
             let is_outlier = extreme > 2.0 * spread.median || extreme < spread.median / 2.0;

@@ -38,12 +38,13 @@ impl Column {
     fn of_metric(sweep: &Sweep, metric: &Metric) -> Self {
         Self::new(sweep, [metric.label, metric.unit], true, |cell| {
             let median = cell.median_text(metric);
-            match cell.spread(metric).filter(|spread| spread.is_wide(metric.unit)) {
+            let text = match cell.spread(metric).filter(|spread| spread.is_wide(metric.unit)) {
                 Some(Spread { min, max, .. }) if median != FAILED => {
                     format!("{median} ({} to {})", format_rounded(min), format_rounded(max))
                 }
                 _ => median,
-            }
+            };
+            cell.median_counts(metric).map(|counts| format!("{text} % ({counts})")).unwrap_or(text)
         })
     }
 
@@ -124,7 +125,9 @@ impl Sweep {
             for metric in topic.metrics().filter(|metric| self.has_measured(metric)) {
                 let column = Column::of_metric(self, metric);
                 match column.common_value() {
-                    Some(FAILED) => constants.push(format!("{} {FAILED}", metric.label)),
+                    Some(value) if value == FAILED || value.contains('%') => {
+                        constants.push(format!("{} {value}", metric.label))
+                    }
                     Some(value) => {
                         constants.push(format!("{} {value} {}", metric.label, metric.unit).trim_end().to_owned())
                     }

@@ -13,7 +13,7 @@ const REGION: &str = "us-east-1";
 
 /// Returns a run in which node 1 leads and has created a key. Each further event, between commas, has its start and its
 /// end in milliseconds, and then its words.
-fn record(events: &str) -> Experiment {
+pub(crate) fn record(events: &str) -> Experiment {
     let mut run = Experiment::default();
     for event in ["0 0 elected @1", "0 10 CreateKey"].into_iter().chain(events.split(", ")) {
         let words = Vec::from_iter(event.split(' '));
@@ -53,7 +53,7 @@ fn record(events: &str) -> Experiment {
 }
 
 /// Returns a call on the key. Each node has its own client.
-fn call(start_us: u64, end_us: u64, node: Option<u64>, words: &[&str]) -> Call {
+pub(crate) fn call(start_us: u64, end_us: u64, node: Option<u64>, words: &[&str]) -> Call {
     let state = if words.contains(&"Disabled") { "Disabled" } else { "Enabled" };
     let arn = format!("arn:aws:kms:{REGION}:000000000000:key/k");
     let outcome = match words {
@@ -169,6 +169,29 @@ fn a_prompt_write_is_no_outage() {
     let failover = "30 2400 fault isolate @1, 40 2300 EnableKey @1 fails, 700 700 elected @2, 740 790 EnableKey @2, \
         2100 2110 EnableKey @2";
     assert_eq!(measure("write_outage_max_ms", failover), Some(700.0));
+}
+
+/// Catches a call that speaks for a time, a client or a kind of call about which it shows nothing.
+#[test]
+fn sparse_calls_show_only_what_they_saw() {
+    let [reads, writes, share] = ["read_outage_max_ms", "write_outage_max_ms", "write_availability_percent"];
+    for (metric, events, value) in [
+        (share, "9 99 fault crash @3, 20 30 EnableKey, 30 90 DescribeKey @3 fails, 90 99 EnableKey", Some(100.0)),
+        (share, "20 30 EnableKey @1, 30 9000 EnableKey @3 fails, 9000 9010 EnableKey @1", Some(0.0)),
+        (share, "20 100 fault outage, 20 30 EnableKey fails, 410 420 EnableKey", Some(80.0)),
+        (share, "20 900 fault answer, 20 21 EnableKey fails, 800 810 EnableKey again", Some(100.0)),
+        (share, "20 1220 EnableKey, 2010 2020 EnableKey", Some(40.0)),
+        (writes, "10 20 EnableKey, 25 90 fault crash @1, 30 40 DescribeKey fails, 95 99 EnableKey", Some(65.0)),
+        (reads, "10 20 DescribeKey, 25 900 fault hung-disk @1, 30 800 EnableKey, 790 790 elected @2", None),
+        (writes, "20 21 fault member-removed @3, 30 800 EnableKey", Some(770.0)),
+        (writes, "20 900 fault hold, 30 800 EnableKey", Some(0.0)),
+        (writes, "10 20 EnableKey, 25 2500 fault isolate @1, 30 2030 DescribeKey fails", Some(2_000.0)),
+        (writes, "10 20 EnableKey, 200 200 elected @2, 300 310 EnableKey", None),
+        (writes, "20 30 EnableKey fails, 9000 9010 EnableKey", Some(10.0)),
+        (writes, "20 2400 fault isolate @3, 30 2300 EnableKey fails, 1000 1010 EnableKey", Some(0.0)),
+    ] {
+        assert_eq!(measure(metric, events), value, "{metric}: {events}");
+    }
 }
 
 /// Catches an outage that hides that it only lasted as long as its fault, and a recovery that is credited to a fault's end.

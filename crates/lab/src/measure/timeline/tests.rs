@@ -1,8 +1,7 @@
 //! Tests availabilities and outages on generated histories of 20 seconds, whose answers are known.
 
-use serde_json::Value;
-
-use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, Outcome};
+use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation};
+use crate::measure::metrics::tests::call;
 use crate::measure::{Measurements, impacts};
 
 const READ: &str = "Encrypt";
@@ -28,21 +27,8 @@ fn run(
         while at_ms < RUN_MS {
             let operation = operations[step % operations.len()];
             let (end_ms, succeeds) = respond(client, operation, at_ms);
-            calls.push(Call {
-                client,
-                start_us: at_ms * 1_000,
-                end_us: Some(end_ms * 1_000),
-                region: REGION.to_owned(),
-                node: None,
-                operation: operation.to_owned(),
-                caller: None,
-                reads: None,
-                input: Value::Null,
-                outcome: if succeeds { Outcome::Done(Value::Null) } else { Outcome::NotDone(String::new()) },
-                role: None,
-                is_retry: false,
-                decision: None,
-            });
+            let words = [operation, if succeeds { "ok" } else { "fails" }];
+            calls.push(Call { client, ..call(at_ms * 1_000, end_ms * 1_000, None, &words) });
             step = if succeeds { step + 1 } else { 0 };
             at_ms = end_ms + pause_ms;
         }
