@@ -103,6 +103,9 @@ pub struct Experiment {
     /// The lines of the script that were executed, in the order in which they first began.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub script: Vec<ScriptStep>,
+    /// The IDs of the keys that the script created, in order, by their variable such as `$old`, or else by their line.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub script_keys: BTreeMap<String, Vec<String>>,
     /// When the clients' final reads began. All Regions had recovered and delivered their messages by then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub final_reads_from_us: Option<u64>,

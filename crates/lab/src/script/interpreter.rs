@@ -77,6 +77,8 @@ pub struct ScriptRun {
     steps: RefCell<Vec<ScriptStep>>,
     /// The outcomes of the calls that were saved under each name, for `count`.
     outcomes: RefCell<BTreeMap<String, Vec<Outcome>>>,
+    /// The keys that the script has created, for [`Experiment::script_keys`].
+    keys: RefCell<BTreeMap<String, Vec<String>>>,
     /// Maps the Base64 form of each blob that the script contains to its text in the script.
     literals: RefCell<BTreeMap<String, String>>,
     /// How far the script has advanced each Region's clock, by Region index.
@@ -117,6 +119,7 @@ impl ScriptRun {
             principals: RefCell::default(),
             steps: RefCell::default(),
             outcomes: RefCell::default(),
+            keys: RefCell::default(),
             literals: RefCell::default(),
             advanced_ms: RefCell::new(vec![0; scenario.topology.regions().len()]),
             unknown_write_line: Cell::new(None),
@@ -183,6 +186,7 @@ impl ScriptRun {
     /// ran to its end.
     pub fn record(&self, experiment: &mut Experiment) {
         experiment.script = self.steps.take();
+        experiment.script_keys = self.keys.take();
         if self.is_over() && !self.has_failed() {
             self.check_metrics(experiment);
         }

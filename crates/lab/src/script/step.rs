@@ -88,7 +88,6 @@ fn free_text(value: &LineValue) -> Option<&str> {
 /// Counts a value among sorted ones.
 fn count_value(values: &mut Vec<(LineValue, u64)>, mut value: LineValue) {
     if let LineValue::Text(text) | LineValue::Call { end: CallEnd::Succeeded, outcome: text, .. } = &mut value {
-        *text = without_key_ids(text);
         let known = BTreeSet::from_iter(values.iter().filter_map(|(known, _)| free_text(known)));
         if known.len() >= TEXTS_MAX && !known.contains(text.as_str()) {
             OTHERS.clone_into(text);
@@ -100,12 +99,4 @@ fn count_value(values: &mut Vec<(LineValue, u64)>, mut value: LineValue) {
         Some((known, times)) if *known == value => *times += 1,
         _ => values.insert(position, (value, 1)),
     }
-}
-
-/// Replaces the ID in each key ARN with `ID`, because every seed has other keys.
-pub(crate) fn without_key_ids(text: &str) -> String {
-    let mut parts = text.split(":key/");
-    let first = parts.next().unwrap_or_default().to_owned();
-    let is_in_id = |c: char| c.is_ascii_alphanumeric() || c == '-';
-    parts.fold(first, |masked, part| masked + ":key/ID" + part.trim_start_matches(is_in_id))
 }

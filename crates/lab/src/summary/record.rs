@@ -14,7 +14,6 @@ use crate::formatting::list;
 use crate::measure::{FAILED, Measurements, Metric, awaited_fault_ms};
 use crate::report::text::truncate;
 use crate::scenario::{FaultKind, Scenario};
-use crate::script::step::without_key_ids;
 
 /// The maximum number of characters of an unlabeled line's name.
 const NAME_CHARS_MAX: usize = 36;
@@ -26,8 +25,23 @@ pub(super) struct Record<'e> {
 }
 
 impl Record<'_> {
-    fn sample(&self, value: LineValue, times: u64) -> Sample {
+    fn sample(&self, mut value: LineValue, times: u64) -> Sample {
+        if let LineValue::Text(text) | LineValue::Call { outcome: text, .. } = &mut value {
+            *text = self.name_keys(text);
+        }
         Sample { seed: self.seed, value: Some(value), times }
+    }
+
+    /// Replaces the ID in the ARN of each of the script's keys with its name, because every seed has other IDs.
+    fn name_keys(&self, text: &str) -> String {
+        let mut named = text.to_owned();
+        for (name, ids) in &self.experiment.script_keys {
+            for (id, nth) in ids.iter().zip(1..).filter(|(id, _)| text.contains(*id)) {
+                let suffix = if nth > 1 { format!("#{nth}") } else { String::new() };
+                named = named.replace(&format!(":key/{id}"), &format!(":key/{name}{suffix}"));
+            }
+        }
+        named
     }
 
     fn row(&self, source: Source, label: &str, value: LineValue) -> Row {
@@ -110,9 +124,7 @@ impl Record<'_> {
                 let earlier = step.earlier_results.iter();
                 rows.push(Row {
                     rank: Rank::Unlabeled,
-                    samples: earlier
-                        .map(|(text, times)| self.sample(LineValue::Text(without_key_ids(text)), *times))
-                        .collect(),
+                    samples: earlier.map(|(text, times)| self.sample(LineValue::Text(text.clone()), *times)).collect(),
                     ..Row::new(Source::Earlier(step.line), &format!("before that (line {})", step.line))
                 });
             }
@@ -130,7 +142,7 @@ impl Record<'_> {
             return Vec::new();
         }
         let results = step.results.iter().filter(|(text, _)| !text.is_empty());
-        results.map(|(text, times)| self.sample(LineValue::Text(without_key_ids(text)), *times)).collect()
+        results.map(|(text, times)| self.sample(LineValue::Text(text.clone()), *times)).collect()
     }
 
     fn line_row(&self, step: &ScriptStep, label: &str) -> Row {
@@ -152,7 +164,7 @@ impl Record<'_> {
                 step.start_us + step.longest_us,
             ));
             if !step.shown_results().contains_key("") {
-                row.evidence = format!(" ({})", list(step.shown_results().keys()));
+                row.evidence = format!(" ({})", self.name_keys(&list(step.shown_results().keys())));
             }
         }
         row

@@ -190,3 +190,12 @@ fn the_cleanup_does_not_satisfy_an_expectation() {
         assert_eq!(verdict.status, Status::Failed, "{verdict}");
     }
 }
+
+/// Catches an answer that counts two keys as one, or that names a key by an ID that no other seed has.
+#[test]
+fn an_answer_tells_keys_apart() {
+    let script = "repeat 2\nkey = us-east-1 CreateKey\nprint $key.KeyMetadata.Arn\nend";
+    let verdict = record(scripted(SEED, script, "nodes = 1")).0;
+    let arns = verdict.answers.last().unwrap().values.keys();
+    assert_eq!(Vec::from_iter(arns.filter_map(|arn| arn.rsplit('/').next())), ["$key", "$key#2"]);
+}

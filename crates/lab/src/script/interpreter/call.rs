@@ -58,6 +58,10 @@ impl ScriptClient<'_> {
             };
             let outcome = self.api.call(request, call.attempts, &mut self.rng).await;
             has_unknown_write |= self.api.had_unknown_attempt && !operation.id.is_read_only() && run.has_random_faults;
+            if operation.id == Operation::CreateKey {
+                self.record_key(statement, &outcome);
+            }
+
             let (is_expected, tested_fields) = self.match_outcome(call, &outcome)?;
             let result = self.describe(call, &outcome, &tested_fields);
             // If an earlier attempt was applied, KMS may reject the retry as a duplicate. That counts as success if the
@@ -135,6 +139,14 @@ impl ScriptClient<'_> {
             message: error_message(outcome).filter(|message| !message.is_empty()).map(str::to_owned),
             value: Some(LineValue::Call { end, outcome: detailed.unwrap_or(short), attempts }),
             ..LineResult::default()
+        }
+    }
+
+    /// Records the name under which answers show the key that a line has created.
+    fn record_key(&self, statement: &Statement, outcome: &Outcome) {
+        if let Some(id) = outcome.response().and_then(|response| response["KeyMetadata"]["KeyId"].as_str()) {
+            let name = statement.save_as.as_ref().map_or(format!("line-{}", statement.line), |name| format!("${name}"));
+            self.run.keys.borrow_mut().entry(name).or_default().push(id.to_owned());
         }
     }
 
