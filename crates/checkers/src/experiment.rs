@@ -453,6 +453,9 @@ pub struct FaultWindow {
     /// the processes that it stopped. `None` if its effects cannot be counted, or if it was a random fault that had
     /// nothing to affect.
     pub effects: Option<u64>,
+    /// The number of calls from which a fault with `--share` drew those that it affected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drawn_from: Option<u64>,
     /// Whether the scenario explicitly requests this fault, in a table or in its script.
     #[serde(default)]
     pub scheduled: bool,
@@ -478,6 +481,11 @@ pub struct FaultWindow {
 }
 
 impl FaultWindow {
+    /// Returns whether calls matched the fault, and only chance spared them all.
+    pub fn drew_none(&self) -> bool {
+        self.effects == Some(0) && self.drawn_from > Some(0)
+    }
+
     /// Returns the fault's name in text for people.
     pub fn name(&self) -> &str {
         self.written_as.as_deref().unwrap_or(&self.kind)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_checkers::{Checker, History, ResultBuilder};
 
 use crate::experiment::{Call, EXERCISED, Experiment, FaultWindow};
+use crate::formatting::count;
 use crate::scenario::{Component, FaultKind, Scenario};
 
 pub(super) const CHECKER: Checker = Checker {
@@ -61,6 +62,10 @@ fn check(experiment: &History<'_>) -> ResultBuilder {
 fn why_no_effect(fault: &FaultWindow) -> String {
     match (&fault.skipped, &fault.region) {
         (Some(reason), _) => reason.clone(),
+        _ if fault.drew_none() => {
+            let calls = count(fault.drawn_from.unwrap_or(0) as usize, "matching call", "matching calls");
+            format!("its --share drew none of {calls}, which is a valid sample")
+        }
         (None, Some(region)) if is_between_regions(fault) && !fault.is_on_client_links => format!(
             "it affects only links between Regions, and no message used them meanwhile; for the links inside {region}, \
              name a node, such as {region}/leader"

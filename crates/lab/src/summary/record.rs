@@ -194,7 +194,9 @@ impl Record<'_> {
         }
 
         let has_hit = |event: &str| {
-            let is_hit = |fault: &FaultWindow| fault.trigger.as_deref() == Some(event) && fault.effects > Some(0);
+            let is_hit = |fault: &FaultWindow| {
+                fault.trigger.as_deref() == Some(event) && (fault.effects > Some(0) || fault.drew_none())
+            };
             experiment.faults.iter().any(is_hit)
         };
         if let Some(event) = scenario.faults().filter_map(|fault| fault.when).find(|event| !has_hit(event.name())) {
@@ -204,11 +206,13 @@ impl Record<'_> {
         let exercised = experiment.check_results.iter().find(|result| result.checker == EXERCISED)?;
         // A mechanism that was switched off needlessly is a gap too, but it kept nothing from happening.
         let unneeded_mechanisms = experiment.without.values().filter(|skips| **skips == 0).count();
-        match experiment.status_of(exercised) {
-            Status::Passed => None,
-            _ if exercised.findings.len() == unneeded_mechanisms => None,
-            _ => exercised.findings.first().map(|gap| gap.finding.message.clone()),
-        }
+        // The first findings are the faults without effect. A run that chance spared is a sample like any other.
+        let mut idle_faults = experiment.faults.iter().filter(|fault| fault.effects == Some(0));
+        let mut gaps = exercised.findings.clone();
+        gaps.retain(|_| !idle_faults.next().is_some_and(FaultWindow::drew_none));
+
+        let is_reached = experiment.status_of(exercised) == Status::Passed || gaps.len() == unneeded_mechanisms;
+        if is_reached { None } else { gaps.first().map(|gap| gap.finding.message.clone()) }
     }
 }
 

@@ -35,7 +35,11 @@ impl ScenarioInjector {
             Undo::ClearParts { node_fault_numbers, drops_packets, nodes_to_restart, api_fault_number, .. } => {
                 // Clear the parts on the endpoint, in nftables and on the nodes, and add up their effect counts.
                 let cleared = api_fault_number.into_iter().flat_map(|number| self.api_faults.clear(Some(number)));
-                let mut effects_total = cleared.map(|fault| fault.answered).sum();
+                let mut effects_total = 0;
+                for cleared in cleared {
+                    effects_total += cleared.answered;
+                    self.windows[window_index].drawn_from = (cleared.fault.share < 1.0).then_some(cleared.met);
+                }
                 if let Some(packets) = self.packets.as_ref().filter(|_| drops_packets) {
                     effects_total += packets.clear(plan_index).await?;
                 }

@@ -176,7 +176,7 @@ impl Run {
         if let Err(reason) = self.apply_effects(fault_number) {
             self.trace.line("fault", format_args!("#{fault_number} is skipped: {reason}"));
             self.clear_fault(fault_number);
-            self.recording.record_fault_failure(fault_number, &reason);
+            self.recording.edit_fault(fault_number, |window| window.skipped = Some(reason.clone()));
             return Err(reason);
         }
 
@@ -402,6 +402,9 @@ impl Run {
             }
             Effect::Api(_) => self.injected[&number].api_fault_id.map_or(0, |id| {
                 let cleared = self.cluster_map.api_faults.clear(Some(id));
+                if let Some(sampling) = cleared.iter().find(|cleared| cleared.fault.share < 1.0) {
+                    self.recording.edit_fault(number, |window| window.drawn_from = Some(sampling.met));
+                }
                 cleared.iter().map(|fault| fault.answered).sum()
             }),
             Effect::Service(..) => self.clear_in_service(number),

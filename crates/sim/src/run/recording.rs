@@ -99,10 +99,10 @@ impl Recording {
         );
     }
 
-    /// Marks a fault that has begun as skipped, because one of its effects failed.
-    pub(crate) fn record_fault_failure(&mut self, number: usize, reason: &str) {
+    /// Changes the latest window of a fault that has begun.
+    pub(crate) fn edit_fault(&mut self, number: usize, edit: impl FnOnce(&mut FaultWindow)) {
         if let Some(index) = self.fault_indexes.get(&number) {
-            self.faults[*index].skipped = Some(reason.to_owned());
+            edit(&mut self.faults[*index]);
         }
     }
 

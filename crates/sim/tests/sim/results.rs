@@ -199,3 +199,16 @@ fn an_answer_tells_keys_apart() {
     let arns = verdict.answers.last().unwrap().values.keys();
     assert_eq!(Vec::from_iter(arns.filter_map(|arn| arn.rsplit('/').next())), ["$key", "$key#2"]);
 }
+
+/// Catches a seed that is dropped from an answer because chance spared its calls, and one that counts without any.
+#[test]
+fn a_share_that_draws_no_call_is_a_sample() {
+    for (operation, reason, answer) in
+        [("CreateKey", "drew none of 1 matching call", "it  ok"), ("Sign", "no request matched", "it  not reached")]
+    {
+        let script = format!("fault answer reset {operation} --share 1%\nus-east-1 CreateKey  # answer: it");
+        let verdict = record(scripted(SEED, &script, "nodes = 1\n[question]\ntext = 'Q?'")).0;
+        assert_eq!(verdict.status, Status::Inconclusive);
+        assert!(verdict.findings[0].message.contains(reason) && verdict.to_string().contains(answer), "{verdict}");
+    }
+}
