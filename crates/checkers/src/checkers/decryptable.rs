@@ -42,7 +42,8 @@ pub(crate) fn check(experiment: &History<'_>) -> ResultBuilder {
     let deleted = [Operation::ScheduleKeyDeletion, Operation::DeleteImportedKeyMaterial]
         .map(|operation| affected_by(experiment, operation));
 
-    let mut decrypted = 0;
+    let mut tried = BTreeSet::new();
+    let mut decrypted = BTreeSet::new();
     let mut broken_keys = BTreeSet::new();
     for (number, call) in experiment.calls.iter().enumerate() {
         let (blob, algorithm_field) = match call.kms_operation() {
@@ -79,10 +80,11 @@ pub(crate) fn check(experiment: &History<'_>) -> ResultBuilder {
         }
 
         builder.checked(1);
+        tried.insert(ciphertext.created_by);
         let calls = vec![ciphertext.created_by, number];
         match &call.outcome {
             Outcome::Done(response) => {
-                decrypted += 1;
+                decrypted.insert(ciphertext.created_by);
                 let returned_plaintext = response.get("Plaintext");
                 if call.is(Operation::Decrypt)
                     && call.input["Recipient"].is_null()
@@ -124,11 +126,8 @@ pub(crate) fn check(experiment: &History<'_>) -> ResultBuilder {
     report_lasting_corruption(experiment, &known_ciphertexts, &mut builder);
 
     if !known_ciphertexts.is_empty() {
-        builder.add_remark(format!(
-            "{}, {}",
-            count(known_ciphertexts.len(), "ciphertext", "ciphertexts"),
-            count(decrypted, "successful decryption", "successful decryptions")
-        ));
+        let all = count(known_ciphertexts.len(), "ciphertext", "ciphertexts");
+        builder.add_remark(format!("{all}, {} tried, {} decrypted", tried.len(), decrypted.len()));
     }
     builder
 }

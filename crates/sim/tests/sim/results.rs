@@ -212,3 +212,16 @@ fn a_share_that_draws_no_call_is_a_sample() {
         assert!(verdict.findings[0].message.contains(reason) && verdict.to_string().contains(answer), "{verdict}");
     }
 }
+
+/// Catches a ciphertext that counts as usable although its client forgot it without decrypting it.
+#[test]
+fn key_store_clients_decrypt_every_ciphertext() {
+    let tables =
+        "topology = { regions = 1, nodes = 1 }\nworkload = [{ kind = 'key-stores', clients = 1, pause = '10ms' }]";
+    let experiment = scenario(tables).pass();
+    let served = experiment.calls.iter().filter_map(|call| Some((call, call.outcome.response()?)));
+    let decrypted = Vec::from_iter(served.clone().filter_map(|(call, _)| call.input.get("CiphertextBlob")));
+    let received = Vec::from_iter(served.filter_map(|(_, response)| response.get("CiphertextBlob")));
+    assert!(received.len() > 100, "only {} ciphertexts", received.len());
+    assert!(received.iter().all(|blob| decrypted.contains(blob)));
+}

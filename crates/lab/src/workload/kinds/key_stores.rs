@@ -6,7 +6,7 @@
 //! - While a store is disconnected, none of its keys is `Enabled` or usable.
 //! - Two KMS keys with the same external key cannot decrypt each other's ciphertexts.
 //! - An update with a credential that a public proxy rejects fails.
-//! - After all faults are cleared, every ciphertext that was returned to the client decrypts.
+//! - Every ciphertext that was returned to the client decrypts, at the latest after all faults are cleared.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const CHECK: &str = "key-stores";
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The maximum number of ciphertexts that a client remembers.
+/// From this many ciphertexts on, a client forgets those that it has decrypted.
 const CIPHERTEXTS_MAX: usize = 60;
 /// The maximum number of keys that a client creates in a CloudHSM key store.
 const CLUSTER_KEYS_MAX: usize = 3;
@@ -110,6 +110,7 @@ struct Ciphertext {
     key: usize,
     plaintext: String,
     blob: String,
+    has_decrypted: bool,
 }
 
 /// The state of one client of this workload.
@@ -420,11 +421,17 @@ impl StoreClient<'_> {
         let (Some(plaintext), Some(blob)) = (plaintext, response["CiphertextBlob"].as_str()) else {
             return self.report(format_args!("{operation} returned an invalid response: {response}"));
         };
-        if self.ciphertexts.len() == CIPHERTEXTS_MAX {
-            let evicted = self.client.rng.index(CIPHERTEXTS_MAX);
-            self.ciphertexts.swap_remove(evicted);
+        while self.ciphertexts.len() >= CIPHERTEXTS_MAX
+            && let Some(proven) = self.ciphertexts.iter().position(|ciphertext| ciphertext.has_decrypted)
+        {
+            self.ciphertexts.remove(proven);
         }
-        self.ciphertexts.push(Ciphertext { key, plaintext: plaintext.to_owned(), blob: blob.to_owned() });
+        self.ciphertexts.push(Ciphertext {
+            key,
+            plaintext: plaintext.to_owned(),
+            blob: blob.to_owned(),
+            has_decrypted: false,
+        });
     }
 
     async fn decrypt_random(&mut self) {
@@ -437,7 +444,7 @@ impl StoreClient<'_> {
     /// Decrypts one of the remembered ciphertexts and verifies the plaintext. Returns the outcome as the error if the
     /// call did not succeed.
     async fn decrypt_and_verify(&mut self, ciphertext_index: usize) -> Result<(), Outcome> {
-        let Ciphertext { key, blob, plaintext } = &self.ciphertexts[ciphertext_index];
+        let Ciphertext { key, blob, plaintext, .. } = &self.ciphertexts[ciphertext_index];
         let key = *key;
         let plaintext = plaintext.clone();
         let input = json!({ "CiphertextBlob": blob });
@@ -449,6 +456,7 @@ impl StoreClient<'_> {
             let id = &self.keys[key].id;
             self.report(format_args!("a ciphertext of key {id} decrypts to the wrong plaintext"));
         }
+        self.ciphertexts[ciphertext_index].has_decrypted = true;
         Ok(())
     }
 
