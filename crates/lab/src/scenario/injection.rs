@@ -76,6 +76,11 @@ impl FaultPlan {
         Ok(vec![effect])
     }
 
+    /// Returns whether a node that joins later gets its own part of the fault. A shape has no place for it.
+    pub fn covers_later_nodes(&self) -> bool {
+        self.is_rule && !matches!(self.action, Action::Partition { .. })
+    }
+
     /// Returns the target node. Its ID is 0, which no node has, if the fault has no node or is not resolved yet.
     fn near_node(&self) -> NodeName {
         NodeName { region: self.targets.region(), id: self.targets.node_id().unwrap_or_default() }

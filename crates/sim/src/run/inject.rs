@@ -16,11 +16,8 @@
 //! - `lost-writes` and `torn-writes` wait for a sync, and cut the power during it. Any other power loss finds a sync in
 //!   progress only if syncs take time, as on a slow disk.
 //!
-//! The simulator does not support these faults:
-//!
-//! - Pausing a node's process, because its timers would continue to run. The closest fault is `stall`, which holds a
-//!   node's traffic while its timers keep running.
-//! - Applying an active network fault to a node that joins the cluster after the fault began.
+//! The simulator cannot pause a node's process, because its timers would continue to run. The closest fault is `stall`,
+//! which holds a node's traffic while its timers keep running.
 
 mod links;
 mod service;
@@ -223,11 +220,10 @@ impl Run {
 
     fn apply_effects(&mut self, number: usize) -> Result<(), String> {
         let causing_fault = Some(number);
-        // The changes to links are collected, and made together at the end.
-        let mut links = Vec::new();
         for effect in self.injected[&number].effects.clone() {
             match effect {
-                Effect::Link(link) => links.push(link),
+                // The links change together, at the end.
+                Effect::Link(_) => {}
                 // The node's existing connections to its peers stay open, but drop their data.
                 Effect::HalfOpen(node) => {
                     let node = location_of(&node);
@@ -297,8 +293,7 @@ impl Run {
             }
         }
 
-        // The origin, scheduled or random, decides whether a two-way partition holds or drops traffic.
-        self.change_links(number, self.injected[&number].fault.origin, &links);
+        self.change_links(number);
         Ok(())
     }
 

@@ -223,6 +223,7 @@ impl Run {
         // The clients find the leader through this copy of `machines`.
         self.shared_machines.borrow_mut().push(machine.clone());
         start_machine(&mut self.hosts, &machine);
+        self.extend_link_faults();
         location
     }
 

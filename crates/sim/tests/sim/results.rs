@@ -225,3 +225,19 @@ fn key_store_clients_decrypt_every_ciphertext() {
     assert!(received.len() > 100, "only {} ciphertexts", received.len());
     assert!(received.iter().all(|blob| decrypted.contains(blob)));
 }
+
+/// Catches a link fault that spares a node that joins later, at either end of the link, or that outlasts its end there.
+#[test]
+fn a_link_fault_covers_a_later_node() {
+    for target in ["us-east-1/leader", "us-east-1 --clients"] {
+        let script = format!(
+            "us-east-1 CreateKey\nfault delay 100ms {target}\nfault member-added us-east-1\nwait 5s\n\
+             us-east-1/4 ListKeys\nfault heal\nwait 1s\nus-east-1/4 ListKeys"
+        );
+        let steps = scripted(SEED, &script, "").pass().script;
+        let reads = steps.iter().filter(|step| step.text.ends_with("ListKeys"));
+        let took_ms = Vec::from_iter(reads.map(|step| step.longest_us / 1_000));
+        let least_ms = if target.ends_with("leader") { 400 } else { 200 };
+        assert!(took_ms[0] >= least_ms && took_ms[1] < 100, "{target}: {took_ms:?}");
+    }
+}

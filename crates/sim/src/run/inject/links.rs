@@ -4,7 +4,7 @@
 //! The network needs pairs of hosts. For example, the scope `Nodes` selects all other nodes. In a cluster of three, a
 //! `Link` of `node-1` with that scope becomes two `FaultedLink`s, to `node-2` and to `node-3`.
 
-use keyrum_lab::scenario::effect::{Effect, Link, LinkChange};
+use keyrum_lab::scenario::effect::{Effect, Link, LinkChange, cut_links};
 use keyrum_lab::scenario::{Direction, Origin};
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::FaultScope;
@@ -19,23 +19,48 @@ const MILLION: f64 = 1e6;
 
 impl Run {
     /// Changes all links of one fault at once.
-    pub(super) fn change_links(&mut self, fault_number: usize, origin: Origin, links: &[Link]) {
-        let mut faulted = Vec::new();
-        for link in links {
-            let near = cluster::location_of(&link.node).host();
-            let fault = link_fault(link, origin);
-            for far in self.hosts_in_scope(link) {
-                // A hold also catches the segments that are already in flight, which add to its effect count.
-                if fault == LinkFault::Hold {
-                    self.effect_counts.add(fault_number, self.network.tcp.in_flight(&near, &far));
-                }
-                faulted.push(FaultedLink { near: near.clone(), far, direction: link.direction, fault });
-            }
-        }
+    pub(super) fn change_links(&mut self, fault_number: usize) {
+        let injected = &self.injected[&fault_number];
+        let faulted = self.faulted_links(&injected.effects, injected.fault.origin);
 
+        // A hold also catches the segments that are already in flight, which add to its effect count.
+        for link in faulted.iter().filter(|link| link.fault == LinkFault::Hold) {
+            self.effect_counts.add(fault_number, self.network.tcp.in_flight(&link.near, &link.far));
+        }
         if !faulted.is_empty() {
             self.link_faults.inject(fault_number, faulted, &self.network);
         }
+    }
+
+    /// Applies the active faults to the links of a node that has just been created.
+    pub(crate) fn extend_link_faults(&mut self) {
+        let nodes = Vec::from_iter(self.inventory.all().into_iter().map(cluster::node_name));
+        for number in Vec::from_iter(self.active_faults().map(|(number, _)| number)) {
+            let injected = &self.injected[&number];
+            let effects = match injected.fault.effects(&nodes, self.seed) {
+                Ok(effects) if injected.fault.covers_later_nodes() => effects,
+                _ => injected.effects.clone(),
+            };
+
+            let faulted = self.faulted_links(&effects, injected.fault.origin);
+            if !faulted.is_empty() {
+                self.link_faults.inject(number, faulted, &self.network);
+                self.recording.edit_fault(number, |window| window.cut_links.extend(cut_links(&effects, &nodes)));
+            }
+        }
+    }
+
+    fn faulted_links(&self, effects: &[Effect], origin: Origin) -> Vec<FaultedLink> {
+        let mut faulted = Vec::new();
+        for effect in effects {
+            let Effect::Link(link) = effect else { continue };
+            let near = cluster::location_of(&link.node).host();
+            let fault = link_fault(link, origin);
+            for far in self.hosts_in_scope(link) {
+                faulted.push(FaultedLink { near: near.clone(), far, direction: link.direction, fault });
+            }
+        }
+        faulted
     }
 
     /// Returns the hosts at the far ends of the links: other nodes, or clients.
