@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use keyrum_lab::conclusion::SeedTally;
 use keyrum_lab::experiment::Unchecked;
+use keyrum_lab::outputs::fold;
 use keyrum_lab::scenario::FaultKind;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ pub struct Series {
 }
 
 impl Series {
-    /// Adds the verdict of a run. If it has findings, returns a line to print with the first one and the command that
+    /// Adds the verdict of a run. If it has findings, returns the text to print with the first one and the command that
     /// replays the run.
     pub fn add_verdict(&mut self, verdict: &Verdict) -> Option<String> {
         self.regions_max = self.regions_max.max(verdict.regions);
@@ -57,7 +58,8 @@ impl Series {
             0 => String::new(),
             count => format!(" (and {count} more)"),
         };
-        Some(format!("seed {} {}: {first}{more}; replay: {}", verdict.seed, verdict.status, verdict.replay_command()))
+        let reason = fold(&format!("seed {} {}: {first}{more}", verdict.seed, verdict.status));
+        Some(format!("{reason}  replay: {}", verdict.replay_command()))
     }
 
     /// Adds an *aborted* run: one that ended without a verdict. The JSON lists such runs as `broken`.
@@ -277,7 +279,7 @@ mod tests {
         let line = series.add_verdict(&verdict(5, &["a", "b"])).unwrap();
         assert_eq!(
             line,
-            "seed 5 FAILED: a: wrong (and 1 more); replay: keyrum lab sim --seed 5 --region-count 1 \
+            "seed 5 FAILED: a: wrong (and 1 more)\n  replay: keyrum lab sim --seed 5 --region-count 1 \
              --minutes 0.5"
         );
 

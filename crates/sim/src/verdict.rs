@@ -14,6 +14,7 @@ use keyrum_lab::experiment::{Status, Unchecked, describe_unchecked};
 use keyrum_lab::formatting::{count, list, shell_quote};
 use keyrum_lab::measure::{FaultImpact, Measurements, SIMULATION_LEGEND, impact_table, paragraph};
 use keyrum_lab::mechanisms::describe_skips;
+use keyrum_lab::outputs::{fold, fold_timeline_row};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use keyrum_lab::summary::{Answer, Detail, Summary};
@@ -202,8 +203,22 @@ impl Verdict {
 
         write!(f, "{}", self.summary)?;
         if detail >= Detail::Evidence {
-            self.timeline.iter().try_for_each(|row| writeln!(f, "{row}"))?;
+            self.timeline.iter().try_for_each(|row| f.write_str(&fold_timeline_row(row)))?;
         }
+        f.write_str(&fold(&fmt::from_fn(|f| self.write_result(detail, f)).to_string()))?;
+
+        if let Some(measurements) = &self.measurements
+            && detail == Detail::Full
+            && self.has_figures()
+        {
+            let seeds = format!("{SIMULATION_LEGEND} Other seeds give other figures; --seeds 10 shows their range.");
+            write!(f, "{measurements}{}{}", paragraph(&seeds), impact_table(&self.impacts))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the lines between the timeline and the measurements.
+    fn write_result(&self, detail: Detail, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.passed() {
             writeln!(f, "seed {}: {}", self.seed, self.status)?;
         }
@@ -234,7 +249,7 @@ impl Verdict {
     /// Writes why the run did not pass, and how to repeat it.
     fn write_failure(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}: {}", self.seed, self.status)?;
-        f.write_str(&Conclusion { status: self.status, reasons: self.findings.clone() }.format_reasons())?;
+        f.write_str(&fold(&Conclusion { status: self.status, reasons: self.findings.clone() }.format_reasons()))?;
         writeln!(f, "  replay: {}", self.replay_command())?;
         if !self.settings.is_empty() && self.findings.iter().any(|finding| finding.check == "script") {
             writeln!(
@@ -277,13 +292,7 @@ impl Verdict {
             "  trace: {trace_lines} lines, checksum {trace_checksum:016x}; {}.{:03} s simulated",
             self.simulated_ms / 1000,
             self.simulated_ms % 1000,
-        )?;
-
-        if let Some(measurements) = &self.measurements {
-            let seeds = format!("{SIMULATION_LEGEND} Other seeds give other figures; --seeds 10 shows their range.");
-            write!(f, "{measurements}{}{}", paragraph(&seeds), impact_table(&self.impacts))?;
-        }
-        Ok(())
+        )
     }
 }
 

@@ -47,7 +47,7 @@ fn an_applications_faults_and_duplicate_keys_are_reported() {
     let (output, experiment, report) = run_scenario(&scenario, &["--", "bash", "-c", RETRYING_SCRIPT]);
     let stdout = lossy_text(&output.stdout);
     assert!(output.status.success(), "{stdout} {}", lossy_text(&output.stderr));
-    assert!(stdout.contains("two exist and the client knows of only one"), "{stdout}");
+    assert!(super::unwrapped(&stdout).contains("two exist and the client knows of only one"), "{stdout}");
     let outcomes: Vec<_> = experiment.calls.iter().map(|call| &call.outcome).collect();
     assert!(
         matches!(outcomes[..2], [Outcome::Unknown(why), Outcome::Done(_)] if why == "the client closed the connection before the response"),
@@ -105,7 +105,7 @@ fn an_idle_or_hanging_application_fails() {
     let (output, experiment, _) = run_scenario(ONE_NODE, &["--", "true"]);
     let stdout = lossy_text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{stdout}");
-    assert!(stdout.contains("made no calls to the lab's endpoint"), "{stdout}");
+    assert!(super::unwrapped(&stdout).contains("made no calls to the lab's endpoint"), "{stdout}");
     assert!(stdout.contains("AWS_ENDPOINT_URL"), "{stdout}");
     assert!(experiment.ended_us < 3_000_000, "the run continued after the application had exited");
 

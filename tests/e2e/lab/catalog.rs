@@ -52,6 +52,7 @@ fn an_answer_states_its_limits() {
         ("sim quorum-loss --measure --seeds 2 --verbose", "Measured over all seeds"),
     ] {
         let (code, text) = lab(directory.path(), arguments);
+        let text = super::unwrapped(&text);
         assert!(code == 0 && text.contains(expected), "{arguments}: {code}: {text}");
     }
 }

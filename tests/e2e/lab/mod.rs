@@ -17,3 +17,8 @@ mod run;
 mod sim;
 mod sweep;
 mod verdicts;
+
+/// Returns the lab's output as one line, so that a phrase is found wherever it was wrapped.
+fn unwrapped(text: &str) -> String {
+    Vec::from_iter(text.lines().map(str::trim)).join(" ")
+}

@@ -71,7 +71,10 @@ fn a_disk_that_ignores_syncs_is_detected() {
     // The nodes detect the loss before any client can, because their data is older than their last recorded start.
     let healed = stdout.lines().find(|line| line.starts_with("healed"));
     assert!(healed.is_some_and(|line| line.contains(" false ")), "{stdout}");
-    assert!(stdout.contains("store is older than the node") && report.contains("older than the node"), "{stdout}");
+    assert!(
+        super::unwrapped(&stdout).contains("store is older than the node") && report.contains("older than the node"),
+        "{stdout}"
+    );
 }
 
 /// Catches a scenario with a power loss that runs without the library, and so would lose nothing. Also catches an error

@@ -142,7 +142,7 @@ fn primaries_are_checked_against_the_logs() {
     let primary_changes = steps.filter(|step| matches!(step.event, LogEvent::Primary(_)));
     assert!(primary_changes.count() > 2, "no primary moved");
     let stdout = lossy_text(&output.stdout);
-    assert!(stdout.contains("according to the logs of 2 Regions"), "{stdout}");
+    assert!(super::unwrapped(&stdout).contains("according to the logs of 2 Regions"), "{stdout}");
 }
 
 /// Catches an interrupt that leaves nodes running, or whose exit code looks like a verdict.

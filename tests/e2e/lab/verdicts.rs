@@ -58,7 +58,10 @@ fn a_program_that_tested_nothing_is_inconclusive() {
         let (output, experiment, report) = run_scenario(scenario, &["--", "bash", "-c", program]);
         assert_eq!(output.status.code(), Some(3), "{output:?}");
         assert_eq!(experiment.status, Some(Status::Inconclusive));
-        assert!(lossy_text(&output.stdout).contains(reason) && report.contains(reason), "{output:?}");
+        assert!(
+            super::unwrapped(&lossy_text(&output.stdout)).contains(reason) && report.contains(reason),
+            "{output:?}"
+        );
     }
 }
 

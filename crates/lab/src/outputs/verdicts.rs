@@ -5,7 +5,7 @@ use keyrum_control::Failure;
 use keyrum_terminal::output;
 use serde_json::json;
 
-use super::{Outputs, write_output};
+use super::{Outputs, fold, fold_timeline_row, write_output};
 use crate::comparison::first_sentence;
 use crate::conclusion::Conclusion;
 use crate::experiment::{CheckResult, Experiment, Status, describe_unchecked};
@@ -36,8 +36,8 @@ pub fn print_and_write(
     let conclusion = experiment.conclusion();
     let summary = Summary::of(experiment, seed, scenario, &outputs.metrics, outputs.measure);
     let status = format_status(experiment, &conclusion);
-    let evidence = String::from_iter(timeline(experiment).into_iter().map(|row| format!("{row}\n")))
-        + &format_verdicts(experiment);
+    let evidence = String::from_iter(timeline(experiment).into_iter().map(|row| fold_timeline_row(&row.to_string())))
+        + &fold(&format_verdicts(experiment));
     let mut text = match (conclusion.status, outputs.detail) {
         (Status::Passed, Detail::Answer) => format!("{summary}{status}Show all details with --verbose.\n"),
         (Status::Passed, _) => format!("{summary}{evidence}{status}"),
@@ -135,5 +135,5 @@ fn format_status(experiment: &Experiment, conclusion: &Conclusion) -> String {
         count(calls.len(), "call", "calls"),
         count(faults.len(), "fault", "faults")
     );
-    text + &conclusion.format_reasons()
+    text + &fold(&conclusion.format_reasons())
 }

@@ -9,6 +9,7 @@ use std::fmt::Write;
 use super::{Cell, Sweep};
 use crate::experiment::Status;
 use crate::measure::{FAILED, Metric, Spread, TOPICS, format_rounded, wrap, wrap_list};
+use crate::outputs::fold;
 use crate::summary::{Rank, Row};
 
 /// The space between two columns.
@@ -68,7 +69,7 @@ impl Sweep {
     pub fn table(&self, width: usize, is_verbose: bool) -> String {
         let mut text = String::new();
         for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.worst_run.as_ref()) {
-            let _ = writeln!(text, "{status}: {reason}\n  replay: {replay}\n");
+            let _ = writeln!(text, "{}  replay: {replay}\n", fold(&format!("{status}: {reason}")));
         }
 
         text += &(wrap(self.heading().split(' '), width) + "\n");

@@ -36,7 +36,7 @@ fn many_seeds_show_that_resending_does_not_repair_a_log_loss() {
     for seed in 1..=40 {
         let run = Run { plant: Some("reunion-only-resends".to_owned()), ..with_disaster("log-loss", seed) };
         let (verdict, _) = run.observe(NO_OTHER_FAULTS);
-        let report = verdict.to_string();
+        let report = crate::unwrapped(&verdict);
         unseen_symptoms.retain(|symptom| !report.contains(symptom));
         if unseen_symptoms.is_empty() {
             return;

@@ -25,7 +25,7 @@ use std::future::ready;
 use std::path::Path;
 
 use futures_util::FutureExt;
-use keyrum_sim::{SimOptions, shorten};
+use keyrum_sim::{SimOptions, Verdict, shorten};
 
 use child::{Run, Trace, WITH_TRACE, WITHOUT_TRACE, all_pass};
 
@@ -39,6 +39,11 @@ const ONE_MINUTE: f64 = 1.0;
 
 /// The documented example scenario, which injects every kind of fault at random.
 const ALL_FAULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-config/experiments/all-faults.toml");
+
+/// Returns a verdict's report as one line, so that a phrase is found wherever it was wrapped.
+fn unwrapped(verdict: &Verdict) -> String {
+    Vec::from_iter(verdict.to_string().lines().map(str::trim)).join(" ")
+}
 
 /// Catches lost or duplicated writes, nodes that disagree, and a Region that does not heal, with a few fixed seeds.
 #[test]
@@ -252,7 +257,7 @@ fn a_fault_without_effect_makes_its_run_inconclusive() {
     // A Region's only node cannot be removed.
     let file = scenario("vain", "regions = 1\nnodes = 1", QUARTER_MINUTE, &["member-removed 2s 0s"]);
     let verdict = Run::from_scenario(1, &file).start(WITHOUT_TRACE).wait().verdict;
-    let report = verdict.to_string();
+    let report = unwrapped(&verdict);
     assert_eq!(verdict.exit_code(), 3, "{report}");
     let part = "not-exercised: this fault never took effect: member-removed us-east-1/1, at 2.0 s: the membership change did not complete";
     assert!(report.contains(part), "{report}");

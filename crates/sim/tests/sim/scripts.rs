@@ -317,7 +317,7 @@ fn the_limit_on_clients_covers_all_blocks() {
     with_script(&script("join")).pass();
     let verdict = record(with_script(&script(""))).0;
     assert_eq!(verdict.status, Status::Inconclusive, "{verdict}");
-    assert!(verdict.to_string().contains("at most 1000 clients"), "{verdict}");
+    assert!(crate::unwrapped(&verdict).contains("at most 1000 clients"), "{verdict}");
 }
 
 /// Catches a script's leaked key that `left-behind` overlooks, and a false report of a key that the script has found.
@@ -351,7 +351,7 @@ fn a_line_shows_what_its_call_returned() {
         "=> KMSInvalidStateException: arn:",
         "=> PendingDeletion null KMSInvalidStateException KMSInvalidStateException",
     ] {
-        assert!(verdict.to_string().contains(part), "{part:?} is not in {verdict}");
+        assert!(crate::unwrapped(&verdict).contains(part), "{part:?} is not in {verdict}");
     }
     assert_eq!(results(&experiment, "DescribeKey"), [("ok".to_owned(), 1)]);
 }
@@ -377,7 +377,7 @@ fn a_fault_can_wait_for_an_event_in_another_region() {
         assert_eq!(experiment.faults[0].region.as_deref(), Some("us-east-1"));
     }
     let (verdict, _) = run("");
-    assert!(verdict.to_string().contains("occurred only in eu-west-1"), "{verdict}");
+    assert!(crate::unwrapped(&verdict).contains("occurred only in eu-west-1"), "{verdict}");
 }
 
 /// Catches a `restarts_before_upgrade` that has no effect, or that prevents the upgrade.

@@ -23,7 +23,7 @@ fn a_seed_and_its_printed_scenario_are_the_same_run() {
         [Run::swarm(1), Run::from_scenario(1, file.path())].map(|run| run.start(WITHOUT_TRACE).pass().verdict);
     assert_eq!(drawn.trace, saved.trace);
     assert_eq!(drawn.replay_command(), "keyrum lab sim --seed 1");
-    assert!(drawn.to_string().contains("; snapshot_every: "), "{drawn}");
+    assert!(crate::unwrapped(&drawn).contains("; snapshot_every: "), "{drawn}");
 }
 
 /// Catches a search without a mechanism that spends its time on the reference models, and a file that loses them.

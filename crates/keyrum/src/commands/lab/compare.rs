@@ -10,7 +10,7 @@ use keyrum_lab::comparison::{Comparison, Outcome};
 use keyrum_lab::experiment::Experiment;
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::mechanisms::profile;
-use keyrum_lab::outputs::{check_writable, print_warnings, write_output};
+use keyrum_lab::outputs::{check_writable, fold, print_warnings, write_output};
 use keyrum_lab::report;
 use keyrum_lab::scenario::{Override, Scenario};
 use keyrum_node::deployment::Deployment;
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
         seeds,
     };
 
-    let mut text = comparison.to_string();
+    let mut text = fold(&comparison.to_string());
     if args.report.is_none() {
         text += "Add --output FILE.html to see both runs side by side.\n";
     }

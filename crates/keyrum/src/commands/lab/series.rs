@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
 use keyrum_lab::experiment::Status;
+use keyrum_lab::outputs::fold;
 use keyrum_lab::summary::{Detail, Summary};
 use keyrum_lab::sweep::Sweep;
 use keyrum_sim::{Series, SimOptions};
@@ -68,10 +69,10 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
     .await?;
     series.wall_time = started.elapsed();
 
-    let mut text = series.to_string();
+    let mut text = fold(&series.to_string());
     // A search that a failure has ended has not had the time to reach everything.
     if !is_found.get() {
-        text += &series.never_reached().to_string();
+        text += &fold(&series.never_reached().to_string());
     }
     if args.outputs.measure && detail == Detail::Full {
         text = format!("\nMeasured over all seeds:\n{}\n{text}", measured.metric_tables(table_width()));
