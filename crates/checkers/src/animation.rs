@@ -1,4 +1,4 @@
-//! The data for the report's animation of a run: each node's Raft role over time, and the messages between hosts.
+//! The data for the report's animation of a run: each node's Raft role and log over time, and the messages between hosts.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,9 @@ pub struct Animation {
     pub hosts: Vec<String>,
     /// The role changes as (time, index in `hosts`, new role), ordered by time.
     pub roles: Vec<(u64, usize, Role)>,
+    /// The sampled changes of the running nodes' logs, likewise.
+    #[serde(default)]
+    pub logs: Vec<(u64, usize, LogState)>,
     /// The sampling interval: only one in this many messages is included. It is greater than 1 for long runs.
     #[serde(rename = "each")]
     pub sampling_interval: usize,
@@ -33,6 +36,20 @@ pub struct Messages {
     /// The kind of the message.
     #[serde(rename = "carries")]
     pub kinds: Vec<MessageKind>,
+}
+
+/// A node's Raft log, as the node itself knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogState {
+    /// The index of the last entry.
+    pub last: u64,
+    /// The term of the last entry, which voters compare before its index.
+    pub term: u64,
+    /// The index of the last entry that the node knows to be committed.
+    pub committed: u64,
+    /// Whether the log's latest membership gives the node no vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_learner: bool,
 }
 
 /// A node's role in its Raft group.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_lab::animation::{Animation, MessageKind, Messages, Role};
+use keyrum_lab::animation::{Animation, LogState, MessageKind, Messages, Role};
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_tests::Browser;
 
@@ -19,6 +19,10 @@ fn heartbeat_animation() -> Animation {
         hosts: ["us-east-1/1", "us-east-1/2", "us-east-1/3", "client-1"].map(str::to_owned).to_vec(),
         // Each row has the time, the index in `hosts` and the new role.
         roles: vec![(0, 0, Role::Candidate), (5, 0, Role::Leader), (5, 1, Role::Follower), (5, 2, Role::Down)],
+        logs: vec![
+            (5, 0, LogState { last: 40, term: 2, committed: 30, is_learner: false }),
+            (5, 1, LogState { last: 10, term: 1, committed: 10, is_learner: true }),
+        ],
         // No message is omitted by sampling.
         sampling_interval: 1,
         messages: Messages {
@@ -56,6 +60,13 @@ fn a_run_can_be_played() {
         browser.wait_for_paint();
         assert_eq!(text_of(&mut browser, "#moment"), "12.504 s");
         assert!(text_of(&mut browser, "#now").contains("us-east-1: node 1 is leader in term"));
+        // Each log has its indexes, and a bar of its length.
+        let rows = "[...document.querySelectorAll('#logs tbody tr')].slice(0, 2)";
+        let cells =
+            browser.evaluate(&format!("{rows}.map((row) => [...row.cells].map((c) => c.textContent)).join(' ')"));
+        assert_eq!(cells, "1 leader,,30,40,2 2 learner,,10,10,1");
+        let widths = format!("{rows}.map((row) => row.querySelector('.committed').offsetWidth)");
+        assert_eq!(browser.evaluate(&format!("{widths}.reduce((long, short) => Math.round(long / short))")), 3);
         // The arrow key advances by 0.1 s, and `n` jumps to the next event.
         let before = browser.evaluate("document.getElementById('stage').toDataURL()");
         browser.evaluate("document.getElementById('stage').focus()");

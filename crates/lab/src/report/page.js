@@ -80,6 +80,11 @@
     return nodes.get(key);
   };
   for (const [region, members] of data.regions) members.forEach((node) => nodeRow(region, node));
+  // A node that joins may never hear of a leader.
+  for (const [, host] of data.motion.logs ?? []) {
+    const [region, node] = data.motion.hosts[host].split('/');
+    nodeRow(region, Number(node));
+  }
   for (const [at, region, node, term, leader] of data.leaders) {
     const { seen } = nodeRow(region, node);
     if (seen.length) seen[seen.length - 1].until = at;

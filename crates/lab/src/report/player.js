@@ -5,13 +5,14 @@ function player(page) {
   const { data, nodeRows, families, faults, untilOf, hits, hitOf, moment, fit } = page;
   const byId = (id) => document.getElementById(id);
   const box = byId('player'), stage = byId('stage'), strip = byId('strip'), seek = byId('seek');
-  const { hosts = [], roles = [], messages } = data.motion;
+  const { hosts = [], roles = [], logs = [], messages } = data.motion;
   const count = messages?.after.length ?? 0;
   if (!nodeRows.some((row) => row.seen.length)) {
     box.hidden = true;
     return { show() {}, draw() {} };
   }
   box.classList.toggle('still', !count);
+  box.classList.toggle('logless', !logs.length);
   box.classList.toggle('alone', !families.size);
 
   // ---- what was when
@@ -25,9 +26,12 @@ function player(page) {
     ends[i] = at + (messages.took[i] < 0 ? LOST : Math.max(1, messages.took[i]) * 1e3);
     if (ends[i] - at > LONG) long.push(i);
   }
-  const nodes = nodeRows.map((row) => ({ ...row, host: hosts.indexOf(row.name), roles: [] }));
+  const nodes = nodeRows.map((row) => ({ ...row, host: hosts.indexOf(row.name), roles: [], logs: [] }));
   for (const [at, host, role] of roles) {
     nodes.find((node) => node.host === host)?.roles.push({ from: at * 1e3, role });
+  }
+  for (const [at, host, log] of logs) {
+    nodes.find((node) => node.host === host)?.logs.push({ from: at * 1e3, ...log });
   }
   const last = (list, at) => {
     let low = 0, high = list.length;
@@ -143,9 +147,10 @@ function player(page) {
   // Returns the links that these faults block, as [sender, receiver, whether both directions are blocked]. A Region
   // replaces its nodes if all of them have the same link.
   function cutLinks(on) {
-    const pairs = on.flatMap((fault) => fault.cuts), has = new Set(pairs.map(String));
+    const pairs = on.flatMap((fault) => fault.cuts).filter((ends) => !ends.some(isAbsent));
+    const has = new Set(pairs.map(String));
     const widen = (name, pairWith) => {
-      const region = name.split('/')[0], members = nodes.filter((node) => node.region === region);
+      const region = name.split('/')[0], members = nodes.filter((node) => node.region === region && !isAbsent(node.name));
       return members.every((node) => has.has(String(pairWith(node.name)))) ? region : name;
     };
     const links = new Map(pairs.map(([from, to]) => {
@@ -180,6 +185,9 @@ function player(page) {
     else stroke(bad, 3, [], [at - 8, -6, at, 0], [at - 8, 6, at, 0], [at + 4, -8, at + 4, 8]);
     g.restore();
   }
+
+  const isLearner = (node, role) => role !== 'leader' && Boolean(last(node.logs, state.at)?.is_learner);
+  const isAbsent = (name) => nodes.some((node) => node.name === name && standing(node, state.at).role === 'absent');
 
   function drawNode(g, node, spot, size, on) {
     const { colours } = page;
@@ -216,11 +224,12 @@ function player(page) {
       g.font = `600 ${Math.round(size * 0.95)}px ${page.family}`;
       g.fillText(String(node.node), spot.x, spot.y + 0.5);
     }
-    if ((role === 'leader' || role === 'follower') && size > 14) {
+    const caption = isLearner(node, role) ? 'learner' : { leader: `term ${term}`, follower: `follows ${leader}` }[role];
+    if (caption && size > 14) {
       g.font = `11px ${page.family}`;
       g.fillStyle = colours.soft;
       g.textAlign = 'left';
-      g.fillText(role === 'leader' ? `term ${term}` : `follows ${leader}`, spot.x + size + 5, spot.y);
+      g.fillText(caption, spot.x + size + 5, spot.y);
     }
   }
 
@@ -265,7 +274,7 @@ function player(page) {
     g.beginPath();
     for (const node of nodes) {
       for (const other of nodes) {
-        if (other.region !== node.region || other.node <= node.node) continue;
+        if (other.region !== node.region || other.node <= node.node || isAbsent(other.name)) continue;
         const [from, to] = [where.spots.get(node.name), where.spots.get(other.name)];
         g.moveTo(from.x, from.y);
         g.lineTo(to.x, to.y);
@@ -318,6 +327,39 @@ function player(page) {
     for (const i of data.cited) page.mark(g, x(page.start[i]), 0, 4);
   }
 
+  // ---- the logs
+
+  const append = (parent, tag, properties) => parent.appendChild(Object.assign(document.createElement(tag), properties));
+  const logTables = (logs.length ? regions : []).map((region) => {
+    const table = append(byId('logs'), 'table');
+    const head = table.createTHead().insertRow(), body = table.createTBody();
+    for (const textContent of [region, 'log', 'committed', 'last', 'last term']) append(head, 'th', { textContent, scope: 'col' });
+
+    return nodes.filter((node) => node.region === region).map((node) => {
+      const row = body.insertRow(), name = append(row, 'th', { scope: 'row' }), bar = row.insertCell();
+      const parts = ['committed', 'uncommitted'].map((className) => append(bar, 'span', { className }));
+      return { node, row, name, parts, cells: [row.insertCell(), row.insertCell(), row.insertCell()] };
+    });
+  });
+
+  // Draws each log to the scale of its Region's longest. A node that is down keeps the log with which it was last seen.
+  function drawLogs() {
+    const logOf = (node) => last(node.logs, state.at) ?? { committed: 0, last: 0, term: 0 };
+    for (const rows of logTables) {
+      const longest = Math.max(1, ...rows.map(({ node }) => logOf(node).last));
+      for (const { node, row, name, parts, cells } of rows) {
+        const log = logOf(node), { role } = standing(node, state.at);
+        const word = role !== 'down' && isLearner(node, role) ? 'learner' : role === 'alone' ? 'follower' : role;
+        row.className = role;
+        name.textContent = `${node.node} ${word}`;
+        [log.committed, log.last - log.committed].forEach((entries, nth) => {
+          parts[nth].style.width = entries > 0 ? `max(3px, ${(98 * entries) / longest}%)` : '0';
+        });
+        [log.committed, log.last, log.term].forEach((number, nth) => { cells[nth].textContent = number; });
+      }
+    }
+  }
+
   // ---- in words
 
   let told = '', listed = '';
@@ -347,6 +389,7 @@ function player(page) {
   function draw() {
     const on = faults.filter((fault) => fault.from <= state.at && untilOf(fault) > state.at);
     drawStage(on);
+    drawLogs();
     tell(on);
   }
 

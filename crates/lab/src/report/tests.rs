@@ -67,6 +67,7 @@ fn hostile_experiment() -> Experiment {
         animation: Animation {
             hosts: vec![text()],
             roles: vec![(1, 0, Role::Leader)],
+            logs: Vec::new(),
             sampling_interval: 1,
             messages: Messages::default(),
         },

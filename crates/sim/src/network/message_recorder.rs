@@ -1,5 +1,5 @@
-//! Records each node's Raft role over time, and when each network message was sent and read. The HTML report of a
-//! simulation animates the run from this data.
+//! Records each node's Raft role and log over time, and when each network message was sent and read. The HTML report of
+//! a simulation animates the run from this data.
 //!
 //! A *message* is one write to a connection. It has arrived once the receiver has read its last byte. For example, a
 //! node writes 20 bytes at 12 ms and 23 more at 14 ms. Its peer reads 25 bytes at 16 ms, and the rest at 40 ms. The
@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use keyrum_consensus as consensus;
-use keyrum_lab::animation::{Animation, MessageKind, Messages, Role};
+use keyrum_lab::animation::{Animation, LogState, MessageKind, Messages, Role};
 use keyrum_lab::space_time::Arrow;
 use keyrum_peers::RpcKind;
 use keyrum_runtime::lock;
@@ -30,6 +30,10 @@ use crate::node::NodeProcess;
 /// The maximum number of recorded messages. Each adds about 10 bytes to the report. At the limit, every second message
 /// is discarded.
 const MESSAGES_MAX: usize = 150_000;
+
+/// How often the nodes' logs are sampled at first. The interval doubles after every `LOG_CHANGES_PER_INTERVAL` changes.
+const LOG_INTERVAL_MS: u64 = 10;
+const LOG_CHANGES_PER_INTERVAL: usize = 5_000;
 
 /// The size of a frame's header: a 4-byte length, an 8-byte RPC number and a kind byte. A connection's first frame, the
 /// handshake, has only the length as its header.
@@ -53,6 +57,10 @@ struct RecordedTraffic {
     hosts: Vec<String>,
     /// The changes of role: a time in milliseconds, an index into `hosts` and that node's new role.
     roles: Vec<(u64, usize, Role)>,
+    /// The changes of the nodes' logs, likewise.
+    logs: Vec<(u64, usize, LogState)>,
+    /// The latest of those for each host.
+    latest_logs: HashMap<usize, LogState>,
     /// The number of messages sent so far. Messages are numbered from 0.
     sent: usize,
     /// The sampling interval: a message is recorded if its number is a multiple of this. `enable` sets it to 1.
@@ -179,14 +187,23 @@ impl MessageRecorder {
         });
     }
 
-    /// Records a node's role, if it has changed.
-    pub(crate) fn record_role(&self, at_ms: u64, location: NodeLocation, process: &NodeProcess) {
+    /// Records a node's role and log, if they have changed.
+    pub(crate) fn record_node(&self, at_ms: u64, location: NodeLocation, process: &NodeProcess) {
         self.if_enabled(|traffic| {
             let host = traffic.host_index(&location.host());
             let role = role(location, process);
             let last_change = traffic.roles.iter().rfind(|(_, changed_host, _)| *changed_host == host);
             if last_change.is_none_or(|(_, _, last_role)| *last_role != role) {
                 traffic.roles.push((at_ms, host, role));
+            }
+
+            if at_ms.is_multiple_of(LOG_INTERVAL_MS << (traffic.logs.len() / LOG_CHANGES_PER_INTERVAL))
+                && let (Some(running), None) = (&process.running, &process.exit)
+            {
+                let log = log_state(&running.group.status());
+                if traffic.latest_logs.insert(host, log) != Some(log) {
+                    traffic.logs.push((at_ms, host, log));
+                }
             }
         });
     }
@@ -213,6 +230,7 @@ impl MessageRecorder {
         let animation = Animation {
             hosts: traffic.hosts.iter().map(|host| cluster::display_name(host)).collect(),
             roles: traffic.roles,
+            logs: traffic.logs,
             sampling_interval: traffic.sample_every,
             messages,
         };
@@ -261,6 +279,15 @@ fn role(location: NodeLocation, process: &NodeProcess) -> Role {
         Some(_) => Role::Follower,
         None if running.group.status().role == consensus::Role::Candidate => Role::Candidate,
         None => Role::Follower,
+    }
+}
+
+fn log_state(status: &consensus::NodeStatus) -> LogState {
+    LogState {
+        last: status.last_log.unwrap_or(0),
+        term: status.last_log_leader.map_or(0, |(term, _)| term),
+        committed: status.committed.unwrap_or(0),
+        is_learner: !status.voters.contains(&status.node),
     }
 }
 

@@ -57,7 +57,7 @@ impl Run {
     fn check_node(&mut self, machine: &Machine, changes: &mut StepChanges) -> Result<(), Finding> {
         let location = machine.location;
         let mut process = machine.process.borrow_mut();
-        self.network.message_recorder.record_role(self.time.ms(), location, &process);
+        self.network.message_recorder.record_node(self.time.ms(), location, &process);
 
         let has_exited = process.exit.is_some();
         let mut result = Ok(());

@@ -241,3 +241,21 @@ fn a_link_fault_covers_a_later_node() {
         assert!(took_ms[0] >= least_ms && took_ms[1] < 100, "{target}: {took_ms:?}");
     }
 }
+
+/// Catches a playback without a cut-off leader's uncommitted entry or a learner, and a recording that changes its run.
+#[test]
+fn the_logs_are_recorded_without_changing_the_run() {
+    let script = "fault member-added us-east-1\nwait 2s\nold = node us-east-1/leader\nfault cut $old\n\
+                  $old attempts=1 CreateKey => any\nus-east-1 CreateKey";
+    let (verdict, experiment) = record(scripted(SEED, script, ""));
+    assert_eq!(verdict.trace, keyrum_sim::run(scripted(SEED, script, "")).trace);
+
+    let animation = &experiment.animation;
+    let logs_of = |node: &str| {
+        let during_load = animation.logs.iter().filter(|(at_ms, ..)| at_ms * 1_000 < experiment.load_until_us);
+        Vec::from_iter(during_load.filter(|(_, host, _)| animation.hosts[*host] == node).map(|(.., log)| *log))
+    };
+    let [old, new] = ["us-east-1/1", "us-east-1/4"].map(|node| *logs_of(node).last().unwrap());
+    assert!(old.committed < old.last && old.term < new.term, "{old:?} {new:?}");
+    assert!(logs_of("us-east-1/4")[0].is_learner && !new.is_learner);
+}
