@@ -38,7 +38,7 @@ use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{InlineOrSpawned, deadline_within, lock};
 use keyrum_state::State;
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{CodeProbe, LogIndex, Mechanism, NodeId};
+use keyrum_types::{CodeProbe, LogIndex, Mechanism, NodeId, Region};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ReadPolicy;
 use openraft::{Instant as _, ServerState};
@@ -51,6 +51,7 @@ use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::membership::probed_node::ProbedNode;
 use crate::membership::voters::Voters;
+use crate::multi_region::wire_types::DeliveryProgress;
 use rounds::ReadRounds;
 
 /// How long a read may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -111,7 +112,7 @@ pub enum ReadError {
 
 /// The body of a `ReadIndex` RPC. Older versions expect a `bool`, which has the same encoding as the first two
 /// variants. They reject the other variants, so those RPCs fail.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ReadRequest {
     /// Requests a read index from the leader, which confirms its leadership with a quorum.
     Index,
@@ -125,6 +126,8 @@ pub(crate) enum ReadRequest {
     QuorumWithout(NodeId),
     /// Makes a node probe its disk, and its links to the voters other than this leader.
     ProbeWithout(NodeId),
+    /// Queries the leader for receipts from another Region that go beyond this progress.
+    DeliveryProgress(Region, DeliveryProgress),
 }
 
 /// The response to a [`ReadRequest`].
@@ -136,6 +139,7 @@ pub(crate) enum ReadResponse {
     VoteHold(Duration),
     Quorum(Option<BTreeSet<NodeId>>),
     Probed(ProbedNode),
+    DeliveryProgress(DeliveryProgress),
 }
 
 impl Group {
@@ -542,6 +546,13 @@ impl Inner {
             }
             ReadRequest::ProbeWithout(leader) => {
                 return ReadResponse::Probed(Box::pin(self.probe_without(leader)).await);
+            }
+            ReadRequest::DeliveryProgress(to, known) => {
+                let Some(receiver) = self.remote_regions.receiver() else {
+                    return ReadResponse::Unavailable;
+                };
+                let progress = receiver.delivery_progress(to, known).await;
+                return progress.map_or(ReadResponse::Unavailable, ReadResponse::DeliveryProgress);
             }
             ReadRequest::Index => {}
         }

@@ -22,7 +22,10 @@ use tokio::sync::watch;
 use crate::ReadMode;
 use crate::group::{Group, Inner};
 use crate::multi_region::denied_moves::{DescribeDenial, MoveId};
-use crate::multi_region::wire_types::{Delivery, Extension, IdentityProgress, Receipt, Receiver, Undelivered};
+use crate::multi_region::wire_types::{
+    Delivery, DeliveryProgress, Extension, IdentityProgress, Receipt, Receiver, Undelivered,
+};
+use crate::reads::{ReadRequest, ReadResponse};
 use crate::rpc::pacer::transmit_allowance;
 
 impl Group {
@@ -85,6 +88,22 @@ impl Group {
         }
 
         self.call_region(region, node, RpcKind::Deliver, delivery, writes, timeout).await
+    }
+
+    /// Queries this Region's leader for [`Receiver::delivery_progress`]. Returns `None` if it cannot respond.
+    pub async fn delivery_progress(
+        &self,
+        leader: NodeId,
+        to: &Region,
+        known: DeliveryProgress,
+        timeout: Duration,
+    ) -> Option<DeliveryProgress> {
+        let peer = self.inner.directory.request_client(leader);
+        match peer.call_with_slack(RpcKind::ReadIndex, &ReadRequest::DeliveryProgress(to.clone(), known), timeout).await
+        {
+            Ok(ReadResponse::DeliveryProgress(progress)) => Some(progress),
+            _ => None,
+        }
     }
 
     /// Queries one node of another Region for its progress in sending the identities to this Region.
@@ -236,6 +255,14 @@ mod tests {
 
         fn identity_progress(self: Arc<Self>, _: Region) -> BoxFuture<'static, Result<IdentityProgress, String>> {
             Box::pin(async { Ok(IdentityProgress::NotSent) })
+        }
+
+        fn delivery_progress(
+            self: Arc<Self>,
+            _: Region,
+            _: DeliveryProgress,
+        ) -> BoxFuture<'static, Option<DeliveryProgress>> {
+            Box::pin(async { None })
         }
 
         fn domain_key(&self, version: u32) -> Option<SealedMaterial> {

@@ -79,6 +79,15 @@ pub enum Receipt {
     Missing(u64),
 }
 
+/// What a courier knows from the receipts of one Region. Both numbers only grow.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryProgress {
+    /// The receiving Region has committed all messages through this number.
+    pub committed: u64,
+    /// The messages through this number are in effect there. Later identities wait for the rest of their backlog.
+    pub in_effect: u64,
+}
+
 /// A Region's response to a new Region that waits for the *identities*: the cluster's declared accounts, users and
 /// roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +109,13 @@ pub trait Receiver: Send + Sync + 'static {
 
     /// Returns this Region's progress in sending the identities to the new Region `to`.
     fn identity_progress(self: Arc<Self>, to: Region) -> BoxFuture<'static, Result<IdentityProgress, String>>;
+
+    /// Returns the progress of the deliveries to the Region `to`, once it exceeds `known` or after a short wait.
+    fn delivery_progress(
+        self: Arc<Self>,
+        to: Region,
+        known: DeliveryProgress,
+    ) -> BoxFuture<'static, Option<DeliveryProgress>>;
 
     /// Returns a version of the domain key, wrapped for this Region, for another node of the Region. Returns `None` if
     /// this node lacks the version. Domain keys never enter the log, so a node without the key file gets them this way.

@@ -38,7 +38,8 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
             | ReadRequest::LeaseIndex
             | ReadRequest::VoteHold
             | ReadRequest::QuorumWithout(_)
-            | ReadRequest::ProbeWithout(_) => None,
+            | ReadRequest::ProbeWithout(_)
+            | ReadRequest::DeliveryProgress(..) => None,
         },
         RpcKind::Propose => {
             let encoded: EncodedProposal = codec::decode(body).ok()?;

@@ -27,6 +27,7 @@ pub(crate) mod undeclared;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use keyrum_consensus::Group;
 use keyrum_crypto::{SessionTokenKey, UnsealError};
 use keyrum_runtime::World;
@@ -396,43 +397,37 @@ impl IdentityManager {
         names: &[IdentityName],
         deadline: Instant,
     ) -> Result<IdentityReplication, ServiceError> {
-        let mut applied = self.group.applied();
-        self.replication.look_up_remote_regions().await;
+        // The other Regions are those that this node knows, and those that subscribe.
+        let mut others = BTreeSet::from_iter(self.replication.look_up_remote_regions().await);
         // The change may be committed but not yet applied on this node.
         self.log.latest_identities().await?;
-        loop {
-            applied.borrow_and_update();
-            let replication = self.identity_replication(names);
-            if replication.pending.is_empty() {
-                return Ok(replication);
-            }
-            let changed = timeout_at(deadline, applied.changed()).await;
-            if !matches!(changed, Ok(Ok(()))) {
-                return Ok(replication);
-            }
+        if let Some(record) = self.group.state().identity_replication() {
+            others.extend(record.subscribers.iter().cloned());
         }
-    }
 
-    /// Returns which Regions have the latest changes to these identities. A Region has them if it subscribes to the
-    /// identities and no message about them is still queued for it.
-    fn identity_replication(&self, names: &[IdentityName]) -> IdentityReplication {
-        let state = self.group.state();
-        let subscribers = state.identity_replication().map(|record| &record.subscribers);
+        let waits = others.iter().map(|region| timeout_at(deadline, self.wait_until_in_effect(region, names)));
+        let results = join_all(Vec::from_iter(waits)).await;
+
         let mut replication = IdentityReplication::default();
         replication.applied.insert(self.group.region().clone());
-        // The other Regions are those that this node knows, and those that subscribe.
-        let mut other_regions: BTreeSet<Region> = self.group.remote_regions().into_iter().collect();
-        other_regions.extend(subscribers.into_iter().flatten().cloned());
-        for region in other_regions {
-            let is_subscribed = subscribers.is_some_and(|regions| regions.contains(&region));
-            let is_pending = |name: &IdentityName| state.identity_is_queued_for(&region, name);
-            if is_subscribed && !names.iter().any(is_pending) {
-                replication.applied.insert(region)
-            } else {
-                replication.pending.insert(region)
-            };
+        for (region, result) in others.into_iter().zip(results) {
+            if result.is_err() {
+                replication.pending.insert(region);
+            } else if !self.group.state().is_removed(&region) {
+                replication.applied.insert(region);
+            }
         }
-        replication
+        Ok(replication)
+    }
+
+    /// Waits until a Region subscribes to the identities and has the latest changes to these, or is removed.
+    async fn wait_until_in_effect(&self, region: &Region, names: &[IdentityName]) {
+        let waiting = self.replication.wait_for_progress(region, |state, progress| {
+            let is_subscribed = state.identity_replication().is_some_and(|record| record.subscribers.contains(region));
+            let mut queued = names.iter().filter_map(|name| state.queued_identity_update(region, name));
+            state.is_removed(region) || is_subscribed && queued.all(|number| number <= progress.in_effect)
+        });
+        waiting.await;
     }
 
     fn new_access_key(&self) -> NewAccessKey {

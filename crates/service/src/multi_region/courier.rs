@@ -43,6 +43,7 @@ mod batch;
 mod bypass;
 mod catch_up;
 mod overtake;
+mod receipts;
 mod receive;
 mod reseal;
 mod timeout;
@@ -52,7 +53,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use keyrum_consensus::{Delivery, NodeStatus, Receipt};
+use keyrum_consensus::{Delivery, DeliveryProgress, NodeStatus, Receipt};
 use keyrum_crypto::RegionPublicKey;
 use keyrum_peers::AdaptiveTimeout;
 use keyrum_runtime::lock;
@@ -68,16 +69,13 @@ use crate::multi_region::remote_regions::RemoteRegionLookup;
 
 use batch::{MESSAGES_MAX, first_batch};
 use catch_up::CatchUp;
+use receipts::Receipts;
 pub(crate) use receive::DeliveryReceiver;
 use timeout::{CALL_TIMEOUT, call_timeout};
 
 /// The initial and the maximum backoff after a failure.
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-
-/// The initial and the maximum pause between polls for whether a Region has received a message.
-const RECEIPT_POLL_MIN: Duration = Duration::from_millis(1);
-const RECEIPT_POLL_MAX: Duration = Duration::from_millis(20);
 
 /// How long delivered messages may stay in the outbox. Each trim costs a log entry, so trims are batched.
 const TRIM_AFTER: Duration = Duration::from_millis(100);
@@ -108,9 +106,7 @@ pub(crate) struct Couriers {
     /// The pinned public key of each other Region, for which secrets are wrapped. Entries are added when Regions join.
     pub(crate) pinned_keys: watch::Sender<BTreeMap<Region, RegionPublicKey>>,
     statuses: Mutex<BTreeMap<Region, CourierStatus>>,
-    /// The node of each Region that responded last, which is tried first. Requests share it with the courier, so that
-    /// neither waits for a silent node once the other has found one that responds.
-    preferred_nodes: Mutex<BTreeMap<Region, NodeId>>,
+    receipts: Receipts,
 }
 
 /// What the courier to one Region records for status reports.
@@ -126,6 +122,8 @@ struct CourierStatus {
 /// A courier's in-memory state for delivering to one Region.
 pub(crate) struct Route {
     pub(crate) to: Region,
+    /// The node that responded last, which is tried first.
+    preferred_node: Option<NodeId>,
     /// The timeout for a delivery without messages.
     probe_timeout: AdaptiveTimeout,
     /// The timeout for a batch. It shrinks only at the end of a backlog, because a failure can repeat earlier batches.
@@ -171,6 +169,7 @@ impl Route {
     pub(crate) fn new(to: Region) -> Self {
         Self {
             to,
+            preferred_node: None,
             probe_timeout: AdaptiveTimeout::default(),
             batch_timeout: AdaptiveTimeout::default(),
             is_verified: false,
@@ -212,12 +211,12 @@ impl Route {
         batch
     }
 
-    /// Records that the other Region has committed the messages up to number `through`.
-    fn acknowledge(&mut self, through: u64) {
+    /// Records that the other Region has committed the messages up to number `through`. Returns what that proves.
+    fn acknowledge(&mut self, through: u64) -> DeliveryProgress {
         self.catch_up.take_if(|catch_up| catch_up.backlog.last <= through);
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.received = through;
-            return;
+            return DeliveryProgress { committed: through, in_effect: 0 };
         }
 
         // Keep an earlier trim time, so that a steady flow of messages cannot postpone the trim.
@@ -226,6 +225,7 @@ impl Route {
             last_number: through,
             trim_at: trim_at.unwrap_or_else(|| Instant::now() + TRIM_AFTER),
         });
+        DeliveryProgress { committed: through, in_effect: through }
     }
 }
 
@@ -237,7 +237,7 @@ impl Couriers {
             check_permits: Semaphore::new(unused_channels::CHECKS_AT_ONCE),
             pinned_keys: watch::Sender::new(pinned),
             statuses: Mutex::default(),
-            preferred_nodes: Mutex::default(),
+            receipts: Receipts::default(),
         }
     }
 
@@ -436,7 +436,8 @@ impl Replication {
         }
         self.couriers.clear_failure(&route.to);
         if through > after {
-            route.acknowledge(through);
+            let progress = route.acknowledge(through);
+            self.couriers.receipts.record(&route.to, progress);
         }
         self.overtake_postponed(route, &delivery, through).await?;
         Ok(true)
@@ -450,11 +451,10 @@ impl Replication {
     ) -> Result<Receipt, String> {
         let group = &self.group;
         let mut nodes = group.nodes_of(&route.to);
-        let preferred = lock(&self.couriers.preferred_nodes).get(&route.to).copied();
         // Nodes that are seconds slower come last. Among the others, `false` moves the preferred node to the front.
         nodes.sort_by_cached_key(|node| {
             let round_trip = group.round_trip_to(&route.to, *node).unwrap_or_default();
-            (round_trip.as_secs(), Some(*node) != preferred)
+            (round_trip.as_secs(), Some(*node) != route.preferred_node)
         });
 
         let timeout = if delivery.messages.is_empty() { &mut route.probe_timeout } else { &mut route.batch_timeout };
@@ -475,7 +475,7 @@ impl Replication {
                     failure = "the request timed out".to_owned();
                 }
                 Ok(receipt) => {
-                    lock(&self.couriers.preferred_nodes).insert(route.to.clone(), responder);
+                    route.preferred_node = Some(responder);
                     route.probe_timeout.record_success(started.elapsed());
                     return Ok(receipt);
                 }
@@ -496,22 +496,6 @@ impl Replication {
         }
         self.look_up_remote_regions().await;
         Err(failure)
-    }
-
-    /// Waits until another Region has committed this Region's messages up to the number `sent`, except those that the
-    /// `hold` fault blocks.
-    pub(crate) async fn wait_until_received(self: &Arc<Self>, region: &Region, sent: u64) {
-        let mut route = Route::new(region.clone());
-        let mut pause = RECEIPT_POLL_MIN;
-        loop {
-            let receipt = self.send_delivery(&mut route, &Delivery::probe(None)).await;
-            let sent = sent.min(self.faults.deliverable_through(&self.group.state(), region));
-            if matches!(receipt, Ok(Receipt::Committed(through)) if through >= sent) {
-                return;
-            }
-            sleep(pause).await;
-            pause = (pause * 2).min(RECEIPT_POLL_MAX);
-        }
     }
 
     /// Returns this node's status. On the leader, it includes the couriers' delays and errors.

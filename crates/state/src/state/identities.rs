@@ -386,10 +386,10 @@ impl State {
         self.session_keys().last()
     }
 
-    /// Returns whether an update of an identity is still queued for the Region `to`. Only the identities' home Region
-    /// has such updates in its outbox.
-    pub fn identity_is_queued_for(&self, to: &Region, name: &IdentityName) -> bool {
-        self.queued_number(to, Subject::Identity(name.lowercased())).is_some()
+    /// Returns the number of an identity's update that is still queued for the Region `to`. Only the identities' home
+    /// Region has such updates in its outbox.
+    pub fn queued_identity_update(&self, to: &Region, name: &IdentityName) -> Option<u64> {
+        self.queued_number(to, Subject::Identity(name.lowercased()))
     }
 
     /// Describes the identity messages that are queued for a Region, or returns `None` if there are none.
@@ -404,7 +404,7 @@ impl State {
         let last = numbers().max()?;
         let table = self.identity_table();
         let mut names = table.all.keys().chain(table.deleted.keys());
-        let is_full_copy = names.all(|name| self.identity_is_queued_for(to, name));
+        let is_full_copy = names.all(|name| self.queued_identity_update(to, name).is_some());
         Some(IdentityBacklog { last, full_copy_from: numbers().min().filter(|_| is_full_copy) })
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Weak};
 
-use keyrum_consensus::{Delivery, IdentityProgress, ReadError, ReadMode, Receipt, Receiver};
+use keyrum_consensus::{Delivery, DeliveryProgress, IdentityProgress, ReadError, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{Channel, Command, FEATURE_LEVEL_SUPPORTED, Feature, Message, Refusal, command, decide};
 use keyrum_types::{CodeProbe, Mechanism, Region, SealedMaterial};
@@ -53,6 +53,17 @@ impl Receiver for DeliveryReceiver {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
             inner.operations.identities.identity_progress(&to).await
+        })
+    }
+
+    fn delivery_progress(
+        self: Arc<Self>,
+        to: Region,
+        known: DeliveryProgress,
+    ) -> BoxFuture<'static, Option<DeliveryProgress>> {
+        Box::pin(async move {
+            let receipts = self.0.upgrade()?.operations.replication.couriers.receipts.clone();
+            Some(receipts.progress_beyond(&to, known).await)
         })
     }
 

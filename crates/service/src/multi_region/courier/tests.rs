@@ -110,7 +110,8 @@ fn a_catch_up_ends_although_its_messages_keep_being_replaced() {
         change_all(&mut state, round);
         let batch = route.next_batch(&state, route.received(state.channel(&to)), None);
         sent.extend(batch.iter().map(|(number, _)| *number));
-        route.acknowledge(*sent.last().unwrap());
+        let progress = route.acknowledge(*sent.last().unwrap());
+        assert_eq!(progress.in_effect, if round < 2 { 0 } else { count });
     }
     assert_eq!(sent, Vec::from_iter(1..=count));
     assert_eq!(route.acknowledged.unwrap().last_number, count);
