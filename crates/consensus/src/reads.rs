@@ -183,9 +183,9 @@ impl Group {
         {
             return Ok(self.state());
         }
-        // A leader under its lease usually has the state at hand, and needs no timer or subscription.
-        if use_lease
-            && let Some(index) = inner.index_by_lease()
+        // A leader that needs no other node usually has the state at hand, and needs no timer or subscription.
+        let own_index = if use_lease { inner.index_by_lease() } else { inner.index_as_sole_voter() };
+        if let Some(index) = own_index
             && let Some(state) = inner.visible_state(index)
         {
             return Ok(state);
@@ -415,6 +415,23 @@ impl Inner {
             || self.holds_lease() && self.world.switches().skips(Mechanism::LeaseMargin);
         CodeProbe::ReadUnderLease.hit_if(|| holds_lease);
         holds_lease.then_some(index)
+    }
+
+    /// Returns a read index if this leader is a quorum by itself. This is the leadership check with nobody to query.
+    fn index_as_sole_voter(&self) -> Option<LogIndex> {
+        let me = self.config.node;
+        let term = self.reads.lease_term();
+        let leads_alone = {
+            let metrics = self.metrics.borrow_watched();
+            let voter_sets = metrics.membership_config.membership().get_joint_config();
+            matches!(&voter_sets[..], [voters] if voters.len() == 1 && voters.contains(&me))
+                && metrics.state == ServerState::Leader
+                && metrics.current_term == term
+        };
+
+        let is_confirmed =
+            leads_alone && self.leadership.votes().current_vote() == Some((term, me)) && !self.shutdown.is_closing();
+        is_confirmed.then(|| self.highest_visible_index())
     }
 
     /// Returns a read index after Keyrum's own leadership check, which does not wait for the followers' disks. Returns
