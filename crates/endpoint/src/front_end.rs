@@ -102,7 +102,7 @@ impl<B: Executor> FrontEnd<B> {
             };
 
             // The rare routes are boxed, because they would enlarge the future of every request.
-            let request = match route {
+            let mut request = match route {
                 Ok(Route::Kms(operation)) => ApiRequest::kms(&http, operation),
                 Ok(Route::Query) => ApiRequest::query(&http),
                 Ok(Route::Metrics) => {
@@ -122,6 +122,9 @@ impl<B: Executor> FrontEnd<B> {
                 }
             };
 
+            if monitors.logs_calls {
+                request.parse_body();
+            }
             let meets_faults = console.is_none() || console::meets_api_faults(&request);
             let mut response = match self.api_faults.as_ref().filter(|_| meets_faults) {
                 Some(faults) => faults.intercept(&request, executor, monitors).await,

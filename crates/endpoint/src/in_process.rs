@@ -122,7 +122,7 @@ impl LocalNodes {
         let Some(operation) = request.kms_operation() else {
             return Ok(KeyAndCallerNames::of_caller(&context.caller));
         };
-        let input = validate::check_with_tags(operation, &request.http.body, chosen.node.has_custom_tags())?;
+        let input = validate::check_request(operation, request, chosen.node.has_custom_tags())?;
         Ok(KeyAndCallerNames::resolve(&*chosen.node, &context, &input))
     }
 

@@ -1,6 +1,7 @@
 //! Classifies a request once: its service, its action and its signature. Routing, injected faults, retries and the
 //! explorer all match on the result, so the compiler finds each of them when an action is added.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -11,6 +12,7 @@ use hyper::http::request::Parts;
 use keyrum_types::Operation;
 
 use crate::http::{IncomingRequest, error_response};
+use crate::protocol::json::{self, Members};
 use crate::protocol::model::OperationModel;
 use crate::protocol::query::{self, Format};
 use crate::sigv4::SignatureClaim;
@@ -132,6 +134,8 @@ pub struct ApiRequest<'r> {
     /// `None` for an action of STS or IAM that Keyrum does not implement. Another emulator may serve it.
     pub action: Option<ApiAction>,
     claim: Result<Option<SignatureClaim<'r>>, ApiError>,
+    /// The result of [`Self::parse_body`].
+    members: Option<Members<'r>>,
 }
 
 impl<'r> ApiRequest<'r> {
@@ -142,6 +146,7 @@ impl<'r> ApiRequest<'r> {
             service: ApiService::Kms,
             action: Some(ApiAction::Kms(operation)),
             claim: SignatureClaim::parse(&http.parts),
+            members: None,
         }
     }
 
@@ -150,7 +155,22 @@ impl<'r> ApiRequest<'r> {
         let claim = SignatureClaim::parse(&http.parts);
         let parsed = claim.as_ref().ok().and_then(Option::as_ref);
         let (service, action) = ApiService::of_query(&http.parts, &http.body, parsed);
-        Self { http, service, action, claim }
+        Self { http, service, action, claim, members: None }
+    }
+
+    /// Parses a KMS request's body in advance, for a request whose [members](Self::members) are needed more than once.
+    pub fn parse_body(&mut self) {
+        if self.service == ApiService::Kms {
+            self.members = json::parse_object(&self.http.body);
+        }
+    }
+
+    /// Returns the members of the body, or `None` if it is not a JSON object.
+    pub fn members(&self) -> Option<Cow<'_, Members<'r>>> {
+        match &self.members {
+            Some(members) => Some(Cow::Borrowed(members)),
+            None => json::parse_object(&self.http.body).map(Cow::Owned),
+        }
     }
 
     /// Returns the operation, if the request is for KMS.

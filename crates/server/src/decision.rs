@@ -202,9 +202,7 @@ pub(crate) fn condition(caller: &Caller, key: &str) -> Option<String> {
 
 /// Returns the key identifier in a request's body.
 pub(crate) fn key_identifier(body: &[u8]) -> Option<String> {
-    let Value::Object(members) = json::parse(body)? else {
-        return None;
-    };
+    let members = json::parse_object(body)?;
     match KEY_MEMBERS.iter().find_map(|name| json::find(&members, name))? {
         Value::Text(text) => Some(text.to_string()),
         _ => None,

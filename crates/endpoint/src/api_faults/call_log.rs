@@ -165,10 +165,7 @@ impl CallLog {
         let operation = request.kms_operation()?;
         let claim = request.claim();
 
-        let members = match json::parse(&request.http.body) {
-            Some(Value::Object(members)) => members,
-            _ => Vec::new(),
-        };
+        let members = request.members().unwrap_or_default();
         let within_limit = |text: &str| (text.len() <= NAME_BYTES_MAX).then(|| text.to_owned());
         let key = KEY_MEMBERS.iter().find_map(|member| as_text(json::find(&members, member)?));
         let context =

@@ -177,7 +177,7 @@ impl LocalNodes {
         let audit = chosen.audit.as_ref();
         let mut audit_record = audit.map(|audit| audit.begin(operation, request)).transpose()?;
         let custom_tags = chosen.node.has_custom_tags();
-        let validated_input = || validate::check_with_tags(operation, &request.body, custom_tags);
+        let validated_input = || validate::check_request(operation, call.request, custom_tags);
         let mut input = validated_input();
 
         // The replica's Region may not be running yet, so let the gate start it too.

@@ -16,6 +16,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use crate::protocol::blob_encoding::BASE64;
 
 /// A JSON value, or a blob that the validator has decoded.
+#[derive(Clone)]
 #[expect(missing_docs, reason = "the variants are JSON's types")]
 pub enum Value<'a> {
     Null,
@@ -82,6 +83,14 @@ impl fmt::Display for Number {
 /// Parses `bytes` as exactly one JSON value. Returns `None` if they are anything else.
 pub fn parse(bytes: &[u8]) -> Option<Value<'_>> {
     serde_json::from_slice(bytes).ok()
+}
+
+/// Parses `bytes` as exactly one JSON object, and returns its members.
+pub fn parse_object(bytes: &[u8]) -> Option<Members<'_>> {
+    match parse(bytes)? {
+        Value::Object(members) => Some(members),
+        _ => None,
+    }
 }
 
 /// Returns the member called `name`, or the last one if it is repeated. A null value counts as absent.

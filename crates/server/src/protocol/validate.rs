@@ -5,12 +5,14 @@
 //! collected in the model's order of members, and reported together in one ValidationException. The messages have the
 //! same wording as those of AWS KMS.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use base64::Engine as _;
 use keyrum_service::CUSTOM_MATERIAL_TAG;
 use keyrum_types::Operation;
 
+use crate::ApiRequest;
 use crate::protocol::blob_encoding::BASE64;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
@@ -26,19 +28,25 @@ const VIOLATIONS_MAX: usize = 100;
 /// Validates a request's body, and returns the operation's fields.
 pub fn check<'a>(operation: &OperationModel, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
     let custom_tags = false;
-    check_with_tags(operation, body, custom_tags)
+    check_members(operation, json::parse_object(body), custom_tags)
 }
 
 /// Validates like [`check`]. If `custom_tags` is set, CreateKey accepts LocalStack's tag that provides the new key's
 /// material. That tag's value may be a whole private key, so it is exempt from the constraints on tag values.
-pub fn check_with_tags<'a>(
+pub fn check_request<'a>(
     operation: &OperationModel,
-    body: &'a [u8],
+    request: &ApiRequest<'a>,
     custom_tags: bool,
 ) -> Result<Fields<'a>, ApiError> {
-    let Some(Value::Object(mut members)) = json::parse(body) else {
-        return Err(ApiError::serialization(""));
-    };
+    check_members(operation, request.members().map(Cow::into_owned), custom_tags)
+}
+
+fn check_members<'a>(
+    operation: &OperationModel,
+    members: Option<Members<'a>>,
+    custom_tags: bool,
+) -> Result<Fields<'a>, ApiError> {
+    let mut members = members.ok_or_else(|| ApiError::serialization(""))?;
 
     let mut validator = Validator {
         model: Model::get(),
