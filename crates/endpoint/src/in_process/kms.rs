@@ -148,8 +148,12 @@ impl LocalNodes {
         }
         let mut attempt = Attempt::first(chosen, !request.is_write(), time_left(headers).ok().flatten());
         loop {
-            let work = self.execute_kms_on_node(&attempt, call, mode);
-            match attempt.run(&self.regions, work).await {
+            let outcome = {
+                // Passing the future itself would copy it, and double the size of every request's own future.
+                let work = pin!(self.execute_kms_on_node(&attempt, call, mode));
+                attempt.run(&self.regions, work).await
+            };
+            match outcome {
                 ControlFlow::Break(result) => return result,
                 ControlFlow::Continue(next) => attempt = next,
             }
