@@ -32,10 +32,6 @@ use serde_json::json;
 use crate::cli::CliCommand;
 use crate::trace_export::TraceExporter;
 
-/// With glibc's allocator, allocation took a fifth of a CreateKey's CPU time. mimalloc needs half as much.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 pub(crate) use keyrum_control::Failure;
 
 fn main() -> ExitCode {

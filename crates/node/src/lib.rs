@@ -11,3 +11,8 @@ pub mod key_stores;
 pub mod parse_errors;
 pub mod ports;
 pub mod topology;
+
+/// With glibc's allocator, allocation took a fifth of a CreateKey's CPU time. mimalloc needs half as much. Every
+/// allocation passes through code that is generated here, and the binary's own crate is not optimized.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
