@@ -1,7 +1,6 @@
 //! Evaluates a what-if question in every Region that would authorize the real request, for `keyrum policy explain` and
 //! the console.
 
-use keyrum_runtime::World;
 use keyrum_server::explain::{Explanation, Question};
 use keyrum_state::Stacks;
 use keyrum_types::Region;
@@ -10,7 +9,8 @@ use serde_json::Value;
 use crate::admin_client::AdminError;
 use crate::discovery::RunningCluster;
 use crate::logical_ids::{self, Lookup};
-use crate::{ControlError, history, status};
+use crate::region_client::{RegionClient, RegionError};
+use crate::{ControlError, history};
 
 /// Returns whether a request to `region` would be allowed, and why.
 pub async fn explain(
@@ -53,23 +53,9 @@ pub async fn explain(
 
 async fn query(cluster: &RunningCluster, region: &Region, question: &Question) -> Result<Explanation, ControlError> {
     history::check_region(cluster, region)?;
-    let best = status::best_node(cluster, region).await.map(|(node, _)| node);
-    let responds = best.is_some();
-    let node = best.or_else(|| cluster.nodes_of(region).pop());
-    let no_response = || {
-        ControlError::Unavailable(format!("no node of {region} responds; check the nodes with `keyrum cluster status`"))
-    };
-    let admin = node.and_then(|node| cluster.admin(&World::real(), &node)).ok_or_else(no_response)?;
-    let explanation = async {
-        // Without a response so far, a quick request finds the cause, such as an unreadable admin token.
-        if !responds {
-            admin.status().await?;
-        }
-        admin.explain(question).await
-    };
-    explanation.await.map_err(|error| match error {
-        AdminError::NoResponse { .. } => no_response(),
-        AdminError::Rejected { message, .. } => ControlError::Invalid(message),
+    let client = RegionClient::of(cluster, region);
+    client.read(|node| async move { node.explain(question).await }).await.map_err(|error| match error {
+        RegionError::Failed(AdminError::Rejected { message, .. }) => ControlError::Invalid(message),
         other => ControlError::Unavailable(other.to_string()),
     })
 }
