@@ -166,6 +166,10 @@ impl GroupStatus {
         best_informed(&self.statuses).is_some_and(|group| group.members().contains(&node.id))
     }
 
+    pub(crate) fn has_voter(&self, node: &NodeName) -> bool {
+        best_informed(&self.statuses).is_some_and(|group| group.voters.contains(&node.id))
+    }
+
     /// Fails if a node is already a voter, or was a member and has been removed.
     pub(crate) fn check_can_join(&self, node: &NodeName) -> Result<(), SupervisorError> {
         let (_, group) = self.leader_or_any_node()?;

@@ -15,7 +15,7 @@ use keyrum_node::data::{DataDir, NodePlacement};
 use keyrum_peers::{NodeName, certs};
 use keyrum_runtime::World;
 
-use super::{GroupStatus, check_not_last};
+use super::{GroupStatus, check_not_last, gossip};
 use crate::Failure;
 use crate::command_lock::CommandLock;
 use crate::discovery::RunningCluster;
@@ -64,11 +64,17 @@ pub async fn add(root: &Path, node: &NodeName, placement: Option<NodePlacement>)
     let cluster = RunningCluster::standalone(&data_dir)?;
     broadcast_nodes(&cluster, &data_dir).await;
     let group = group_with_quorum(&cluster, node, Change::Join).await?;
+
+    // Another host may have removed the node before that probe. A later removal fails the change's precondition.
+    gossip::refresh(root).await?;
+    let data_dir = DataDir::read(root)?;
+    let record =
+        data_dir.node(node).ok_or_else(|| format!("another command has removed {node}; add a node with a new ID"))?;
+
     group.check_can_join(node)?;
     if group.status_of(node).is_none() {
         return Ok(next_steps(&data_dir, node));
     }
-    let record = data_dir.node(node).expect("the node was just recorded");
     // The node's process runs on another host, so there is no failure of it to watch for.
     group.join(node, record.peer_address(), pending()).await?;
     Ok(format!("{node} is now a voter in its Region's Raft group"))
@@ -114,8 +120,17 @@ pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
 
     let mut remaining_on_host = data_dir.hosted_with(std::slice::from_ref(node));
     remaining_on_host.retain(|other| other != node);
+    let stays_operator = !data_dir.is_own(node) || !remaining_on_host.is_empty();
     let data_dir = DataDir::record_node_removed(root, node)?;
     let unreachable = broadcast_nodes(&cluster, &data_dir).await;
+
+    // Until now, another host could not tell a removed node that has no log from a new one, and may be adding it.
+    if stays_operator
+        && !group.has_voter(node)
+        && let Err(error) = group.remove(node).await
+    {
+        text += &format!("\nIf another host was adding it, check `keyrum cluster status --check` ({error})");
+    }
 
     text += &match remaining_on_host.as_slice() {
         [] => format!("\n{ACCESS_REVOKED_MESSAGE}"),

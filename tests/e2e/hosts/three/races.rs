@@ -1,5 +1,8 @@
 //! Tests commands whose host knows less than the cluster does.
 
+use std::io::{BufRead as _, BufReader, read_to_string};
+use std::process::{Command, Stdio};
+
 use keyrum_runtime::Blocking;
 use keyrum_tests::combined_output;
 
@@ -51,6 +54,36 @@ async fn race_removals() {
     let ((Ok(_), Err(rejection)) | (Err(rejection), Ok(_))) = &results else { panic!("{results:?}") };
     assert!(rejection.contains("us-east-1/4 would be needed"), "{rejection}");
     wait_for_leader(&Site::clients(0)).await;
+}
+
+/// Catches an addition that continues although another host has removed its node since the command started.
+#[test]
+fn an_addition_notices_a_removal_by_another_host() {
+    if enter_private_network() {
+        tokio::runtime::Runtime::new().unwrap().block_on(remove_during_addition());
+    }
+}
+
+async fn remove_during_addition() {
+    let mut site = Site::new();
+    let adding_host = site.path("adding");
+    site.unpack(2, &adding_host);
+    start_all(&mut site).await;
+    run_in(&adding_host, "cluster add us-east-1/4 --address 10.77.0.4").await.unwrap();
+
+    // The command lock holds the addition after it has fetched the list of nodes.
+    let turn = std::fs::File::open(&adding_host).unwrap();
+    turn.lock().unwrap();
+    let mut command = Command::new(keyrum_tests::keyrum());
+    command.args(["cluster", "add", "us-east-1/4", "--data"]).arg(&adding_host).stderr(Stdio::piped());
+    let mut addition = command.spawn().unwrap();
+    let mut errors = BufReader::new(addition.stderr.take().unwrap());
+    assert!((&mut errors).lines().any(|line| line.unwrap().contains("waiting for")));
+    run_in(&site.hosts[0].data, "cluster remove us-east-1/4").await.unwrap();
+    turn.unlock().unwrap();
+
+    let error = read_to_string(errors).unwrap();
+    assert!(!addition.wait().unwrap().success() && error.contains("removed"), "{error}");
 }
 
 /// Catches a backup of outdated key files that succeeds because no leader contradicts it, and a rejected backup on the
