@@ -19,6 +19,7 @@ mod preview;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use keyrum_control::ControlError;
 use keyrum_control::controller::LocalCluster;
@@ -34,11 +35,16 @@ use keyrum_state::Feature;
 use keyrum_state::recovery::{RecoveryStep, RegionView};
 use keyrum_terminal::output;
 use keyrum_types::Region;
+use tokio::time::{Instant, sleep};
 
 use crate::Failure;
 use preview::AffectedKeys;
 
 const COMMAND: &str = "cluster remove-region";
+
+/// How long a removal waits for another one to cancel its drain.
+const OTHER_DRAIN_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The parameters of a Region removal.
 pub struct Removal {
@@ -140,7 +146,14 @@ async fn fence_and_reconcile(
     first_region: &Region,
 ) -> Result<(), Failure> {
     reconciler.regions.retain(|region, _| !regions.contains(region));
-    reconciler.fence(first_region).await?;
+    if reconciler.fence(first_region).await.is_err() {
+        // The first Region rejects a fence during its own drain, which a later command on another host is about to cancel.
+        let deadline = Instant::now() + OTHER_DRAIN_WAIT;
+        while find_other_drain(&reconciler, regions).await?.is_some() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        reconciler.fence(first_region).await?;
+    }
     for region in reconciler.regions.keys() {
         reconciler.report(format_args!("{region}: fenced {}", join_names(regions)))?;
     }
@@ -165,6 +178,7 @@ async fn drain(reconciler: &Reconciler, regions: &BTreeSet<Region>, first_region
         // When a Region commits its own removal, it starts to reject writes.
         let step = RecoveryStep::RemoveRegion { region: region.clone(), first: first_region.clone() };
         reconciler.commit_step(region, step).await?;
+        check_no_other_removal(reconciler, regions).await?;
         reconciler.report(format_args!("{region}: rejects writes; waiting for its messages to arrive"))?;
         // After an interruption, another Region may already have fenced this one. In that case it has been drained
         // before.
@@ -172,6 +186,33 @@ async fn drain(reconciler: &Reconciler, regions: &BTreeSet<Region>, first_region
             reconciler.drain(|sender| sender == region).await?;
         }
         reconciler.report(format_args!("{region}: has delivered its messages"))?;
+    }
+    Ok(())
+}
+
+/// Cancels the drain and fails if another host has begun to remove a Region that the preview counted as remaining. Each
+/// command commits its drain before this check, so at least one of two sees the other.
+async fn check_no_other_removal(reconciler: &Reconciler, regions: &BTreeSet<Region>) -> Result<(), Failure> {
+    let Some(other) = find_other_drain(reconciler, regions).await? else {
+        return Ok(());
+    };
+
+    cancel_drains(reconciler, regions).await?;
+    Err(format!("another command is removing {other}, so wait until that has ended").into())
+}
+
+/// Returns a Region that is being drained although it is not one of `regions`.
+async fn find_other_drain(reconciler: &Reconciler, regions: &BTreeSet<Region>) -> Result<Option<Region>, Failure> {
+    let mut remaining = reconciler.views().await?.into_iter().filter(|(region, _)| !regions.contains(region));
+    Ok(remaining.find(|(region, view)| view.removed.contains(region)).map(|(region, _)| region))
+}
+
+/// Lets the Regions accept writes again. A Region that an earlier run has fenced cannot return.
+async fn cancel_drains(reconciler: &Reconciler, regions: &BTreeSet<Region>) -> Result<(), Failure> {
+    let views = reconciler.views().await?;
+    for region in regions.iter().filter(|region| views.contains_key(region) && !is_fenced(&views, region)) {
+        reconciler.commit_step(region, RecoveryStep::CancelDrain).await?;
+        reconciler.report(format_args!("{region}: accepts writes again"))?;
     }
     Ok(())
 }
@@ -259,12 +300,7 @@ impl Removal {
             return Ok(true);
         }
 
-        // A Region that an earlier run has fenced cannot return.
-        let views = reconciler.views().await?;
-        for region in self.regions.iter().filter(|region| views.contains_key(region) && !is_fenced(&views, region)) {
-            reconciler.commit_step(region, RecoveryStep::CancelDrain).await?;
-            reconciler.report(format_args!("{region}: accepts writes again"))?;
-        }
+        cancel_drains(reconciler, &self.regions).await?;
         Ok(false)
     }
 

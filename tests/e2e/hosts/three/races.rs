@@ -56,6 +56,38 @@ async fn race_removals() {
     wait_for_leader(&Site::clients(0)).await;
 }
 
+/// Catches two hosts that each remove the Region in which the other expects the keys to survive, and a Region
+/// that keeps rejecting writes after its removal has failed.
+#[test]
+fn two_hosts_do_not_remove_both_regions() {
+    if enter_private_network() {
+        tokio::runtime::Runtime::new().unwrap().block_on(race_region_removals());
+    }
+}
+
+async fn race_region_removals() {
+    let mut site = Site::new();
+    start_all(&mut site).await;
+    // Both commands pass their checks before either drain is committed.
+    for node in ["us-east-1/1", "us-east-1/2", "eu-west-1/1", "eu-west-1/2"] {
+        run_in(&site.hosts[0].data, &format!("fault slow-disk 300ms {node}")).await.unwrap();
+    }
+
+    let results = tokio::join!(
+        run_in(&site.hosts[1].data, "cluster remove-region us-east-1 --yes"),
+        run_in(&site.hosts[2].data, "cluster remove-region eu-west-1 --yes"),
+    );
+    eprintln!("{results:?}");
+    assert!(results.0.is_err() || results.1.is_err());
+    run_in(&site.hosts[0].data, "fault heal").await.unwrap();
+    for (region, result) in [results.0, results.1].iter().enumerate() {
+        if result.is_err() {
+            wait_for_leader(&Site::clients(region)).await;
+            Site::clients(region)[0].create_key().send().await.unwrap();
+        }
+    }
+}
+
 /// Catches an addition that continues although another host has removed its node since the command started.
 #[test]
 fn an_addition_notices_a_removal_by_another_host() {
