@@ -51,6 +51,11 @@ enum DomainKeyError {
     #[error("{region}: {cause}; check the state of each version with `keyrum domain-key status`")]
     Failed { region: Region, cause: String },
     #[error(
+        "{region}: another command has discarded version {version} of the domain key; check the state of each version \
+        with `keyrum domain-key status`"
+    )]
+    Discarded { region: Region, version: u32 },
+    #[error(
         "{region}: version {version} of the domain key cannot be destroyed before {at} on the Region's clock, \
          because callers may hold import tokens that only this version can decrypt. Nothing was changed; try again \
          after that time"
@@ -209,8 +214,7 @@ impl DomainKeyClient<'_> {
             let progress = match read_report(&self.client).await {
                 Ok(status) if is_done(&status) => return Ok(status),
                 Ok(status) if status.version(version).is_none_or(|report| report.stage == "destroyed") => {
-                    let cause = format!("another command has discarded version {version} of the domain key");
-                    return Err(DomainKeyError::Failed { region: self.region.clone(), cause });
+                    return Err(DomainKeyError::Discarded { region: self.region.clone(), version });
                 }
                 Ok(status) => describe_progress(&status, version),
                 Err(error) => format!("cannot be queried ({error})"),
@@ -358,7 +362,15 @@ pub async fn run(directory: PathBuf, region: Option<&Region>, operation: Operati
             for (region, nodes) in regions {
                 let rotated =
                     rotate(&client((region, nodes)), running.directory(), &mut turn, *wait, progress.as_mut()).await;
-                failures.extend(rotated.err());
+                let Err(failure) = rotated else { continue };
+
+                // After a reset or a restore, the other Regions are not those that this command was asked to rotate.
+                let is_discarded = matches!(failure.downcast_ref(), Some(DomainKeyError::Discarded { .. }));
+                failures.push(failure);
+                if is_discarded && multiple {
+                    failures.push(format!("no Region after {region} was rotated; run the command again").into());
+                    break;
+                }
             }
             if let Some(progress) = progress.filter(|_| failures.is_empty()) {
                 progress.finish();
@@ -436,9 +448,7 @@ async fn rotate(
     wait: Duration,
     mut progress: Option<&mut RotationProgress>,
 ) -> Result<(), Failure> {
-    if turn.is_none() {
-        *turn = Some(CommandLock::acquire(directory, "domain-key rotate").await?);
-    }
+    resume_turn(turn, directory).await?;
 
     let region = client.region;
     let removed = DataDir::read(directory)?.region(region).map(|record| record.removed.clone()).unwrap_or_default();
@@ -458,6 +468,7 @@ async fn rotate(
         Some(version) => {
             client.wait_for_status(turn, version, wait, |status| is_rotated(status, version)).await?;
             output::print_stderr(&format!("{region}: a removed node may have version {version}; rotating again"));
+            resume_turn(turn, directory).await?;
             client.change(DomainKeyAction::Rotate).await?
         }
         None => client.change(DomainKeyAction::Rotate).await?,
@@ -487,6 +498,14 @@ async fn rotate(
     }
     text += "  back up the domain key now, because earlier backups do not contain the new version\n";
     Ok(output::print(&text)?)
+}
+
+/// Takes the command lock again, if a rotation has released it while it waited for a node.
+async fn resume_turn(turn: &mut Option<CommandLock>, directory: &Path) -> Result<(), Failure> {
+    if turn.is_none() {
+        *turn = Some(CommandLock::acquire(directory, "domain-key rotate").await?);
+    }
+    Ok(())
 }
 
 /// Returns whether all secrets are encrypted under `version` or a later one.

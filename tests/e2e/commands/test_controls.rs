@@ -58,6 +58,21 @@ async fn a_reset_cancels_a_clock_advance() {
     assert_eq!((operator.days_ahead(US).await, operator.days_ahead(EU).await), (0, 0));
 }
 
+/// Catches a rotation that waits for a node in one Region, and rotates the next Region after a reset.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_ends_a_waiting_rotation() {
+    let (_cluster, operator) = start(&[(US, 1), (EU, 3)]).await;
+    operator.run("fault kill eu-west-1/follower").await;
+
+    let reset = async {
+        let is_announced = async || operator.json("domain-key status").await[EU].to_string().contains("announced");
+        wait::until_true("the new version", wait::LONG, is_announced).await;
+        operator.run("test reset").await;
+    };
+    tokio::join!(operator.assert_fails("domain-key rotate", "has discarded version 2"), reset);
+    assert_eq!(operator.active_version(US).await, 1);
+}
+
 /// Catches a Region that starts during an advance, and keeps the time of one of its steps.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_that_starts_during_an_advance_gets_its_time() {
