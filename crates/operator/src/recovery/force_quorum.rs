@@ -286,8 +286,8 @@ async fn fetch_logs(
                 Err(error) if matches!(error.downcast_ref(), Some(ForceQuorumError::NodeRunning { .. })) => {
                     return Err(error);
                 }
-                // The data is corrupt, so the node may be declared lost.
-                Err(_) => {}
+                // Only the operator can tell a broken disk from a wrong permission, and declare the node lost.
+                Err(error) => output::print_stderr(&format!("keyrum: cannot read the log of {node}: {error}")),
             }
         }
     }
