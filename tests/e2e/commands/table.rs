@@ -16,7 +16,10 @@ const POLICY: &str =
 /// The nodes that a command cannot finish without.
 enum Needs {
     Quorum,
+    /// The command waits for the node.
     EveryNode,
+    /// The command does not start while the node has a fault.
+    NoFault,
 }
 
 /// The commands, in an order in which each is possible. `CUT` stands for the partitioned node's ID.
@@ -27,6 +30,7 @@ const COMMANDS: &[(&str, Needs)] = &[
     ("identity delete-access-key AKIAIOSFODNN7EXAMPLE", Needs::Quorum),
     ("identity create-access-key ada", Needs::Quorum),
     ("identity put-policy ada all policy.json", Needs::Quorum),
+    ("policy explain ada ListKeys --region us-east-1", Needs::Quorum),
     ("identity delete-policy ada all", Needs::Quorum),
     ("identity delete ada", Needs::Quorum),
     ("clock advance 2d", Needs::Quorum),
@@ -36,6 +40,7 @@ const COMMANDS: &[(&str, Needs)] = &[
     ("domain-key backup --plain --output keys --region us-east-1", Needs::Quorum),
     ("domain-key backup --running --plain --output memory --region us-east-1", Needs::Quorum),
     ("test settle", Needs::Quorum),
+    ("test snapshot", Needs::NoFault),
     ("domain-key rotate --wait 2s --region us-east-1", Needs::EveryNode),
     ("domain-key abandon 3 --region us-east-1", Needs::Quorum),
     ("domain-key destroy 1 --wait 2s --region us-east-1", Needs::EveryNode),
@@ -67,6 +72,7 @@ async fn extended_every_command_works_without_any_one_node() {
             let line = line.replace("CUT", cut);
             match needs {
                 Needs::Quorum => drop(operator.run(&line).await),
+                Needs::NoFault => operator.assert_fails(&line, &format!("{US}/{cut}")).await,
                 Needs::EveryNode => {
                     let unready = format!("{US}/{cut}: not ready");
                     wait::until_true(&unready, wait::LONG, async || {
@@ -84,6 +90,29 @@ async fn extended_every_command_works_without_any_one_node() {
         for ciphertext in ciphertexts {
             operator.call(US, "Decrypt", ciphertext).await;
         }
+    }
+}
+
+/// Catches the same defects in the commands that end a partition, because they restart or stop its node. Each of them
+/// meets a new partition.
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_every_restart_works_without_any_one_node() {
+    for cut in 1..=3 {
+        let (_cluster, operator) = start(&[(US, 3), (EU, 1)]).await;
+        let ciphertext = operator.encrypt(EU, &operator.replicated_key(EU, US).await).await;
+        let restore = format!("test restore {}", operator.run("test snapshot").await.trim());
+        let run_without_node = async |line: &str| {
+            operator.run(&format!("fault cut {US}/{cut}")).await;
+            operator.run(line).await;
+        };
+
+        run_without_node(&format!("cluster restart {US}/{cut}")).await;
+        operator.call(US, "Decrypt", ciphertext.clone()).await;
+        run_without_node("test reset").await;
+        assert_eq!(operator.call(US, "ListKeys", json!({})).await["Keys"], json!([]));
+        run_without_node(&restore).await;
+        operator.call(US, "Decrypt", ciphertext).await;
+        run_without_node("cluster stop").await;
     }
 }
 
