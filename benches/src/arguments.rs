@@ -28,7 +28,7 @@ Parts (all of them, unless some are named):
   rotations   `clock advance` over many multi-Region keys, and its effect on Encrypt
   check       `keyrum failover check` of 1,000 and 10,000 keys
   account     load and check of an export with 2,000 keys and 5,000 roles, and of a 200 MB state
-  sim         CPU seconds until `lab sim` finds each failure, and its speed against a released binary
+  sim         CPU seconds until `lab sim` finds each failure, and its speed
 
 Options:
 
@@ -42,7 +42,6 @@ Options:
                   --write then updates those instead
   --commit REV    the commit that --keyrum and --packaged were built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
-  --released FILE the released keyrum binary for `endpoint`, `rotations`, `check` and `sim`
 
 Comparisons with a baseline that is not installed are skipped. See benches/README.md.
 ";
@@ -135,7 +134,6 @@ pub(crate) struct Arguments {
     pub(crate) packaged: Option<PathBuf>,
     pub(crate) commit: Option<String>,
     pub(crate) etcds: Vec<PathBuf>,
-    pub(crate) released: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -151,7 +149,6 @@ impl Arguments {
             packaged: None,
             commit: None,
             etcds: Vec::new(),
-            released: None,
         };
         let mut rest = args.iter();
         while let Some(argument) = rest.next() {
@@ -163,7 +160,6 @@ impl Arguments {
                 "--keyrum" => arguments.keyrum = Some(value()?.into()),
                 "--packaged" => arguments.packaged = Some(value()?.into()),
                 "--commit" => arguments.commit = Some(value()?.clone()),
-                "--released" => arguments.released = Some(value()?.into()),
                 "--etcd" => arguments.etcds.push(value()?.into()),
                 "--seconds" => {
                     let seconds = value()?.parse().ok().filter(|s| (0.1..=600.0).contains(s));

@@ -59,18 +59,11 @@ struct RunSettings {
     keys: usize,
     /// The versions of etcd to compare with.
     etcds: Vec<etcd::EtcdBinary>,
-    /// A released `keyrum` binary to compare with.
-    released: Option<PathBuf>,
     /// The words that precede the command line of a cluster or of the bare server, to run it under a profiler.
     launcher: Vec<OsString>,
 }
 
 impl RunSettings {
-    /// Returns the settings that measure the released binary instead, if there is one.
-    fn of_release(&self) -> Option<Self> {
-        self.released.clone().map(|keyrum| Self { keyrum, ..self.clone() })
-    }
-
     /// Returns a command that runs a server under the launcher, if there is one.
     fn server_command(&self, program: &Path) -> Command {
         let Some((launcher, arguments)) = self.launcher.split_first() else {
@@ -145,7 +138,6 @@ fn measure_binary(
     let temp_dir = tempfile::Builder::new().prefix("keyrum-benches-").tempdir_in(&arguments.data)?;
     let settings = RunSettings {
         etcds: etcd::EtcdBinary::find(&arguments.etcds)?,
-        released: arguments.released.clone(),
         launcher: Vec::new(),
         keyrum,
         data_dir: temp_dir.path().to_owned(),

@@ -65,23 +65,9 @@ impl Report {
         self.add(row, Some(target));
     }
 
-    /// Adds a time. If the released binary was timed too, it is a headline row that should be `target` times as fast.
-    pub(crate) fn speedup(
-        &mut self,
-        label: &str,
-        setup: &'static str,
-        seconds: f64,
-        released_seconds: Option<f64>,
-        target: f64,
-    ) {
-        let Some(released_seconds) = released_seconds else {
-            return self.row(&Row { label, setup, result: format!("{seconds:.2} s"), ratio: String::new() });
-        };
-
-        let speedup = released_seconds / seconds;
-        let result = format!("{seconds:.2} s; released binary: {released_seconds:.2} s");
-        let row = Row { label, setup, result, ratio: format!("{speedup:.2}x as fast") };
-        self.headline(&row, format!(">= {target}x as fast as version 1.6.0"), speedup / target);
+    /// Adds a time that has no baseline.
+    pub(crate) fn seconds(&mut self, label: &str, setup: &'static str, seconds: f64) {
+        self.row(&Row { label, setup, result: format!("{seconds:.2} s"), ratio: String::new() });
     }
 
     /// Adds a row, and prints it to standard error.

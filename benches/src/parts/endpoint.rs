@@ -1,16 +1,15 @@
 //! Part `endpoint`: the endpoint of `keyrum cluster up`, compared with endpoints that spread requests and with HAProxy.
 //!
 //! **Question.** What does the endpoint gain by sending requests to the leader, where `keyrum endpoint` spreads them over
-//! the nodes? How does the proxy itself compare with HAProxy, if that sends every request to the leader too? Does a
-//! failover through the endpoint take longer than before?
+//! the nodes? How does the proxy itself compare with HAProxy, if that sends every request to the leader too? How long
+//! does a failover through the endpoint take?
 //!
 //! **Estimate.** Two of three spread requests take a round trip from a follower to the leader, and smaller batches
 //! share each one. Without that, the same cores serve about 1.3 times as many. The endpoint is a second HTTP server and
 //! client on those cores, as HAProxy is, but it also records each call, so it is somewhat slower. Timers determine a
-//! failover, which therefore takes as long as before.
+//! failover, which therefore takes as long as on a node's own port.
 
 use std::path::Path;
-use std::process::Command;
 
 use rustix::process::Signal;
 
@@ -21,8 +20,8 @@ use crate::load::{CLIENTS, LoadClient};
 use crate::parts::encrypt::{self, remove_dir, report_share};
 use crate::parts::{create_key, failover};
 use crate::report::{Report, Row};
-use crate::turns::{self, MeasuredPids, Rates, Series, format_list, median, turn_order};
-use crate::{Failure, RunSettings, versions};
+use crate::turns::{self, MeasuredPids, Rates, Series, format_list, median};
+use crate::{Failure, RunSettings};
 
 /// The target, as a multiple of the rate of an endpoint that spreads requests.
 const SPREADING_TARGET: f64 = 1.2;
@@ -30,10 +29,8 @@ const SPREADING_TARGET: f64 = 1.2;
 /// The target, as a share of HAProxy's rate.
 const HAPROXY_TARGET: f64 = 1.0;
 
-/// How many failovers of each kind are measured with each binary, each in a new cluster.
+/// How many failovers of each kind are measured, each in a new cluster.
 const FAILOVER_ROUNDS: usize = 5;
-
-const NEEDS_RELEASED: &str = "needs --released FILE";
 
 /// The requests that the clients repeat.
 #[derive(Clone, Copy)]
@@ -169,50 +166,17 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     cluster.stop().await?;
     remove_dir(&dir);
 
-    let released = settings.of_release();
-    if let Some(released) = &released {
-        report.baseline(&released_name(released));
-    }
     for (event, signal) in [("killed", Signal::KILL), ("paused", Signal::STOP)] {
-        let label = format!("Leader {event}: time to the next write through the endpoint");
-        match &released {
-            Some(released) => compare_failovers(&label, signal, [settings, released], &dir, report).await?,
-            None => report.skipped(&label, NEEDS_RELEASED),
+        let mut times = Vec::new();
+        for _ in 0..FAILOVER_ROUNDS {
+            times.push(failover::keyrum_failover_ms(settings, &dir, signal, failover::Via::Endpoint, None).await?);
+            remove_dir(&dir);
         }
+
+        let label = &format!("Leader {event}: time to the next write through the endpoint");
+        report.detail(format!("{label}: {} ms", format_list(&times)));
+        let result = format!("median {:.0} ms", median(times));
+        report.row(&Row { label, setup: THREE_NODES, result, ratio: String::new() });
     }
-    Ok(())
-}
-
-/// Returns the name and version of the released binary, such as `keyrum 1.5.0`.
-fn released_name(released: &RunSettings) -> String {
-    let version = versions::output(Command::new(&released.keyrum).arg("--version"));
-    version.unwrap_or_else(|| "keyrum (unknown version)".to_owned())
-}
-
-/// Reports the median failover through the endpoint after `signal`, for the measured binary and the released one.
-async fn compare_failovers(
-    label: &str,
-    signal: Signal,
-    binaries: [&RunSettings; 2],
-    dir: &Path,
-    report: &mut Report,
-) -> Result<(), Failure> {
-    let mut times = [Vec::new(), Vec::new()];
-    for round in 0..FAILOVER_ROUNDS {
-        for index in turn_order(round, binaries.len()) {
-            times[index]
-                .push(failover::keyrum_failover_ms(binaries[index], dir, signal, failover::Via::Endpoint, None).await?);
-            remove_dir(dir);
-        }
-    }
-    report.detail(format!("{label}: {} ms; released: {} ms", format_list(&times[0]), format_list(&times[1])));
-
-    let [ours, theirs] = times.map(median);
-    report.row(&Row {
-        label,
-        setup: THREE_NODES,
-        result: format!("median {ours:.0} ms; released endpoint: median {theirs:.0} ms"),
-        ratio: format!("{:.2}x", ours / theirs),
-    });
     Ok(())
 }

@@ -19,16 +19,11 @@ const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-south-1"];
 const ACCOUNT: &str = "000000000000";
 const ROLES: usize = 200;
 const SETUP: &str = "3 Regions of 1 node";
-const SPEEDUP_TARGET: f64 = 2.0;
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let label = |keys| format!("Failover check of {keys} keys and {ROLES} roles");
     let seconds = measure(settings, 1_000).await?;
-    let released_seconds = match settings.of_release() {
-        Some(released) => Some(measure(&released, 1_000).await?),
-        None => None,
-    };
-    report.speedup(&label(1_000), SETUP, seconds, released_seconds, SPEEDUP_TARGET);
+    report.seconds(&label(1_000), SETUP, seconds);
 
     let large_seconds = measure(settings, 10_000).await?;
     report.row(&Row {

@@ -1,10 +1,9 @@
 //! Part `sim`: the speed of the simulator.
 //!
-//! **Question.** How many calls does `keyrum lab sim` simulate and check per CPU second, compared with a released binary?
-//! Simulated time would not be comparable, because it depends on the workload.
+//! **Question.** How many calls does `keyrum lab sim` simulate and check per CPU second? Simulated time would say less,
+//! because it depends on the workload.
 //!
-//! **Estimate.** In Keyrum 1.1.0, about half of a run goes to stepping idle machines and polling them. Without that, a
-//! mixed run should be about twice as fast.
+//! **Estimate.** A call takes about a millisecond on nine nodes, with its share of their heartbeats.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,14 +12,13 @@ use serde_json::Value;
 
 use crate::process::cpu_time_of_children;
 use crate::report::{Report, Row};
-use crate::turns::turn_order;
 use crate::{Failure, RunSettings};
 
 /// The number of seeds. A seed gives different faults and a different load in each version, so only the sum over many
 /// seeds is comparable.
 const SEEDS: usize = 16;
 
-/// The sums over all simulations of one binary.
+/// The sums over all simulations.
 #[derive(Default, Clone, Copy)]
 struct Total {
     cpu_s: f64,
@@ -50,27 +48,18 @@ impl Total {
 }
 
 pub(crate) fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
-    super::sim_search::run(&settings.keyrum, settings.released.as_deref(), report)?;
-    let label = "`lab sim`, mixed run: calls per CPU second";
-    let Some(released) = &settings.released else {
-        report.skipped(label, "needs --released FILE");
-        return Ok(());
-    };
-    let binaries = [&settings.keyrum, released];
-    let mut totals = [Total::default(); 2];
+    super::sim_search::run(&settings.keyrum, report)?;
+
+    let mut total = Total::default();
     for seed in 1..=SEEDS {
-        for index in turn_order(seed, binaries.len()) {
-            totals[index].add_run(binaries[index], seed)?;
-        }
+        total.add_run(&settings.keyrum, seed)?;
     }
-    let [ours, theirs] = totals;
-    let ratio = ours.speed() / theirs.speed();
     report.row(&Row {
-        label,
+        label: "`lab sim`, mixed run: calls per CPU second",
         setup: "3 x 3 simulated nodes, one thread",
-        result: format!("{:.0}; released binary: {:.0}", ours.speed(), theirs.speed()),
-        ratio: format!("{ratio:.2}x"),
+        result: format!("{:.0}", total.speed()),
+        ratio: String::new(),
     });
-    report.detail(format!("{SEEDS} seeds made {} calls, and {} with the released binary", ours.calls, theirs.calls));
+    report.detail(format!("{SEEDS} seeds made {} calls", total.calls));
     Ok(())
 }

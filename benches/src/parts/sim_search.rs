@@ -19,8 +19,6 @@ use crate::report::{Report, Row};
 /// The first seed of each search. The time to a find varies about as much as its mean, so one search says little.
 const FIRST_SEEDS: [u64; 3] = [1_000_000, 2_000_000, 3_000_000];
 
-const SPEEDUP_TARGET: f64 = 1.3;
-
 /// The first failure of a search.
 struct Find {
     seed: u64,
@@ -28,15 +26,9 @@ struct Find {
     cpu_s: f64,
 }
 
-pub(super) fn run(keyrum: &Path, released: Option<&Path>, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
     let mut totals = [0.0; FIRST_SEEDS.len()];
-    let mut released_total = 0.0;
     for mechanism in Mechanism::ALL {
-        // Most seeds draw the same scenario in both binaries, so one search is enough to compare them.
-        if let Some(released) = released {
-            released_total += search(released, mechanism, FIRST_SEEDS[0])?.cpu_s;
-        }
-
         let mut finds = Vec::new();
         for (first_seed, total) in FIRST_SEEDS.into_iter().zip(&mut totals) {
             let Find { seed, check, cpu_s } = search(keyrum, mechanism, first_seed)?;
@@ -47,8 +39,6 @@ pub(super) fn run(keyrum: &Path, released: Option<&Path>, report: &mut Report) -
         report.detail(format!("without {mechanism}: {}", finds.join(", ")));
     }
 
-    let label = "`lab sim --without`: CPU time of one search for each mechanism";
-    report.speedup(label, "swarm runs", totals[0], released.map(|_| released_total), SPEEDUP_TARGET);
     report.row(&Row {
         label: "`lab sim --without`: CPU seconds to find the failures of all mechanisms",
         setup: "swarm runs, from three first seeds",

@@ -90,8 +90,7 @@ fn provenance(results: &Results, requested: &[Part]) -> String {
     );
     if keyrum.profile == "dist-pgo" {
         text += "- **Profile-guided optimization:** The bare server and the load generator have none, and other \
-                 projects are used as their packages ship them. A released Keyrum has \
-                 [its own build](README.md#the-released-baseline).\n";
+                 projects are used as their packages ship them.\n";
     }
     let mut baselines = BTreeSet::new();
     let mut runs = BTreeMap::<&Run, Vec<String>>::new();

@@ -15,32 +15,20 @@ use super::rotations::{check_all_rotated, materials};
 use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
-use crate::turns::{median, turn_order};
+use crate::turns::median;
 use crate::{Failure, RunSettings};
 
 const FAMILIES: usize = 2_000;
 const ROUNDS: usize = 3;
-const SPEEDUP_TARGET: f64 = 2.5;
 
 pub(super) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
-    let released = settings.of_release();
-    let binaries = Vec::from_iter(std::iter::once(settings).chain(&released));
-    let mut times = [Vec::new(), Vec::new()];
-    for round in 0..ROUNDS {
-        for index in turn_order(round, binaries.len()) {
-            times[index].push(advance_seconds(binaries[index]).await?);
-        }
+    let mut times = Vec::new();
+    for _ in 0..ROUNDS {
+        times.push(advance_seconds(settings).await?);
     }
 
-    let [seconds, released_seconds] = times.map(median);
     let label = "`clock advance` over 2,000 rotating multi-Region keys";
-    report.speedup(
-        label,
-        "2 x 3 nodes in one process, fsynced",
-        seconds,
-        released.map(|_| released_seconds),
-        SPEEDUP_TARGET,
-    );
+    report.seconds(label, "2 x 3 nodes in one process, fsynced", median(times));
     Ok(())
 }
 
