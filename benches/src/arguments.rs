@@ -20,7 +20,7 @@ Parts (all of them, unless some are named):
   dev         `keyrum dev` with 2 and 36 Regions: start, restart and idle cost
   guarded     what a signature, a policy, a grant and an audit record add to Encrypt
   fixture     reset and restore of a test cluster, and the overhead of `lab explore`
-  peers       `keyrum dev` against moto's server and MiniStack
+  peers       `keyrum dev` against moto's server, MiniStack and each --emulator
   keys        many keys: memory, disk, restart, and reads during a snapshot
   backup      online backup and restore of many keys: time and peak memory
   history     queries of the event history, and the cost of its index
@@ -42,6 +42,9 @@ Options:
                   --write then updates those instead
   --commit REV    the commit that --keyrum and --packaged were built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
+  --emulator NAME=COMMAND
+                  another KMS emulator for `peers`; the shell command must serve 127.0.0.1:$PORT;
+                  may be repeated
 
 Comparisons with a baseline that is not installed are skipped. See benches/README.md.
 ";
@@ -122,6 +125,25 @@ impl fmt::Display for Part {
     }
 }
 
+/// How to start a KMS emulator.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct EmulatorCommand {
+    pub(crate) name: String,
+    /// One program with its arguments, in which the shell expands `$PORT`.
+    pub(crate) command: String,
+}
+
+impl EmulatorCommand {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        match text.split_once('=') {
+            Some((name, command)) if !name.is_empty() && !command.is_empty() => {
+                Ok(Self { name: name.to_owned(), command: command.to_owned() })
+            }
+            _ => Err("--emulator takes NAME=COMMAND, such as 'other 1.0=other-kms --port $PORT'".to_owned()),
+        }
+    }
+}
+
 /// The parsed command line. [`HELP`] describes each option.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Arguments {
@@ -134,6 +156,7 @@ pub(crate) struct Arguments {
     pub(crate) packaged: Option<PathBuf>,
     pub(crate) commit: Option<String>,
     pub(crate) etcds: Vec<PathBuf>,
+    pub(crate) emulators: Vec<EmulatorCommand>,
 }
 
 impl Arguments {
@@ -149,6 +172,7 @@ impl Arguments {
             packaged: None,
             commit: None,
             etcds: Vec::new(),
+            emulators: Vec::new(),
         };
         let mut rest = args.iter();
         while let Some(argument) = rest.next() {
@@ -161,6 +185,7 @@ impl Arguments {
                 "--packaged" => arguments.packaged = Some(value()?.into()),
                 "--commit" => arguments.commit = Some(value()?.clone()),
                 "--etcd" => arguments.etcds.push(value()?.into()),
+                "--emulator" => arguments.emulators.push(EmulatorCommand::parse(value()?)?),
                 "--seconds" => {
                     let seconds = value()?.parse().ok().filter(|s| (0.1..=600.0).contains(s));
                     arguments.slice_seconds = seconds.ok_or("--seconds takes 0.1 to 600")?;
@@ -218,6 +243,8 @@ mod tests {
         assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
         assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::COMPARED);
         assert!(parse("create --packaged k").is_err());
+        assert_eq!(parse("--emulator a=b=c").unwrap().unwrap().emulators[0].command, "b=c");
+        assert!(parse("--emulator a").is_err() && parse("--emulator a=").is_err());
         assert_eq!(parse("--help").unwrap(), None);
     }
 }

@@ -22,6 +22,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The "Setup" column of rows that measure one Region of three nodes. Every write is synced before it is acknowledged.
 pub(crate) const THREE_NODES: &str = "3 nodes, fsynced";
 
+/// The "Setup" column of rows that measure [`Cluster::fixture`].
+pub(crate) const FIXTURE: &str = "2 x 1 nodes in one process, ephemeral";
+
 /// The addresses of a cluster and its nodes, which the cluster writes to its `--ready-file` once it serves requests.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct ReadyFile {
@@ -118,6 +121,14 @@ impl Cluster {
         let mut command = settings.server_command(&settings.keyrum);
         command.args(["dev", "--port", "0", "--regions", &regions.join(",")]);
         command.args(["--nodes", &nodes.to_string()]);
+        Self::start(command, dir).await
+    }
+
+    /// Runs the test packages' default cluster: two Regions of one node, which syncs nothing.
+    pub(crate) async fn fixture(settings: &RunSettings, dir: &Path) -> Result<Self, Failure> {
+        std::fs::create_dir_all(dir)?;
+        let mut command = settings.server_command(&settings.keyrum);
+        command.args(["dev", "--ephemeral", "--port", "0", "--nodes", "1"]);
         Self::start(command, dir).await
     }
 

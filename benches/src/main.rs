@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use arguments::{Arguments, Part};
+use arguments::{Arguments, EmulatorCommand, Part};
 use binary::Binary;
 use machine::Machine;
 use report::Report;
@@ -59,6 +59,8 @@ struct RunSettings {
     keys: usize,
     /// The versions of etcd to compare with.
     etcds: Vec<etcd::EtcdBinary>,
+    /// The emulators to compare with, besides those that `peers` knows.
+    emulators: Vec<EmulatorCommand>,
     /// The words that precede the command line of a cluster or of the bare server, to run it under a profiler.
     launcher: Vec<OsString>,
 }
@@ -138,6 +140,7 @@ fn measure_binary(
     let temp_dir = tempfile::Builder::new().prefix("keyrum-benches-").tempdir_in(&arguments.data)?;
     let settings = RunSettings {
         etcds: etcd::EtcdBinary::find(&arguments.etcds)?,
+        emulators: arguments.emulators.clone(),
         launcher: Vec::new(),
         keyrum,
         data_dir: temp_dir.path().to_owned(),

@@ -1,9 +1,9 @@
 //! Part `peers`: the throughput of `keyrum dev`, compared with other KMS emulators.
 //!
-//! **Question.** How does `keyrum dev`, which replicates and syncs each write, compare with moto's server and
-//! MiniStack, which keep keys in memory?
+//! **Question.** How does `keyrum dev` compare with emulators that keep their keys in memory? By default it replicates
+//! and syncs each write, and as a test's cluster it does neither.
 //!
-//! **Estimate.** Both are written in Python and handle one request at a time. A request takes 1 to 5 ms, which makes
+//! **Estimate.** moto and MiniStack handle one request at a time in Python. A request takes 1 to 5 ms, which makes
 //! 200 to 1,000 per second. Keyrum's endpoint forwards a request to a node in the same process: 50 µs for an Encrypt,
 //! and 200 µs for a CreateKey on three nodes.
 
@@ -14,16 +14,18 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
+use crate::arguments::EmulatorCommand;
 use crate::client::{self, KmsRequest};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FIXTURE};
 use crate::load::LoadClient;
 use crate::parts::encrypt::remove_dir;
 use crate::process::{ChildGuard, POLL_INTERVAL};
 use crate::report::{Report, Row};
-use crate::turns::{MeasuredPids, Series, TURNS};
+use crate::turns::{self, MeasuredPids};
 use crate::{Failure, RunSettings, versions};
 
 /// The number of clients, typical of a test suite that runs in parallel.
@@ -34,130 +36,148 @@ const PLAINTEXT_BYTES: usize = 1024;
 /// How long an emulator may take to serve its first request.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The command that installs the other emulators.
+/// The emulators that are measured if they are installed, in the syntax of `--emulator`.
+const PYTHON_EMULATORS: [&str; 2] =
+    ["moto=moto_server -H 127.0.0.1 -p $PORT", "MiniStack=GATEWAY_PORT=$PORT ministack"];
+
+/// The command that installs them.
 const INSTALL: &str = "pip install 'moto[server]' ministack cryptography";
 
-/// A running KMS emulator, and its measurements.
+/// The name and the setup of each of Keyrum's clusters.
+const CLUSTERS: [(&str, &str); 2] =
+    [("`keyrum dev`", "2 x 3 nodes in one process, fsynced; baseline in memory"), ("a test's cluster", FIXTURE)];
+
+#[derive(Clone, Copy)]
+enum Workload {
+    Encrypt,
+    Decrypt,
+    CreateKey,
+}
+
+const WORKLOADS: [(&str, Workload); 3] =
+    [("Encrypt 1 KiB", Workload::Encrypt), ("Decrypt 1 KiB", Workload::Decrypt), ("CreateKey", Workload::CreateKey)];
+
+/// A running KMS emulator.
 struct Emulator {
-    name: &'static str,
+    name: String,
     addr: String,
     pid: u32,
-    /// The emulator's process. It is `None` for `keyrum dev`, whose `Cluster` owns the process.
+    /// The emulator's process. It is `None` for Keyrum, whose `Cluster` owns the process.
     process: Option<ChildGuard>,
-    encrypt: Series,
-    create: Series,
+    /// The last account that has created keys.
+    last_account: u64,
 }
 
 impl Emulator {
-    fn new(name: &'static str, addr: String, pid: u32, process: Option<ChildGuard>) -> Self {
-        Self { name, addr, pid, process, encrypt: Series::new("Encrypt"), create: Series::new("CreateKey") }
+    fn of_cluster(name: &str, cluster: &Cluster) -> Self {
+        let addr = cluster.ready().endpoint.clone();
+        Self { name: name.to_owned(), addr, pid: cluster.pid(), process: None, last_account: client::ACCOUNT }
     }
 
-    /// Measures Encrypt and then CreateKey, each for `seconds`. The emulators take such turns one after another.
-    async fn measure_turn(&mut self, turn: u64, seconds: f64) -> Result<(), Failure> {
-        let pids = MeasuredPids { responding: vec![self.pid], all: vec![self.pid] };
-        let key = client::create_key(&self.addr).await?;
-        let body = serde_json::json!({
-            "KeyId": key,
-            "Plaintext": STANDARD.encode([7; PLAINTEXT_BYTES]),
-        });
-        let encrypt = self.clients("Encrypt", &body.to_string(), None).await?;
-        self.encrypt.run_turn(encrypt, &pids, seconds).await?;
-        // An account holds at most 100,000 keys, so each client of each turn has its own.
-        let first = 1 + turn * CONNECTIONS;
-        let create = self.clients("CreateKey", "{}", Some(first)).await?;
-        self.create.run_turn(create, &pids, seconds).await
-    }
+    async fn start(EmulatorCommand { name, command }: &EmulatorCommand, dir: &Path) -> Result<Self, Failure> {
+        let addr = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+        let log_path = dir.join(format!("{}.log", addr.port()));
+        let log = File::create(&log_path)?;
+        // The emulator replaces the shell, so that its own CPU time is measured.
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("exec env {command}")]).env("PORT", addr.port().to_string());
+        shell.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let mut process = ChildGuard::start(&mut shell)?;
 
-    /// Connects the clients. With `first_account`, they use consecutive accounts from that one on.
-    async fn clients(
-        &self,
-        operation: &str,
-        body: &str,
-        first_account: Option<u64>,
-    ) -> Result<Vec<LoadClient>, Failure> {
-        let mut clients = Vec::new();
-        for index in 0..CONNECTIONS {
-            let call = KmsRequest {
-                account: first_account.map_or(client::ACCOUNT, |first| first + index),
-                ..KmsRequest::new(operation, body)
-            };
-            clients.push(LoadClient::http(&self.addr, call.to_bytes()).await?);
+        let addr = addr.to_string();
+        let deadline = Instant::now() + START_TIMEOUT;
+        while let Err(error) = client::create_key(&addr).await {
+            if process.check_running().is_err() {
+                let output = std::fs::read_to_string(&log_path)?;
+                return Err(format!("{name} has exited: {}", output.lines().last().unwrap_or_default()).into());
+            }
+            if Instant::now() > deadline {
+                return Err(format!("{name} does not respond at {addr}, which it gets in $PORT: {error}").into());
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        Ok(clients)
+        Ok(Self { name: name.clone(), addr, pid: process.pid(), process: Some(process), last_account: client::ACCOUNT })
+    }
+
+    /// Connects the clients of one turn.
+    async fn connect(&mut self, workload: Workload) -> Result<(Vec<LoadClient>, MeasuredPids), Failure> {
+        let key = client::create_key(&self.addr).await?;
+        let encrypt = json!({ "KeyId": key, "Plaintext": STANDARD.encode([7; PLAINTEXT_BYTES]) }).to_string();
+        let encrypted = client::call_once(&self.addr, &KmsRequest::new("Encrypt", &encrypt)).await?;
+        let decrypt = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] }).to_string();
+
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let request = match workload {
+                Workload::Encrypt => KmsRequest::new("Encrypt", &encrypt),
+                Workload::Decrypt => KmsRequest::new("Decrypt", &decrypt),
+                Workload::CreateKey => {
+                    // An account holds at most 100,000 keys, so each client of each turn has its own.
+                    self.last_account += 1;
+                    KmsRequest { account: self.last_account, ..KmsRequest::new("CreateKey", "{}") }
+                }
+            };
+            clients.push(LoadClient::http(&self.addr, request.to_bytes()).await?);
+        }
+        Ok((clients, MeasuredPids::all(vec![self.pid])))
     }
 }
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("peers");
-    let cluster = Cluster::dev(settings, &dir, &["us-east-1", "eu-west-1"]).await?;
-    let endpoint = cluster.ready().endpoint.clone();
-    let mut emulators = vec![Emulator::new("keyrum dev", endpoint, cluster.pid(), None)];
-    for (name, program) in [("moto", "moto_server"), ("MiniStack", "ministack")] {
-        match start(name, program, &dir).await {
-            Ok(emulator) => {
-                report.baseline(&versions::of_python_package(name, emulator.pid));
-                emulators.push(emulator);
+    let clusters = [
+        Cluster::dev(settings, &dir, &["us-east-1", "eu-west-1"]).await?,
+        Cluster::fixture(settings, &dir.join("fixture")).await?,
+    ];
+    let mut emulators =
+        Vec::from_iter(CLUSTERS.iter().zip(&clusters).map(|((name, _), cluster)| Emulator::of_cluster(name, cluster)));
+    emulators.extend(start_others(settings, &dir, report).await?);
+
+    for (label, workload) in WORKLOADS {
+        let names = Vec::from_iter(emulators.iter().map(|emulator| format!("{}, {label}", emulator.name)));
+        let connect = async |index: usize| emulators[index].connect(workload).await;
+        let series = turns::compare(&names, settings.slice_seconds / 2.0, report, connect).await?;
+
+        for ((name, setup), ours) in CLUSTERS.into_iter().zip(&series) {
+            for (other, theirs) in emulators.iter().zip(&series).skip(CLUSTERS.len()) {
+                let rates = ours.rates_against(theirs);
+                report.row(&Row {
+                    label: &format!("{label}, {CONNECTIONS} clients: {name} vs. {}", other.name),
+                    setup,
+                    result: rates.describe(&other.name),
+                    ratio: format!("{:.2}x", rates.ratio()),
+                });
             }
-            Err(error) => report.skipped(name, &format!("{error}; install it with: {INSTALL}")),
         }
     }
-    for turn in 0..TURNS as u64 {
-        for emulator in &mut emulators {
-            emulator.measure_turn(turn, settings.slice_seconds / 2.0).await?;
-        }
-    }
-    let (ours, others) = emulators.split_first().ok_or("no emulator is running")?;
-    for other in others {
-        for (label, keyrum, baseline) in
-            [("Encrypt 1 KiB", &ours.encrypt, &other.encrypt), ("CreateKey", &ours.create, &other.create)]
-        {
-            let rates = keyrum.rates_against(baseline);
-            report.row(&Row {
-                label: &format!("{label}, {CONNECTIONS} clients: `keyrum dev` vs. {}", other.name),
-                setup: "2 x 3 nodes in one process, fsynced; baseline in memory",
-                result: rates.describe(other.name),
-                ratio: format!("{:.1}x", rates.ratio()),
-            });
-        }
-    }
-    for emulator in &emulators {
-        for series in [&emulator.encrypt, &emulator.create] {
-            report.detail(format!("{}, {}", emulator.name, series.summary()));
-        }
-    }
+
     for process in emulators.into_iter().filter_map(|emulator| emulator.process) {
         process.stop().await?;
     }
-    cluster.stop().await?;
+    for cluster in clusters {
+        cluster.stop().await?;
+    }
     remove_dir(&dir);
     Ok(())
 }
 
-async fn start(name: &'static str, program: &str, dir: &Path) -> Result<Emulator, Failure> {
-    let port = TcpListener::bind("127.0.0.1:0").await?.local_addr()?.port();
-    let log = File::create(dir.join(format!("{program}.log")))?;
-    let mut command = Command::new(program);
-    // moto takes its port as an argument, and MiniStack from `GATEWAY_PORT`.
-    if program == "moto_server" {
-        command.args(["-H", "127.0.0.1", "-p", &port.to_string()]);
-    }
-    command
-        .env("GATEWAY_PORT", port.to_string())
-        .current_dir(dir)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log);
-    let mut process = ChildGuard::start(&mut command)?;
-    let addr = format!("127.0.0.1:{port}");
-    let deadline = Instant::now() + START_TIMEOUT;
-    while let Err(error) = client::create_key(&addr).await {
-        process.check_running()?;
-        if Instant::now() > deadline {
-            return Err(format!("{program} does not respond: {error}").into());
+/// Starts the other emulators. Only one that `--emulator` names has to be installed.
+async fn start_others(settings: &RunSettings, dir: &Path, report: &mut Report) -> Result<Vec<Emulator>, Failure> {
+    let mut emulators = Vec::new();
+    for text in PYTHON_EMULATORS {
+        let command = EmulatorCommand::parse(text)?;
+        match Emulator::start(&command, dir).await {
+            Ok(emulator) => {
+                report.baseline(&versions::of_python_package(&emulator.name, emulator.pid));
+                emulators.push(emulator);
+            }
+            Err(error) => report.skipped(&command.name, &format!("{error}; install it with: {INSTALL}")),
         }
-        sleep(POLL_INTERVAL).await;
     }
-    let pid = process.pid();
-    Ok(Emulator::new(name, addr, pid, Some(process)))
+
+    for command in &settings.emulators {
+        emulators.push(Emulator::start(command, dir).await?);
+        report.baseline(&command.name);
+    }
+    Ok(emulators)
 }
