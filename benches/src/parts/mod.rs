@@ -19,3 +19,4 @@ pub(crate) mod security_overhead;
 pub(crate) mod sim;
 mod sim_search;
 pub(crate) mod test_fixture;
+mod waiting_writes;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::binary::repository;
 use crate::client::{self, Connection};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FIXTURE};
 use crate::parts::encrypt::remove_dir;
 use crate::report::{Report, Row};
 use crate::turns::median;
@@ -59,7 +59,9 @@ done; sleep 0.5"#;
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("fixture");
     std::fs::create_dir_all(&dir)?;
-    for (nodes, setup) in [("1", "2 x 1 nodes in one process, ephemeral"), ("3", THREE_NODES)] {
+    super::waiting_writes::run(settings, report, &dir).await?;
+
+    for (nodes, setup) in [("1", FIXTURE), ("3", THREE_NODES)] {
         let start = async || Cluster::start(dev_command(settings, nodes), &dir).await;
         let mut starts = Vec::new();
         for _ in 0..STARTS {
@@ -168,7 +170,7 @@ fn elapsed_ms(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
 }
 
-async fn post_control(connection: &mut Connection, operation: &str) -> Result<Value, Failure> {
+pub(super) async fn post_control(connection: &mut Connection, operation: &str) -> Result<Value, Failure> {
     let request = format!("POST /_keyrum/{operation} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
     let response = connection.exchange(request.as_bytes()).await?;
     response.check_ok()?;

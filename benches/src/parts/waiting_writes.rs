@@ -1,0 +1,94 @@
+//! The first rows of part `fixture`: the writes that wait for work in the background.
+//!
+//! **Question.** Does any of them wait for a timer, instead of for that work?
+//!
+//! **Estimate.** Each takes two log entries and one or two round trips, so a few times as long as CreateKey. The first
+//! connection of a key store also changes the mock HSM's password.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use crate::client::{Connection, KmsRequest};
+use crate::cluster::{Cluster, FIXTURE};
+use crate::report::{Report, Row};
+use crate::turns::median;
+use crate::{Failure, RunSettings};
+
+const REPEATS: usize = 31;
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
+    let cluster = Cluster::fixture(settings, dir).await?;
+    let client = &mut Connection::open(&cluster.ready().endpoint).await?;
+
+    let [mut keys, mut replicas, mut users, mut stores] = [const { Vec::new() }; 4];
+    for number in 0..REPEATS {
+        let key = timed(&mut keys, call(client, "CreateKey", &json!({ "MultiRegion": true }))).await?;
+        timed(&mut users, create_user(client, number)).await?;
+        let replica = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" });
+        timed(&mut replicas, call(client, "ReplicateKey", &replica)).await?;
+
+        let store = call(client, "CreateCustomKeyStore", &mock_store()).await?;
+        timed(&mut stores, connect(client, &store)).await?;
+        super::test_fixture::post_control(client, "reset").await?;
+        // The first IAM write after a reset also creates the session key.
+        create_user(client, REPEATS).await?;
+    }
+    cluster.stop().await?;
+
+    let [key_ms, replica_ms, user_ms, store_ms] = [keys, replicas, users, stores].map(median);
+    for (label, ms, baseline, baseline_ms) in [
+        ("ReplicateKey", replica_ms, "CreateKey", key_ms),
+        ("IAM's CreateUser", user_ms, "ReplicateKey", replica_ms),
+        ("ConnectCustomKeyStore, until the store is connected", store_ms, "CreateKey", key_ms),
+    ] {
+        let result = format!("{ms:.1} ms; {baseline}: {baseline_ms:.1} ms");
+        report.row(&Row { label, setup: FIXTURE, result, ratio: format!("{:.1}x", ms / baseline_ms) });
+    }
+    Ok(())
+}
+
+async fn timed<T>(times_ms: &mut Vec<f64>, work: impl Future<Output = T>) -> T {
+    let began = Instant::now();
+    let result = work.await;
+    times_ms.push(began.elapsed().as_secs_f64() * 1e3);
+    result
+}
+
+async fn call(client: &mut Connection, operation: &str, body: &Value) -> Result<Value, Failure> {
+    let response = client.exchange(&KmsRequest::new(operation, &body.to_string()).to_bytes()).await?;
+    response.check_ok()?;
+    Ok(serde_json::from_slice(response.body).unwrap_or_default())
+}
+
+async fn create_user(client: &mut Connection, number: usize) -> Result<(), Failure> {
+    let form = format!("Version=2010-05-08&Action=CreateUser&UserName=user-{number}");
+    let head = "POST / HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/x-www-form-urlencoded";
+    let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{form}", form.len());
+    client.exchange(request.as_bytes()).await?.check_ok()
+}
+
+fn mock_store() -> Value {
+    json!({
+        "CustomKeyStoreName": "hsm",
+        "CloudHsmClusterId": "cluster-keyrumstandin",
+        "KeyStorePassword": "kmsPswd",
+        "TrustAnchorCertificate": "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----",
+    })
+}
+
+/// Connects a key store, and polls without a pause until that is done.
+async fn connect(client: &mut Connection, store: &Value) -> Result<(), Failure> {
+    call(client, "ConnectCustomKeyStore", store).await?;
+    let polling = async {
+        while call(client, "DescribeCustomKeyStores", store).await?["CustomKeyStores"][0]["ConnectionState"]
+            != "CONNECTED"
+        {}
+        Ok(())
+    };
+    timeout(STORE_TIMEOUT, polling).await.map_err(|_| "the key store did not connect")?
+}
