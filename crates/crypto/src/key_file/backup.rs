@@ -193,9 +193,11 @@ impl Backup {
             only_in_file: BTreeSet::new(),
         };
 
+        let mut is_locked = self.is_locked();
         match DomainKeyFile::open(domain_key, unlock, entropy.clone()) {
             Ok((file, keyring)) => {
                 file.check_fingerprint(domain.fingerprint)?;
+                is_locked |= file.read()?.lock.is_some();
                 let file_versions = keyring.versions();
 
                 // Check every version for a conflict before adding any.
@@ -234,7 +236,7 @@ impl Backup {
 
         // If the domain key file is locked, the Region key file is encrypted too, under a key derived from the domain
         // key's token key, a secret that stays the same across rotations.
-        let sealing_key = domain.lock.as_ref().map(|_| region::derive_sealing_key(&domain.token_key));
+        let sealing_key = is_locked.then(|| region::derive_sealing_key(&domain.token_key));
         match region::write_new(region_key, key, sealing_key.as_ref(), &*entropy) {
             Ok(()) => restored.created_region_key = true,
             Err(KeyFileError::Exists { .. }) => {}

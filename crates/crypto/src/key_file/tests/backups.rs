@@ -119,6 +119,22 @@ fn a_restore_only_adds_versions() {
     assert_ne!(fs::read(fixture.dir.file()).unwrap(), before);
 }
 
+/// Catches a plain backup that puts a plaintext Region key beside a locked domain key.
+#[test]
+fn a_restored_region_key_has_the_lock_of_the_domain_key() {
+    let fixture = Fixture::new(|_| None);
+    let (mut file, _) = open(&fixture.dir);
+    let lock = FileLock::with_passphrase("of the key files", &test_region(), file.fingerprint(), &entropy());
+    file.lock(lock.ok().unwrap(), &fixture.region_key()).unwrap();
+    let mut unlock = Unlock::default();
+    file.export_lock_key(&mut unlock);
+
+    fs::remove_file(fixture.region_key()).unwrap();
+    assert!(fixture.restore(&unlock).ok().unwrap().created_region_key);
+    assert!(load_region_key(&fixture.region_key()).is_err());
+    assert!(file.load_region_key(&fixture.region_key()).is_ok());
+}
+
 /// Catches a locked backup that reveals a secret, opens without its passphrase, or is restored to plaintext files.
 #[test]
 fn a_locked_backup_stays_locked() {
