@@ -484,7 +484,7 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
     let (world, mut signals) = (World::real(), Signals::catch()?);
     let data_dir = DataDir::read(&target.directory)?;
     let mut source = UnlockSource::new(&world, target.unlock.as_deref(), &mut signals);
-    let backup = {
+    let mut backup = {
         let _caller = ownership::as_caller();
         let open = |unlock: &Unlock| Backup::open(&from, unlock);
         source.open("the backup", Backup::protection(&from)?, open).await?
@@ -515,6 +515,18 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
         }
         Err(error) => return Err(existing_file_error(error)),
     }
+
+    // A new file gets the whole backup, because it must have at least one version.
+    if domain_key.exists() {
+        for version in active_version::destroyed(&data_dir, &region).await {
+            if backup.omit_version(version) {
+                output::print_stderr(&format!(
+                    "{region}: skipping version {version} of the domain key, which is destroyed"
+                ));
+            }
+        }
+    }
+
     let region_dir = data_dir.root().join(region.as_str());
     files::create_private_dir(&region_dir).map_err(io_at(&region_dir))?;
     let restored = backup
@@ -617,9 +629,7 @@ fn describe_restore(region: &Region, backup: &Backup, restored: &RestoredKeyFile
             "restored the domain key{locked} with {}; if newer versions existed, also restore a newer backup",
             describe_versions(&backup_versions)
         ),
-        (false, true) => {
-            "the domain key file already contains every version in the backup, and was not changed".to_owned()
-        }
+        (false, true) => "the domain key file needs no version from the backup, and was not changed".to_owned(),
         (false, false) => format!(
             "kept the existing domain key file, and added {} from the backup",
             describe_versions(&restored.added)

@@ -117,6 +117,22 @@ async fn a_rotation_after_a_removal_creates_a_new_version() {
     assert_eq!(operator.active_version(US).await, 3);
 }
 
+/// Catches an old backup that puts a destroyed version back into the key file of running nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_leaves_a_version_destroyed() {
+    let (_cluster, operator) = start(&[(US, 1)]).await;
+    for line in
+        ["domain-key backup --plain --output old", "domain-key rotate", "clock advance 2d", "domain-key destroy 1"]
+    {
+        operator.run(line).await;
+    }
+
+    let key_file = || std::fs::read(operator.data.join(US).join("domain.key")).unwrap();
+    let before = key_file();
+    operator.run("domain-key restore --from old").await;
+    assert!(key_file() == before);
+}
+
 /// Catches an apply that leaves the trust policy of an unchanged role unbound, as an interrupted one has stored it. A
 /// later user of the same name could then assume the role.
 #[tokio::test(flavor = "multi_thread")]

@@ -171,6 +171,11 @@ impl Backup {
         versions.map(|(&version, secret)| (version, secret.fingerprint())).collect()
     }
 
+    /// Leaves a version out of a restore. Returns whether the backup had it.
+    pub fn omit_version(&mut self, version: u32) -> bool {
+        self.0.domain.versions.remove(&version).is_some()
+    }
+
     /// Returns whether the backup is locked. Key files that are created from a locked backup are locked too.
     pub fn is_locked(&self) -> bool {
         self.0.domain.lock.is_some()

@@ -1,4 +1,4 @@
-//! Finds the active version of a Region's domain key, which a backup must contain.
+//! Finds the active version of a Region's domain key, which a backup must contain, and those that a restore omits.
 //!
 //! A host's files do not show a rotation that happened while its nodes were down, so only a quorum knows the version for
 //! certain. Without one, the highest version that a responding node or a store on this host knows takes its place.
@@ -42,6 +42,16 @@ pub(super) async fn find(data_dir: &DataDir, region: &Region) -> Result<Option<u
          once {region} has a quorum"
     ));
     Ok(version)
+}
+
+/// Returns the versions that a quorum reports as destroyed. Without one, the nodes erase them at their next start.
+pub(super) async fn destroyed(data_dir: &DataDir, region: &Region) -> Vec<u32> {
+    let Ok(cluster) = RunningCluster::find(data_dir.root()).await else {
+        return Vec::new();
+    };
+    let versions =
+        read_report(&RegionClient::of(&cluster, region)).await.into_iter().flat_map(|report| report.versions);
+    versions.filter(|report| report.stage == "destroyed").map(|report| report.version).collect()
 }
 
 /// Returns the highest version that a responding node regards as active.
