@@ -176,6 +176,8 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
     }
 
     let rotation = CertRotation::begin(&cluster_certs.data_dir.certs(), &cluster_certs.data_dir.record().cluster_id)?;
+    // A node may have been added before the rotation took its lock.
+    cluster_certs = ClusterCerts::open(&options.directory)?;
     if options.authority {
         return cluster_certs.replace_authority(&rotation, options.days).await;
     }
@@ -184,7 +186,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
     }
 
     let is_requested = |node: &NodeName| requested.is_empty() || requested.contains(node);
-    let nodes: Vec<_> = all_nodes.into_iter().filter(is_requested).collect();
+    let nodes: Vec<_> = cluster_certs.data_dir.nodes().into_iter().filter(is_requested).collect();
     cluster_certs.protect_quorums(&rotation, &nodes, options.days).await?;
     let renew = async |node: &NodeName| cluster_certs.renew(&rotation, node, options.days).await;
     cluster_certs.renew_each(&nodes, renew).await
