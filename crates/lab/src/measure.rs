@@ -102,7 +102,8 @@ impl Measurements {
         for metric in &METRICS {
             let Some(value) = (metric.value)(&run) else { continue };
             measured.values.insert(metric.name.to_owned(), value);
-            measured.counts.extend(metric.counts.map(|counts| (metric.name.to_owned(), counts(&run))));
+            let counts = metric.counts.map(|counts| counts(&run)).filter(|counts| !counts.is_empty());
+            measured.counts.extend(counts.map(|counts| (metric.name.to_owned(), counts)));
 
             let span = (metric.spans)(&run).into_iter().find(|span| span.period.length_ms() == value);
             if let Some(length_ms) = span.and_then(|span| span.fault_length_ms(experiment, SAMPLING_GAP_US)) {

@@ -20,7 +20,7 @@ pub struct Metric {
     /// Returns the value, or `None` if the run had nothing to measure.
     pub(super) value: fn(&Observations<'_>) -> Option<f64>,
     pub(super) caveat: Option<CaveatRule>,
-    /// Returns the counts of calls that stand beside a share.
+    /// Returns the counts of calls that stand beside a share, or the evidence beside an outage, which may be empty.
     pub(super) counts: Option<fn(&Observations<'_>) -> String>,
     /// Returns the spans among which the value is one length, if a fault's length can decide it.
     pub(super) spans: for<'e> fn(&Observations<'e>) -> Vec<Span<'e>>,
@@ -142,7 +142,7 @@ pub const METRICS: [Metric; 50] = [
         "The share of reads that missed a write that had completed in their own Region before they started.",
         |run| percent(run.stale_ages.as_ref()?.len() as f64, run.served_reads),
     )
-    .with_counts(|run| format!("{} of {}", run.stale_ages.as_ref().map_or(0, Vec::len), run.served_reads)),
+    .with_counts(|run| run.stale_counts()),
     metric(
         "stale_age_ms",
         "median stale age",
@@ -174,6 +174,7 @@ pub const METRICS: [Metric; 50] = [
         |run| run.longest_outage_ms(BOTH),
     )
     .with_caveat(CaveatRule::Outage(BOTH))
+    .with_counts(|run| run.outage_evidence(BOTH))
     .with_spans(|run| run.outages(BOTH)),
     metric("max_ms", "max", "ms", "The highest latency of a call that KMS executed or rejected.", |run| {
         percentile_ms(&run.served(BOTH), 100)
@@ -288,6 +289,7 @@ pub const METRICS: [Metric; 50] = [
         |run| run.longest_outage_ms(&[Writes]),
     )
     .with_caveat(CaveatRule::Outage(&[Writes]))
+    .with_counts(|run| run.outage_evidence(&[Writes]))
     .with_spans(|run| run.outages(&[Writes])),
     metric(
         "read_outage_max_ms",
@@ -297,6 +299,7 @@ pub const METRICS: [Metric; 50] = [
         |run| run.longest_outage_ms(&[Reads]),
     )
     .with_caveat(CaveatRule::Outage(&[Reads]))
+    .with_counts(|run| run.outage_evidence(&[Reads]))
     .with_spans(|run| run.outages(&[Reads])),
     metric(
         "write_unobserved_percent",
@@ -534,4 +537,4 @@ pub(crate) static TOPICS: [Topic; 9] = [
 ];
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

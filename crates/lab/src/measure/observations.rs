@@ -9,8 +9,8 @@ use super::failover::failovers;
 use super::latency::{BRIEF_FAULT_US, Latency, calls_in_faults, calm_calls};
 use super::timeline::{RegionTimelines, STALL_US, Timeline, timelines};
 use super::{
-    AFTERMATH_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, is_slowdown, measured_period,
-    percent, percentile,
+    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, is_slowdown,
+    measured_period, percent, percentile,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
 use crate::scenario::FaultKind;
@@ -48,6 +48,10 @@ impl<'e> Span<'e> {
 
     fn of_call(call: &LogicalCall<'e>) -> Self {
         Self::new(call.region, call.start_us, call.end_us)
+    }
+
+    fn has(&self, call: &LogicalCall<'_>) -> bool {
+        self.region == Some(call.region) && call.start_us < self.period.until_us && self.period.from_us < call.end_us
     }
 
     /// Returns the length in milliseconds of the fault with which this span began and ended, if there is one. The span
@@ -191,6 +195,41 @@ impl<'e> Observations<'e> {
 
     pub(super) fn failed_counts(&self, kinds: &[CallKind]) -> String {
         Latency::of(&Vec::from_iter(self.calls_of(kinds))).failed_counts()
+    }
+
+    /// Counts the stale reads, also among only those that a weak mode or a fault exposed.
+    pub(super) fn stale_counts(&self) -> String {
+        let reads = self.experiment.calls.iter().filter(|call| is_served_read(self.experiment, call));
+        let weak = reads.filter(|call| matches!(call.reads.as_deref(), Some("local" | "eventual")));
+        let stale = self.stale_ages.iter().flatten();
+        let in_fault = |at_us| self.experiment.faults.iter().any(|fault| Period::of(fault).overlaps(at_us, at_us));
+
+        let mut text = format!("{} of {}", stale.clone().count(), self.served_reads);
+        if (1..self.served_reads).contains(&(weak.clone().count() as u64)) {
+            text += &format!("; {} were local or eventual", weak.clone().count());
+        }
+        if let exposed @ 1.. = weak.filter(|call| in_fault(call.start_us)).count() {
+            text += &format!("; in faults {} of {exposed}", stale.filter(|age| in_fault(age.period.until_us)).count());
+        }
+        text
+    }
+
+    /// Names a client that tried for much longer than the longest outage, or says if hardly a call supports that outage.
+    pub(super) fn outage_evidence(&self, kinds: &[CallKind]) -> String {
+        let mut calls = Vec::from_iter(self.calls_of(kinds));
+        calls.sort_by_key(|call| call.client);
+        let tries = calls.chunk_by(|a, b| a.client == b.client && !a.is_served && b.start_us < a.end_us + STALL_US);
+        let us = tries.map(|calls| calls[calls.len() - 1].end_us.saturating_sub(calls[0].start_us)).max().unwrap_or(0);
+
+        let outage = self.outages(kinds).into_iter().max_by_key(|span| span.period.length_us());
+        match outage.map(|span| calls.iter().filter(|call| span.has(call)).count()) {
+            _ if us > outage.map_or(0, |span| span.period.length_us()) + DEADLINE_US => {
+                format!("one client: {:.1} s", us as f64 / 1e6)
+            }
+            Some(0) => format!("inferred from blocked {}", kinds[0].select("writes", "reads")),
+            Some(1) => "only one call tried".to_owned(),
+            _ => String::new(),
+        }
     }
 
     /// Returns each Region's timelines of these kinds, with the Region's name.

@@ -244,7 +244,7 @@ impl Row {
         let needs_range = spread.is_wide(&self.unit) || matches!(self.source, Source::Line(_));
         if needs_range && figure(spread.min) != figure(spread.max) {
             // After counts, a range without its unit would read as one of calls.
-            let suffix = if remarks.is_empty() { "" } else { " %" };
+            let suffix = if remarks.is_empty() { String::new() } else { format!(" {unit}") };
             remarks.push(format!("{} to {}{suffix}", figure(spread.min), figure(spread.max)));
 
             let extreme = spread.extreme();

@@ -7,6 +7,8 @@ use crate::experiment::LineValue::{self, Number, Stopped, WaitedMs};
 use crate::experiment::{
     CallEnd, CheckResult, EXERCISED, Experiment, FaultWindow, ScriptStep, Status, StepRole, Unexpected,
 };
+use crate::measure::Metric;
+use crate::measure::metrics::tests::record;
 use crate::scenario::{ExecutionMode, Scenario};
 use crate::script::step::LineResult;
 use crate::state_checks::Finding;
@@ -217,5 +219,17 @@ fn only_a_complete_run_counts_zero_violations() {
 
         let summary = Summary::of(&run, 1, Some(&scenario), &[], false);
         assert_eq!(summary.table_entry(&Source::Checker("usable".to_owned())), answer, "{violated:?}");
+    }
+}
+
+/// Catches an answer of "no outage" that hides a client which waited throughout a fault.
+#[test]
+fn an_outage_names_the_client_that_waited_longer() {
+    let served = String::from_iter((2..50).map(|tenth| format!(", {tenth}00 {tenth}10 TagResource @1")));
+    let metrics = [Metric::named("write_outage_max_ms").unwrap()];
+    for (end_ms, answer) in [(4100, "0 ms (one client: 4.0 s)"), (110, "0 ms")] {
+        let run = record(&format!("100 {end_ms} TagResource @2{served}"));
+        let summary = Summary::of(&run, 1, None, &metrics, false);
+        assert_eq!(summary.table_entry(&Source::Metric(metrics[0].name.to_owned())), answer);
     }
 }

@@ -45,7 +45,7 @@ impl Column {
                 }
                 _ => median,
             };
-            cell.median_counts(metric).map(|counts| format!("{text} % ({counts})")).unwrap_or(text)
+            cell.median_counts(metric).map(|counts| format!("{text} {} ({counts})", metric.unit)).unwrap_or(text)
         })
     }
 
