@@ -235,11 +235,16 @@ impl Row {
             ..100.0 => format_rounded(value / 1e3),
             _ => format!("{:.1}", value / 1e3),
         };
-        let mut text = format!("{} {unit}", figure(spread.median)).trim_end().to_owned();
+        let middles = self.middle_values(spread, samples);
+        let figures = Vec::from_iter(middles.iter().copied().map(figure));
+        let mut text = format!("{} {unit}", figures.join(" or ")).trim_end().to_owned();
         text.extend(Caveat::ALL.into_iter().filter(|caveat| self.caveats.contains(caveat)).map(Caveat::words));
 
-        let median_seeds = seeds(samples.iter().filter(|sample| sample.number() == Some(spread.median)));
-        let mut remarks = Vec::from_iter(median_seeds.iter().filter_map(|seed| self.counts.get(seed)).min().cloned());
+        let counts = middles.iter().filter_map(|middle| {
+            let runs = samples.iter().filter(|sample| sample.number() == Some(*middle));
+            runs.filter_map(|sample| self.counts.get(&sample.seed)).min().cloned()
+        });
+        let mut remarks = Vec::from_iter(counts.reduce(|lower, upper| format!("{lower}, or {upper}")));
         let runs = seeds(samples.iter().filter(|sample| sample.number().is_some())).len();
         let needs_range = spread.is_wide(&self.unit) || matches!(self.source, Source::Line(_));
         if needs_range && figure(spread.min) != figure(spread.max) {
@@ -260,6 +265,22 @@ impl Row {
         }
 
         if remarks.is_empty() { text } else { format!("{text} ({})", remarks.join("; ")) }
+    }
+
+    /// Returns the median, which is the lower middle value of an even number of runs, and the upper one if it differs
+    /// much. Otherwise a row of failures would describe a good run, and a row of successes a bad one.
+    fn middle_values(&self, spread: Spread, samples: &[Sample]) -> Vec<f64> {
+        const NOTABLE_FACTOR: f64 = 1.05;
+
+        let mut numbers = Vec::from_iter(samples.iter().filter_map(Sample::number));
+        numbers.sort_by(f64::total_cmp);
+        let upper = numbers[numbers.len() / 2];
+
+        let has_one_per_run =
+            samples.iter().map(|sample| sample.times).sum::<u64>() == seeds(samples.iter()).len() as u64;
+        let differs_much = Spread { min: spread.median, max: upper, ..spread }.is_wide(&self.unit)
+            && (self.unit == "%" || upper > NOTABLE_FACTOR * spread.median);
+        if has_one_per_run && differs_much { vec![spread.median, upper] } else { vec![spread.median] }
     }
 
     /// Returns the field of a CSV file: the median and the other results, without units, ranges and seeds.

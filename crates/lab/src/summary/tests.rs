@@ -70,6 +70,7 @@ fn recorded_values_have_one_answer() {
         (vec![["A", "A", "B"].map(|error| call(CallEnd::NotExecuted, error, 1)).into()], errors, errors),
         (vec![many.collect()], limited, limited),
         (numbers(&[20.0, 21.0, 20.0, 21.0, 20.0]), "20 (20 to 21; seed 2: 21)", "20"),
+        (numbers(&[18.0, 11.0, 11.0, 19.0]), "11 or 18 (11 to 19; seed 4: 19)", "11"),
         (numbers(&[20.0, 20.0, 19.0]), "20 (19 to 20; seed 3: 19)", "20"),
         (vec![vec![], vec![WaitedMs(9)], vec![]], "9 ms (seed 2), 2 x not reached (seed 1)", "9, 2 x not reached"),
         (vec![vec![]], "not reached", "not reached"),
