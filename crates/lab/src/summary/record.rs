@@ -18,6 +18,17 @@ use crate::scenario::{FaultKind, Scenario};
 /// The maximum number of characters of an unlabeled line's name.
 const NAME_CHARS_MAX: usize = 36;
 
+/// The checkers that search for an order of each object's calls, and so find at most one violation for each key or alias.
+const PER_OBJECT_CHECKERS: [&str; 7] = [
+    "linearizable",
+    "linearizable-all",
+    "monotonic-reads",
+    "monotonic-reads-anywhere",
+    "read-your-writes",
+    "monotonic-writes",
+    "writes-follow-reads",
+];
+
 /// A checked experiment, and the seed that repeats it.
 pub(super) struct Record<'e> {
     pub(super) experiment: &'e Experiment,
@@ -68,9 +79,10 @@ impl Record<'_> {
     }
 
     pub(super) fn checker_row(&self, name: &str, label: Option<&str>) -> Row {
-        let row = |value| {
-            self.row(Source::Checker(name.to_owned()), label.unwrap_or(&format!("violations of {name}")), value)
-        };
+        let counts_objects = PER_OBJECT_CHECKERS.contains(&name);
+        let default_label =
+            if counts_objects { format!("objects that violate {name}") } else { format!("violations of {name}") };
+        let row = |value| self.row(Source::Checker(name.to_owned()), label.unwrap_or(&default_label), value);
         let Some(result) = self.experiment.check_results.iter().find(|result| result.checker == name) else {
             return row(LineValue::Text("not checked".to_owned()));
         };
@@ -87,7 +99,8 @@ impl Record<'_> {
             };
         }
 
-        let mut evidence = format!(" ({})", result.about);
+        let unit = if counts_objects && !result.findings.is_empty() { "; each object counts once" } else { "" };
+        let mut evidence = format!(" ({}{unit})", result.about);
         evidence.extend(result.findings.first().map(|first| format!(". Example: {}", first_sentence(&first.finding))));
         let value = match result.verdict {
             CheckVerdict::Unknown => LineValue::Text("unknown".to_owned()),
