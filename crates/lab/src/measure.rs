@@ -50,7 +50,7 @@ const DEADLINE_US: u64 = 1_000_000;
 /// An election or a stall up to this long after the end of a fault is still attributed to the fault.
 const AFTERMATH_US: u64 = 2_000_000;
 
-/// Calls are samples, so the last one that shows a fault's effect can come this long before the fault's end.
+/// The last stale read can come this long before its fault's end. A wait that ends early was not for that fault.
 const SAMPLING_GAP_US: u64 = 500_000;
 
 /// The measurements of one run.
@@ -106,7 +106,8 @@ impl Measurements {
             measured.counts.extend(counts.map(|counts| (metric.name.to_owned(), counts)));
 
             let span = (metric.spans)(&run).into_iter().find(|span| span.period.length_ms() == value);
-            if let Some(length_ms) = span.and_then(|span| span.fault_length_ms(experiment, SAMPLING_GAP_US)) {
+            let early_us = if metric.name == "stale_age_max_ms" { SAMPLING_GAP_US } else { 0 };
+            if let Some(length_ms) = span.and_then(|span| span.fault_length_ms(experiment, early_us)) {
                 measured.fault_lengths_ms.insert(metric.name.to_owned(), length_ms);
             }
         }

@@ -65,7 +65,7 @@ impl<'e> Span<'e> {
         };
         let difference_us = |fault: &Period| fault.from_us.abs_diff(from_us) + fault.until_us.abs_diff(until_us);
         let coincides = |fault: &Period| {
-            let ends_us = fault.until_us.saturating_sub(early_us)..=fault.until_us + AFTERMATH_US;
+            let ends_us = fault.until_us.saturating_sub(early_us) + 1..=fault.until_us + AFTERMATH_US;
             ends_us.contains(&until_us) && difference_us(fault) < fault.intersection(from_us, until_us).length_us()
         };
 

@@ -200,6 +200,7 @@ fn a_duration_knows_the_fault_that_it_repeats() {
     let fault_ms = |events| Measurements::of(&record(events)).fault_lengths_ms.get("write_outage_max_ms").copied();
     assert_eq!(fault_ms("20 4020 fault blackout, 30 4700 EnableKey"), Some(4_000.0));
     assert_eq!(fault_ms("20 4020 fault crash @1, 30 750 EnableKey, 740 740 elected @2"), None);
+    assert_eq!(fault_ms("20 780 fault crash @1, 30 750 EnableKey, 740 740 elected @2"), None);
     assert_eq!(fault_ms("20 120 fault crash @1, 30 750 EnableKey, 740 740 elected @2"), None);
 }
 
