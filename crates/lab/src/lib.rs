@@ -26,6 +26,7 @@ pub mod summary;
 pub mod swarm;
 pub mod sweep;
 pub mod workload;
+mod wrapping;
 
 // The record of a run is part of the lab's interface.
 pub use keyrum_checkers::{animation, conclusion, experiment, formatting, space_time};

@@ -36,7 +36,7 @@ pub(crate) use metrics::TOPICS;
 pub use metrics::{METRICS, Metric};
 use observations::{Observations, Span};
 pub use spread::Spread;
-pub(crate) use text::{Caveat, METRICS_LEGEND, unobserved_note, wrap, wrap_list};
+pub(crate) use text::{Caveat, METRICS_LEGEND, unobserved_note};
 pub use text::{SIMULATION_LEGEND, paragraph};
 
 /// The longest pause between two calls of a client that counts towards the time of the first call. It covers the pauses

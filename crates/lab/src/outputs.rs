@@ -2,7 +2,6 @@
 //!
 //! Their paths are checked before a run starts, so that the results of a long run are not lost to a mistyped path.
 
-mod fold;
 mod verdicts;
 
 use std::fs;
@@ -14,7 +13,7 @@ use keyrum_terminal::output;
 
 use crate::measure::Metric;
 use crate::summary::Detail;
-pub use fold::{fold, fold_timeline_row};
+pub use crate::wrapping::{fold, fold_timeline_row};
 pub use verdicts::{describe_expectations, print_and_write, print_warnings, write_files};
 
 /// The outputs that the user requested for an experiment.

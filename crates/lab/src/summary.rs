@@ -20,8 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::experiment::{Experiment, StepRole};
 use crate::formatting::count;
-use crate::measure::{Measurements, Metric, wrap};
+use crate::measure::{Measurements, Metric};
 use crate::scenario::Scenario;
+use crate::wrapping::wrap;
 use record::Record;
 use row::NOT_REACHED;
 pub(crate) use row::{Rank, Row, Source};

@@ -11,6 +11,7 @@ use super::latency::FAILED;
 use super::metrics::CaveatRule;
 use super::observations::CallKind;
 use super::{Measurements, Metric, TOPICS, format_rounded};
+use crate::wrapping::{wrap, wrap_list};
 
 /// From this share on, unobserved time gets a warning.
 const NOTABLE_UNOBSERVED_PERCENT: f64 = 2.0;
@@ -149,28 +150,4 @@ pub fn paragraph(note: &str) -> String {
 /// Indents each line to the level of a run's measurements.
 pub(super) fn indent(text: &str) -> String {
     text.lines().map(|line| format!("    {line}\n")).collect()
-}
-
-/// Joins parts with spaces, in lines of at most `width` characters. Further lines are indented.
-pub(crate) fn wrap<'p>(parts: impl Iterator<Item = &'p str>, width: usize) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for part in parts {
-        match lines.last_mut() {
-            None => lines.push(part.to_owned()),
-            Some(line) if line.chars().count() + 1 + part.chars().count() <= width => *line += &format!(" {part}"),
-            Some(_) => lines.push(format!("  {part}")),
-        }
-    }
-    lines.join("\n") + "\n"
-}
-
-/// Returns a heading and its items, wrapped between items. Returns an empty string if there are no items.
-pub(crate) fn wrap_list(heading: &str, items: &[String], width: usize) -> String {
-    let Some((last, others)) = items.split_last() else {
-        return String::new();
-    };
-    let mut parts = vec![format!("{heading}:")];
-    parts.extend(others.iter().map(|item| format!("{item},")));
-    parts.push(last.clone());
-    wrap(parts.iter().map(String::as_str), width)
 }

@@ -8,9 +8,10 @@ use std::fmt::Write;
 
 use super::{Cell, Sweep};
 use crate::experiment::Status;
-use crate::measure::{FAILED, Metric, Spread, TOPICS, format_rounded, wrap, wrap_list};
+use crate::measure::{FAILED, Metric, Spread, TOPICS, format_rounded};
 use crate::outputs::fold;
 use crate::summary::{Rank, Row};
+use crate::wrapping::{wrap, wrap_list};
 
 /// The space between two columns.
 const GAP: &str = "  ";

@@ -1,6 +1,4 @@
-//! Wraps the long lines of a verdict or a timeline for a terminal.
-
-use crate::measure::wrap;
+//! Wraps answers, verdicts and timelines for a terminal.
 
 const WIDTH: usize = 120;
 
@@ -41,6 +39,30 @@ fn fold_line(line: &str, margin: usize) -> String {
     let wrapped = wrap(parts.into_iter(), room);
     let lines = Vec::from_iter(wrapped.lines().map(str::trim_end));
     format!("{head}{}\n", lines.join(&format!("\n{}", " ".repeat(head.len()))))
+}
+
+/// Joins parts with spaces, in lines of at most `width` characters. Further lines are indented.
+pub(crate) fn wrap<'p>(parts: impl Iterator<Item = &'p str>, width: usize) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for part in parts {
+        match lines.last_mut() {
+            None => lines.push(part.to_owned()),
+            Some(line) if line.chars().count() + 1 + part.chars().count() <= width => *line += &format!(" {part}"),
+            Some(_) => lines.push(format!("  {part}")),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Returns a heading and its items, wrapped between items. Returns an empty string if there are no items.
+pub(crate) fn wrap_list(heading: &str, items: &[String], width: usize) -> String {
+    let Some((last, others)) = items.split_last() else {
+        return String::new();
+    };
+    let mut parts = vec![format!("{heading}:")];
+    parts.extend(others.iter().map(|item| format!("{item},")));
+    parts.push(last.clone());
+    wrap(parts.iter().map(String::as_str), width)
 }
 
 #[cfg(test)]
