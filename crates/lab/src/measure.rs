@@ -357,6 +357,20 @@ fn is_in_region(fault: &FaultWindow, region: &str) -> bool {
         || FaultKind::from_name(&fault.kind).is_some_and(|kind| kind.component() == Component::KeyStores)
 }
 
+/// Returns whether a Region's faults during a span all hit one node, which did not lead. If no client was served then,
+/// they were all waiting for that node.
+fn hits_one_follower(experiment: &Experiment, Span { region, period }: Span<'_>) -> bool {
+    let faults = experiment.faults.iter().filter(|fault| region.is_some_and(|region| is_in_region(fault, region)));
+    let active = faults.filter(|fault| Period::of(fault).overlaps(period.from_us, period.until_us));
+    let targets = BTreeSet::from_iter(active.map(|fault| &fault.nodes[..]));
+    let [&[node]] = Vec::from_iter(targets)[..] else { return false };
+
+    let leaders =
+        experiment.leaders.iter().filter(|seen| Some(&*seen.region) == region && seen.leader == Some(seen.node));
+    let latest = leaders.filter(|seen| seen.at_us <= period.until_us).max_by_key(|seen| seen.term);
+    latest.is_some_and(|leader| leader.node != node && leader.at_us < period.from_us)
+}
+
 /// Returns whether a kind of fault makes work take longer without ever stopping it.
 fn is_slowdown(kind: FaultKind) -> bool {
     use FaultKind::{Bandwidth, Reorder, Repeat, Slow, SlowDisk, Store};
@@ -483,7 +497,8 @@ mod tests {
              write availability 0 % while observed (1 of 2 failed), write p50 100 ms (omits failures), \
              write p99 100 ms (omits failures), read p99 10 ms (none sent in a fault), \
              longest outage of writes 900 ms or more, \
-             longest outage of reads 900 ms, writes unobserved 10 %, reads unobserved 0 %, measured time 1000 ms, \
+             longest outage of reads 900 ms (inferred from blocked writes), \
+             writes unobserved 10 %, reads unobserved 0 %, measured time 1000 ms, \
              calls 3, failed calls 1, failed reads 0 (none sent in a fault), failed writes 1, \
              retried calls 0, rejected calls 0, \
              slowest failure 800 ms, in-fault writes failed 100 % (1 of 1 failed), in-fault write p50 failed, \

@@ -9,8 +9,8 @@ use super::failover::failovers;
 use super::latency::{BRIEF_FAULT_US, Latency, calls_in_faults, calm_calls};
 use super::timeline::{RegionTimelines, STALL_US, Timeline, timelines};
 use super::{
-    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, is_slowdown,
-    measured_period, percent, percentile,
+    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, hits_one_follower, is_in_region,
+    is_settled, is_slowdown, measured_period, percent, percentile,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
 use crate::scenario::FaultKind;
@@ -214,7 +214,7 @@ impl<'e> Observations<'e> {
         text
     }
 
-    /// Names a client that tried for much longer than the longest outage, or says if hardly a call supports that outage.
+    /// Names a client that tried for much longer than the longest outage, or says how little that outage proves.
     pub(super) fn outage_evidence(&self, kinds: &[CallKind]) -> String {
         let mut calls = Vec::from_iter(self.calls_of(kinds));
         calls.sort_by_key(|call| call.client);
@@ -223,6 +223,9 @@ impl<'e> Observations<'e> {
 
         let outage = self.outages(kinds).into_iter().max_by_key(|span| span.period.length_us());
         match outage.map(|span| calls.iter().filter(|call| span.has(call)).count()) {
+            _ if outage.is_some_and(|span| hits_one_follower(self.experiment, span)) => {
+                "the leader stayed, but all clients were held up by one faulty follower".to_owned()
+            }
             _ if us > outage.map_or(0, |span| span.period.length_us()) + DEADLINE_US => {
                 format!("one client: {:.1} s", us as f64 / 1e6)
             }

@@ -234,3 +234,16 @@ fn an_outage_names_the_client_that_waited_longer() {
         assert_eq!(summary.table_entry(&Source::Metric(metrics[0].name.to_owned())), answer);
     }
 }
+
+/// Catches clients that all wait for one follower, and make its Region seem to have lost its quorum.
+#[test]
+fn an_outage_names_a_faulty_follower() {
+    let metrics = [Metric::named("write_outage_max_ms").unwrap()];
+    for (faults, is_named) in
+        [("isolate @3", true), ("isolate @1", false), ("isolate @3, 20 4000 fault crash @2", false)]
+    {
+        let run = record(&format!("20 4000 fault {faults}, 30 3000 EnableKey fails"));
+        let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
+        assert_eq!(answer.contains("the leader stayed"), is_named, "{answer}");
+    }
+}
