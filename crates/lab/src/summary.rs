@@ -202,7 +202,7 @@ impl Summary {
 
     /// Returns a row's entry in the table of a sweep.
     pub(crate) fn table_entry(&self, source: &Source) -> String {
-        self.format_row(source, Row::value).unwrap_or_else(|| "-".to_owned())
+        self.format_row(source, Row::brief_value).unwrap_or_else(|| "-".to_owned())
     }
 
     /// Returns a line's field in a CSV file.

@@ -200,6 +200,15 @@ impl Row {
         (list(parts) + &self.describe_wait_results()).replace(char::is_control, " ")
     }
 
+    /// Returns the value with only the first of its counts, so that several columns fit on a screen.
+    pub(super) fn brief_value(&self) -> String {
+        let mut brief = self.clone();
+        for counts in brief.counts.values_mut() {
+            counts.truncate(counts.find(';').unwrap_or(counts.len()));
+        }
+        brief.value()
+    }
+
     /// Returns the results that ended the row's waits, if they differ.
     fn describe_wait_results(&self) -> String {
         let results = count_results(&self.wait_results, Sample::text);
