@@ -32,14 +32,13 @@ Parts (all of them, unless some are named):
 
 Options:
 
-  --write         update benches/RESULTS.md, its data and its plot;
+  --write         update benches/results.json, and the pages that show it;
                   with only some parts, the existing results must be of the same build
   --seconds S     length of a time slice [default: 1.5]
   --keys N        number of keys for `keys` and `backup` [default: 1000000]
   --data DIR      directory for the clusters' data [default: the temporary directory]
   --keyrum FILE   the binary to measure [default: build it as `make run` does]
-  --packaged FILE measure the comparisons in README.md, also with this binary of the packages;
-                  --write then updates those instead
+  --packaged FILE the packages' binary of the same commit, for the rows in README.md
   --commit REV    the commit that --keyrum and --packaged were built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
   --emulator NAME=COMMAND
@@ -95,9 +94,8 @@ impl Part {
         Self::Sim,
     ];
 
-    /// The parts that measure the README's comparisons.
-    pub(crate) const COMPARED: [Self; 5] =
-        [Self::Create, Self::Encrypt, Self::Endpoint, Self::Failover, Self::OtherEmulators];
+    /// The parts that have rows in the project's README, and therefore measure the packaged binary too.
+    const IN_README: [Self; 5] = [Self::Create, Self::Encrypt, Self::Endpoint, Self::Failover, Self::OtherEmulators];
 }
 
 impl fmt::Display for Part {
@@ -206,13 +204,11 @@ impl Arguments {
         if arguments.commit.is_some() && arguments.keyrum.is_none() && arguments.packaged.is_none() {
             return Err("--commit describes the binaries in --keyrum and --packaged; name one, or omit it".to_owned());
         }
-        match (&arguments.packaged, arguments.parts.is_empty()) {
-            (None, true) => arguments.parts.extend(Part::ALL),
-            (None, false) => {}
-            (Some(_), true) => arguments.parts.extend(Part::COMPARED),
-            (Some(_), false) => {
-                return Err("--packaged selects its own parts; to measure others, name the binary with --keyrum".into());
-            }
+        if arguments.parts.is_empty() {
+            arguments.parts.extend(Part::ALL);
+        }
+        if arguments.packaged.is_some() && !arguments.parts.iter().any(|part| Part::IN_README.contains(part)) {
+            return Err("these parts have no row in README.md, so name the packaged binary with --keyrum".to_owned());
         }
         Ok(Some(arguments))
     }
@@ -241,8 +237,8 @@ mod tests {
         assert!(parse("--seconds -1").is_err() && parse("--keys 0").is_err());
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
         assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
-        assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::COMPARED);
-        assert!(parse("create --packaged k").is_err());
+        assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::ALL);
+        assert!(parse("create --packaged k").is_ok() && parse("keys --packaged k").is_err());
         assert_eq!(parse("--emulator a=b=c").unwrap().unwrap().emulators[0].command, "b=c");
         assert!(parse("--emulator a").is_err() && parse("--emulator a=").is_err());
         assert_eq!(parse("--help").unwrap(), None);

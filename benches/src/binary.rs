@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
-use crate::results::files::{OF_COMPARISONS, OF_RESULTS};
+use crate::results::files::WRITTEN;
 use crate::versions::output;
 
 /// Returns the root of the repository that this program was built from.
@@ -101,6 +101,13 @@ impl Binary {
         self.sha256.get(..16).unwrap_or(&self.sha256)
     }
 
+    pub(crate) fn commit(&self) -> Option<&str> {
+        match &self.source {
+            BinarySource::Built { commit, .. } | BinarySource::Stated { commit } => Some(commit),
+            BinarySource::Unknown => None,
+        }
+    }
+
     /// Describes the source, such as ``commit `c80188c3` ``.
     pub(crate) fn origin(&self) -> String {
         match &self.source {
@@ -162,7 +169,7 @@ fn resolve_commit(root: &Path, revision: &str) -> Option<String> {
 
 /// Returns the state of the working tree. The files that a run writes do not count as modifications.
 fn working_tree(root: &Path) -> BinarySource {
-    let excluded = OF_RESULTS.iter().chain(&OF_COMPARISONS).map(|file| format!(":(exclude){file}"));
+    let excluded = WRITTEN.map(|file| format!(":(exclude){file}"));
     let changes = output(git(root).args(["status", "--porcelain", "--", "."]).args(excluded));
     match (resolve_commit(root, "HEAD"), changes) {
         (Some(commit), Some(changes)) => BinarySource::Built { commit, is_modified: !changes.is_empty() },

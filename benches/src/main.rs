@@ -22,6 +22,7 @@ mod parts;
 mod process;
 mod report;
 mod results;
+mod row;
 mod signer;
 mod turns;
 mod versions;
@@ -36,7 +37,7 @@ use arguments::{Arguments, EmulatorCommand, Part};
 use binary::Binary;
 use machine::Machine;
 use report::Report;
-use results::{Build, Comparisons, Ending, PartResult, Results, Run, files, markdown};
+use results::{Build, Ending, PartResult, Results, Run, files, markdown};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The allocator of `keyrum`, so that the bare server does not pay for a slower one.
@@ -51,6 +52,8 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 struct RunSettings {
     /// The `keyrum` binary to measure.
     keyrum: PathBuf,
+    /// The binary of the packages, which takes turns with it in the README's comparisons.
+    packaged: Option<PathBuf>,
     /// The parent of all clusters' data directories, so that they share one disk.
     data_dir: PathBuf,
     /// The length of a time slice, in seconds. Parts express the length of a turn as a multiple of it.
@@ -66,6 +69,11 @@ struct RunSettings {
 }
 
 impl RunSettings {
+    /// Returns the settings that start the packaged binary instead, if the run has one.
+    fn for_packaged(&self) -> Option<Self> {
+        Some(Self { keyrum: self.packaged.clone()?, ..self.clone() })
+    }
+
     /// Returns a command that runs a server under the launcher, if there is one.
     fn server_command(&self, program: &Path) -> Command {
         let Some((launcher, arguments)) = self.launcher.split_first() else {
@@ -103,55 +111,37 @@ fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
     }
 }
 
-/// Measures the requested parts and prints the results. With `--packaged`, does so for both binaries.
+/// Measures the requested parts, and prints the results. Fails if a part did not complete.
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let root = binary::repository();
-    if arguments.write && arguments.packaged.is_some() {
+    let (root, parts) = (binary::repository(), &arguments.parts);
+    if arguments.write {
         files::check_readme(root)?;
     }
 
     let named = |path: &PathBuf| Binary::from_path(path, arguments.commit.as_deref());
-    let packaged = arguments.packaged.as_ref().map(named).transpose()?;
-    let from_source = arguments.keyrum.as_ref().map_or_else(Binary::build, named)?;
-    let Some(packaged) = packaged else {
-        return measure_binary(arguments, from_source, arguments.write).map(drop);
-    };
+    let (packaged_path, packaged) = arguments.packaged.as_ref().map(named).transpose()?.unzip();
+    let (keyrum, binary) = arguments.keyrum.as_ref().map_or_else(Binary::build, named)?;
 
-    let is_saved = false;
-    let comparisons = Comparisons {
-        from_source: measure_binary(arguments, from_source, is_saved)?,
-        packaged: measure_binary(arguments, packaged, is_saved)?,
-    };
-    let _ = write!(std::io::stdout(), "\n{}", markdown::comparison_table(&comparisons)?);
-    if arguments.write {
-        files::save_comparisons(root, &comparisons)?;
-        eprintln!("Wrote {}", files::OF_COMPARISONS.join(", "));
-    }
-    Ok(())
-}
-
-/// Measures the requested parts with one binary, and prints the results. If `is_saved`, adds them to the stored ones.
-/// Fails if a part did not complete.
-fn measure_binary(
-    arguments: &Arguments,
-    (keyrum, binary): (PathBuf, Binary),
-    is_saved: bool,
-) -> Result<Results, Failure> {
     let temp_dir = tempfile::Builder::new().prefix("keyrum-benches-").tempdir_in(&arguments.data)?;
     let settings = RunSettings {
         etcds: etcd::EtcdBinary::find(&arguments.etcds)?,
         emulators: arguments.emulators.clone(),
         launcher: Vec::new(),
         keyrum,
+        packaged: packaged_path,
         data_dir: temp_dir.path().to_owned(),
         slice_seconds: arguments.slice_seconds,
         keys: arguments.keys,
     };
     let machine = Machine::inspect(temp_dir.path())?;
-    let build = Build { keyrum: binary.clone(), benches_profile: binary::own_profile()?, machine: machine.identity() };
+    let build = Build {
+        keyrum: binary.clone(),
+        packaged: packaged.clone(),
+        benches_profile: binary::own_profile()?,
+        machine: machine.identity(),
+    };
 
-    let (root, parts) = (binary::repository(), &arguments.parts);
-    let mut saved = is_saved.then(|| Results::resume(files::load(root), build.clone(), parts)).transpose()?;
+    let mut saved = arguments.write.then(|| Results::resume(files::load(root), build.clone(), parts)).transpose()?;
     if build.benches_profile != "dist" {
         eprintln!(
             "keyrum-benches was not built with the `dist` profile: the load generator and the baselines are slower"
@@ -167,6 +157,9 @@ fn measure_binary(
     let mut printed = Results::new(build);
     let record = |part, result: PartResult| {
         binary.check_unchanged(&settings.keyrum)?;
+        if let (Some(binary), Some(path)) = (&packaged, &settings.packaged) {
+            binary.check_unchanged(path)?;
+        }
         printed.record(part, result.clone());
         saved.as_mut().map_or(Ok(()), |saved| {
             saved.record(part, result);
@@ -179,18 +172,15 @@ fn measure_binary(
     // Ignore a closed pipe, as with `| head`, so that the temporary directory is still removed.
     let _ = std::io::stdout().write_all(markdown::terminal_output(&printed, parts).as_bytes());
     outcome?;
-    if is_saved {
-        eprintln!("Wrote {}", files::OF_RESULTS.join(", "));
+    if arguments.write {
+        eprintln!("Wrote {}", files::WRITTEN.join(", "));
     }
 
     let unfinished: Vec<_> = printed.unfinished(parts).iter().map(Part::to_string).collect();
     if unfinished.is_empty() {
-        return Ok(printed);
+        return Ok(());
     }
     let parts = unfinished.join(" ");
-    if arguments.packaged.is_some() {
-        return Err(format!("these parts did not complete: {parts}; run again").into());
-    }
     Err(format!("not every part completed; run again with the same options and these parts: {parts}").into())
 }
 

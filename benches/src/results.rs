@@ -1,9 +1,8 @@
 //! The results of all parts (benchmarks) for one build on one machine, and the rule for adding to them.
 //!
-//! Invariant: every row in a [`Results`] was measured with the same `keyrum` binary, the same profile of this program
-//! and the same machine.
+//! Invariant: every row in a [`Results`] was measured with the same binaries of one commit, the same profile of this
+//! program and the same machine.
 
-mod comparisons;
 pub(crate) mod files;
 pub(crate) mod markdown;
 mod plot;
@@ -14,15 +13,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::comparisons::Comparisons;
 use crate::arguments::Part;
-use crate::binary::{Binary, BinarySource};
-use crate::report::{Report, StoredRow, Target};
+use crate::binary::Binary;
+use crate::report::Report;
+use crate::row::Row;
 
-/// The binary, profile and machine that all rows of the results share.
+/// The binaries, profile and machine that all rows of the results share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Build {
     pub(crate) keyrum: Binary,
+    pub(crate) packaged: Option<Binary>,
     /// The profile of this program, which decides the speed of the load generator and the bare server.
     pub(crate) benches_profile: String,
     pub(crate) machine: String,
@@ -31,8 +31,9 @@ pub(crate) struct Build {
 impl Build {
     /// Describes how the build of the stored results differs from this one. Returns `None` if they can be merged.
     fn difference(&self, stored: &Self) -> Option<String> {
-        let (ours, theirs) = (&self.keyrum, &stored.keyrum);
-        if ours.sha256 != theirs.sha256 {
+        let packaged = self.packaged.iter().zip(&stored.packaged);
+        let mut pairs = [(&self.keyrum, &stored.keyrum)].into_iter().chain(packaged);
+        if let Some((ours, theirs)) = pairs.find(|(ours, theirs)| ours.sha256 != theirs.sha256) {
             let [current, previous] =
                 [ours, theirs].map(|binary| format!("SHA-256 {}, from {}", binary.short_hash(), binary.origin()));
             return Some(format!("another keyrum binary ({previous}; this one has {current})"));
@@ -97,20 +98,34 @@ impl Results {
             None => Ok(stored),
             Some(other) => Err(format!("the existing results come from {other}")),
         });
-        match stored {
+        let results = match stored {
             Ok(mut stored) => {
-                // Several commits can produce the same binary. The first recorded commit is kept until a full run.
-                let was_unknown = stored.build.keyrum.source == BinarySource::Unknown;
-                if build.keyrum.source != BinarySource::Unknown && (is_full || was_unknown) {
-                    stored.build = build;
+                // Several commits can produce the same binary. The first recorded commit is kept until a full run, or for
+                // as long as the packaged binary of that commit has rows.
+                let replaces_all = is_full && (build.packaged.is_some() || stored.build.packaged.is_none());
+                if build.keyrum.commit().is_some() && (replaces_all || stored.build.keyrum.commit().is_none()) {
+                    stored.build.keyrum = build.keyrum;
                 }
-                Ok(stored)
+                stored.build.packaged = build.packaged.or(stored.build.packaged);
+                stored
             }
-            Err(_) if is_full => Ok(Self::new(build)),
-            Err(cause) => Err(format!(
-                "cannot write only some parts: {cause}. Run `make bench` to measure every part, or omit --write to \
-                 only print these"
+            Err(_) if is_full => Self::new(build),
+            Err(cause) => {
+                return Err(format!(
+                    "cannot write only some parts: {cause}. Run `make bench` to measure every part, or omit --write \
+                     to only print these"
+                ));
+            }
+        };
+
+        match &results.build {
+            Build { keyrum, packaged: Some(packaged), .. } if keyrum.commit() != packaged.commit() => Err(format!(
+                "the packaged binary is from {}, but the other from {}; build both from one commit, and state it with \
+                 --commit",
+                packaged.origin(),
+                keyrum.origin()
             )),
+            _ => Ok(results),
         }
     }
 
@@ -142,9 +157,12 @@ impl Results {
         Part::ALL.into_iter().filter_map(|part| Some((part, self.part(part)?)))
     }
 
-    /// Returns the headline rows with their targets.
-    fn headlines(&self) -> Vec<(&StoredRow, &Target)> {
-        let rows = self.in_order().flat_map(|(_, part)| &part.report.rows);
-        rows.filter_map(|row| Some((row, row.target.as_ref()?))).collect()
+    fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.in_order().flat_map(|(_, part)| &part.report.rows)
+    }
+
+    /// Returns the headline rows with their scores.
+    fn headlines(&self) -> Vec<(&Row, f64)> {
+        self.rows().filter_map(|row| Some((row, row.score()?))).collect()
     }
 }

@@ -7,6 +7,7 @@ use crate::Failure;
 use crate::load::{self, LatencyHistogram, LoadClient};
 use crate::process::CpuMeter;
 use crate::report::Report;
+use crate::row::{Row, Unit};
 
 /// How many turns each contestant has.
 pub(crate) const TURNS: usize = 5;
@@ -65,8 +66,10 @@ pub(crate) async fn compare(
 /// The requests per second of a contestant and of its baseline in one turn.
 #[derive(Clone, Copy)]
 pub(crate) struct Rates {
-    pub(crate) ours: f64,
-    pub(crate) baseline: f64,
+    ours: f64,
+    baseline: f64,
+    /// The lowest and the highest ratio of all turns.
+    ratio_range: [f64; 2],
 }
 
 impl Rates {
@@ -75,16 +78,10 @@ impl Rates {
         self.ours / self.baseline
     }
 
-    /// Returns both rates as the result of a row, such as `7184/s; etcd 3.4.16: 5225/s`.
-    pub(crate) fn describe(self, baseline_name: &str) -> String {
-        format!("{}; {baseline_name}: {}", format_rate(self.ours), format_rate(self.baseline))
+    pub(crate) fn row(self, label: &str, setup: &str, baseline_name: &str) -> Row {
+        let row = Row::new(label, setup, self.ours, Unit::PerSecond);
+        row.against(baseline_name, self.baseline).with_ratio_range(self.ratio_range)
     }
-}
-
-/// Formats a rate with at least four digits, so that rounding does not make the ratio beside it look wrong.
-fn format_rate(rate: f64) -> String {
-    let decimals = [1000.0, 100.0, 10.0].into_iter().filter(|&limit| rate < limit).count();
-    format!("{rate:.decimals$}/s")
 }
 
 /// The accumulated measurements of one contestant's turns.
@@ -162,10 +159,13 @@ impl Series {
     /// Returns this contestant's rate and the baseline's, in the turn whose ratio is the median. Each contestant's own
     /// median could come from another turn, and their quotient would then contradict the ratio.
     pub(crate) fn rates_against(&self, baseline: &Self) -> Rates {
-        let turns = self.rates.iter().zip(&baseline.rates);
-        let mut turns: Vec<_> = turns.map(|(&ours, &baseline)| Rates { ours, baseline }).collect();
-        turns.sort_by(|a, b| a.ratio().total_cmp(&b.ratio()));
-        turns[(turns.len() - 1) / 2]
+        let ratio = |(ours, baseline): (&f64, &f64)| ours / baseline;
+        let mut turns = Vec::from_iter(self.rates.iter().zip(&baseline.rates));
+        turns.sort_by(|&a, &b| ratio(a).total_cmp(&ratio(b)));
+
+        let last = turns.len() - 1;
+        let (&ours, &baseline) = turns[last / 2];
+        Rates { ours, baseline, ratio_range: [turns[0], turns[last]].map(ratio) }
     }
 
     /// Returns the responding processes' CPU time per request, in microseconds.
@@ -261,13 +261,7 @@ mod tests {
         let mut this = Series::new("this");
         let mut other = Series::new("other");
         (this.rates, other.rates) = (vec![150.0, 190.0, 100.0], vec![150.0, 200.0, 180.0]);
-        let rates = this.rates_against(&other);
-        assert_eq!((rates.describe("other").as_str(), rates.ratio()), ("190.0/s; other: 200.0/s", 0.95));
-    }
-
-    /// Catches a low rate that is rounded so far that the ratio is no longer the quotient of the printed rates.
-    #[test]
-    fn a_low_rate_keeps_four_digits() {
-        assert_eq!(Rates { ours: 6350.2, baseline: 22.504 }.describe("other"), "6350/s; other: 22.50/s");
+        let row = this.rates_against(&other).row("", "", "other");
+        assert_eq!((row.value, row.ratio(), row.ratio_range), (190.0, Some(0.95), Some([0.5556, 1.0])));
     }
 }

@@ -15,7 +15,8 @@ use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
 use crate::parts::many_keys::create_keys;
 use crate::process::{run_measured, wait_until_idle};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::{Failure, RunSettings};
 
 /// The number of keys that is measured first, if `--keys` is larger.
@@ -68,15 +69,12 @@ async fn back_up_and_restore(settings: &RunSettings, report: &mut Report, count:
 
     let mib = file.metadata()?.len() >> 20;
     for (label, (seconds, peak_kib)) in [("Online backup", backup), ("Restore", restore)] {
-        report.row(&Row {
-            label: &format!("{label} of {count} keys, encrypted"),
-            setup: "1 node, restored as 3",
-            result: format!(
-                "{seconds:.2} s, peak {} MiB for a file of {mib} MiB; snapshot: {baseline:.2} s",
-                peak_kib >> 10
-            ),
-            ratio: format!("{:.1}x", seconds / baseline),
-        });
+        report.row(
+            Row::new(&format!("{label} of {count} keys, encrypted"), "1 node, restored as 3", seconds, Unit::Seconds)
+                .against("snapshot", baseline)
+                .with("peak memory", (peak_kib >> 10) as f64, Unit::Mebibytes)
+                .with("file", mib as f64, Unit::Mebibytes),
+        );
     }
     report.detail(format!(
         "With {count} keys, the three restored nodes were ready after {:.2} s",

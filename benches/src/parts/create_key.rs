@@ -14,7 +14,8 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdCluster};
 use crate::load::{CLIENTS, LoadClient};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Target, Unit};
 use crate::turns::{self, MeasuredPids, Series};
 use crate::{Failure, RunSettings};
 
@@ -37,12 +38,21 @@ const ON_LEADER: Workload =
     Workload { label: "64 clients on the leader", clients: CLIENTS, is_spread: false, slices: 0.5 };
 const SINGLE_CLIENT: Workload = Workload { label: "1 client", clients: 1, is_spread: false, slices: 0.25 };
 
-/// The clusters that are compared. Keyrum is contestant 0, followed by one cluster for each etcd version.
+/// The clusters that are compared, in the order of their indices.
 struct Contestants<'a> {
     keyrum: Cluster,
     etcds: Vec<(&'a str, EtcdCluster)>,
+    packaged: Option<Cluster>,
     /// The last account that was used. An account holds at most 100,000 keys, so each client has its own.
     last_account: u64,
+}
+
+/// The series of one workload.
+struct Outcome<'a> {
+    keyrum: Series,
+    /// The name and the series of the etcd with the highest rate.
+    fastest_etcd: Option<(&'a str, Series)>,
+    packaged: Option<Series>,
 }
 
 impl<'a> Contestants<'a> {
@@ -52,40 +62,43 @@ impl<'a> Contestants<'a> {
         contestant: usize,
         workload: Workload,
     ) -> Result<(Vec<LoadClient>, MeasuredPids), Failure> {
-        if let Some(index) = contestant.checked_sub(1) {
-            let (_, etcd) = &self.etcds[index];
+        if let Some((_, etcd)) = contestant.checked_sub(1).and_then(|index| self.etcds.get(index)) {
             let etcd_clients = etcd.clients(workload.clients, workload.is_spread).await?;
             let clients = etcd_clients.into_iter().map(LoadClient::Etcd).collect();
             return Ok((clients, MeasuredPids::all(etcd.pids())));
         }
-        let leader = self.keyrum.leader().await?;
+
+        let cluster = self.packaged.as_ref().filter(|_| contestant > 0).unwrap_or(&self.keyrum);
+        let leader = cluster.leader().await?;
         let mut clients = Vec::new();
-        for node in self.keyrum.nodes().iter().cycle().take(workload.clients) {
+        for node in cluster.nodes().iter().cycle().take(workload.clients) {
             self.last_account += 1;
             let node = if workload.is_spread { node } else { leader };
             clients.push(LoadClient::http(&node.api, request(self.last_account)).await?);
         }
-        let pids = MeasuredPids { responding: vec![leader.pid], all: self.keyrum.pids() };
+        let pids = MeasuredPids { responding: vec![leader.pid], all: cluster.pids() };
         Ok((clients, pids))
     }
 
-    /// Runs a workload on all contestants in turns. Returns Keyrum's series, and the name and series of the etcd with
-    /// the highest rate.
+    /// Runs a workload on all contestants in turns.
     async fn measure(
         &mut self,
         workload: Workload,
         settings: &RunSettings,
         report: &mut Report,
-    ) -> Result<(Series, Option<(&'a str, Series)>), Failure> {
+    ) -> Result<Outcome<'a>, Failure> {
         let systems = ["CreateKey"].into_iter().chain(self.etcds.iter().map(|(name, _)| *name));
+        let systems = systems.chain(self.packaged.as_ref().map(|_| "Packaged"));
         let names: Vec<_> = systems.map(|name| format!("{name}, {}", workload.label)).collect();
         let seconds = settings.slice_seconds * workload.slices;
         let connect = async |contestant| self.clients(contestant, workload).await;
         let mut all = turns::compare(&names, seconds, report, connect).await?;
-        let ours = all.remove(0);
+
+        let keyrum = all.remove(0);
+        let packaged = all.pop_if(|_| self.packaged.is_some());
         let theirs = self.etcds.iter().map(|(name, _)| *name).zip(all);
-        let fastest = theirs.max_by(|(_, a), (_, b)| a.rate().total_cmp(&b.rate()));
-        Ok((ours, fastest))
+        let fastest_etcd = theirs.max_by(|(_, a), (_, b)| a.rate().total_cmp(&b.rate()));
+        Ok(Outcome { keyrum, fastest_etcd, packaged })
     }
 }
 
@@ -97,71 +110,55 @@ pub(crate) fn request(account: u64) -> Vec<u8> {
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("create");
-    let mut contestants =
-        Contestants { keyrum: Cluster::up(settings, &dir.join("keyrum")).await?, etcds: Vec::new(), last_account: 0 };
+    let mut contestants = Contestants {
+        keyrum: Cluster::up(settings, &dir.join("keyrum")).await?,
+        etcds: Vec::new(),
+        packaged: Cluster::up_packaged(settings, &dir).await?,
+        last_account: 0,
+    };
     for (index, program) in settings.etcds.iter().enumerate() {
         let etcd = EtcdCluster::start(program, &dir.join(format!("etcd{index}")), None).await?;
         report.baseline(&program.name);
         contestants.etcds.push((&program.name, etcd));
     }
-    type ReportRows = fn(&mut Report, &str, &Series, &str, &Series);
-    let workloads: [(Workload, ReportRows); 3] =
-        [(SPREAD, report_spread), (ON_LEADER, report_on_leader), (SINGLE_CLIENT, report_single_client)];
-    for (workload, report_rows) in workloads {
-        let label = format!("CreateKey, {}", workload.label);
-        match contestants.measure(workload, settings, report).await? {
-            (keyrum, Some((etcd, baseline))) => report_rows(report, &label, &keyrum, etcd, &baseline),
-            (keyrum, None) => report.skipped(&label, &without_etcd(&keyrum)),
+
+    for workload in [SPREAD, ON_LEADER, SINGLE_CLIENT] {
+        let outcome = contestants.measure(workload, settings, report).await?;
+        report_outcome(report, workload, outcome);
+        // Only the first workload is in the README.
+        if let Some(packaged) = contestants.packaged.take() {
+            packaged.stop().await?;
         }
     }
+
     contestants.keyrum.stop().await?;
     drop(contestants.etcds);
     remove_dir(&dir);
     Ok(())
 }
 
-fn report_spread(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, baseline: &Series) {
-    let rates = keyrum.rates_against(baseline);
-    let ratio = rates.ratio();
-    let row = Row { label, setup: THREE_NODES, result: rates.describe(etcd), ratio: format!("{ratio:.2}x") };
-    let target = format!(">= {TARGET_RATIO}x etcd's puts");
-    report.headline(&row, target, ratio / TARGET_RATIO);
-    let (ours, theirs) = (keyrum.latency_ms(0.99), baseline.latency_ms(0.99));
-    report.row(&Row {
-        label: &format!("{label}: p99"),
-        setup: THREE_NODES,
-        result: format!("{ours:.1} ms; {etcd}: {theirs:.1} ms"),
-        ratio: format!("{:.2}x", ours / theirs),
-    });
-    let (ours, theirs) = (keyrum.total_cpu_us(), baseline.total_cpu_us());
-    report.row(&Row {
-        label: &format!("{label}: CPU per request, all nodes"),
-        setup: THREE_NODES,
-        result: format!("{ours:.1} µs; {etcd}: {theirs:.1} µs"),
-        ratio: format!("{:.2}x", ours / theirs),
-    });
-}
+fn report_outcome(report: &mut Report, workload: Workload, Outcome { keyrum, fastest_etcd, packaged }: Outcome<'_>) {
+    let label = &format!("CreateKey, {}", workload.label);
+    let Some((etcd, baseline)) = fastest_etcd else {
+        return report.skipped(label, &without_etcd(&keyrum));
+    };
 
-fn report_on_leader(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, baseline: &Series) {
-    let rates = keyrum.rates_against(baseline);
-    let p99_ratio = keyrum.latency_ms(0.99) / baseline.latency_ms(0.99);
-    let summary = |rate: f64, series: &Series| format!("{rate:.0}/s, p99 {:.1} ms", series.latency_ms(0.99));
-    report.row(&Row {
-        label,
-        setup: THREE_NODES,
-        result: format!("{}; {etcd}: {}", summary(rates.ours, keyrum), summary(rates.baseline, baseline)),
-        ratio: format!("{:.2}x, p99 {p99_ratio:.2}x", rates.ratio()),
-    });
-}
+    let row = |name: &str, unit: Unit, value: fn(&Series) -> f64| {
+        Row::new(&format!("{label}: {name}"), THREE_NODES, value(&keyrum), unit).against(etcd, value(&baseline))
+    };
+    if workload.clients == 1 {
+        return report.row(row("p50", Unit::Milliseconds, |series| series.latency_ms(0.5)));
+    }
 
-fn report_single_client(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, baseline: &Series) {
-    let (ours, theirs) = (keyrum.latency_ms(0.5), baseline.latency_ms(0.5));
-    report.row(&Row {
-        label,
-        setup: THREE_NODES,
-        result: format!("p50 {ours:.3} ms; {etcd}: {theirs:.3} ms"),
-        ratio: format!("{:.2}x", ours / theirs),
-    });
+    let rate = keyrum.rates_against(&baseline).row(label, THREE_NODES, etcd);
+    if workload.is_spread {
+        let packaged = packaged.map(|series| series.rates_against(&baseline).ratio());
+        report.row(rate.with_target(Target::MinimumRatio(TARGET_RATIO)).in_readme(packaged));
+        report.row(row("CPU per request, all nodes", Unit::Microseconds, Series::total_cpu_us));
+    } else {
+        report.row(rate);
+    }
+    report.row(row("p99", Unit::Milliseconds, |series| series.latency_ms(0.99)));
 }
 
 /// Describes Keyrum's result when no etcd is installed to compare it with.

@@ -17,7 +17,8 @@ use crate::client::KmsRequest;
 use crate::cluster::{Cluster, time_to_first_success};
 use crate::parts::encrypt::remove_dir;
 use crate::process::{cpu_during, resident_bytes, threads, written_bytes};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Target, Unit};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
@@ -53,28 +54,6 @@ struct IdleCost {
     written_bytes: u64,
 }
 
-/// The highest acceptable value of a measurement, and how the measurement is reported.
-#[derive(Clone, Copy)]
-struct Limit {
-    max: f64,
-    unit: &'static str,
-    decimals: usize,
-}
-
-impl Limit {
-    fn cpu_percent(max: f64) -> Self {
-        Self { max, unit: "% of a core", decimals: 2 }
-    }
-
-    fn megabytes(max: f64) -> Self {
-        Self { max, unit: "MB", decimals: 1 }
-    }
-
-    fn whole(max: f64, unit: &'static str) -> Self {
-        Self { max, unit, decimals: 0 }
-    }
-}
-
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("dev");
 
@@ -98,42 +77,24 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     cluster.stop().await?;
     remove_dir(&dir);
 
-    let mut report_limit = |label, (regions, setup), value: f64, limit: Limit| {
-        let Limit { max, unit, decimals } = limit;
-        let row = Row {
-            label: &format!("`keyrum dev`, {regions}: {label}"),
-            setup,
-            result: format!("{value:.decimals$} {unit}"),
-            ratio: format!("{:.2} of the limit", value / max),
-        };
-        report.headline(&row, format!("<= {max} {unit}"), max / value);
+    let row = |(regions, setup), label, value, unit| {
+        Row::new(&format!("`keyrum dev`, {regions}: {label}"), setup, value, unit)
     };
     let (small, large) = (("2 Regions", TWO_REGIONS_SETUP), ("36 one-node Regions", ALL_REGIONS_SETUP));
-    report_limit("idle CPU", small, small_idle.cpu_percent, Limit::cpu_percent(0.5));
-    report_limit("idle memory", small, small_idle.megabytes, Limit::megabytes(50.0));
-    report_limit("idle CPU", large, large_idle.cpu_percent, Limit::cpu_percent(2.0));
-    report_limit("idle memory", large, large_idle.megabytes, Limit::megabytes(150.0));
-    report_limit("threads", large, large_idle.threads, Limit::whole(100.0, "threads"));
-    let start_row = |label, ms: f64, one_node_ms: f64| Row {
-        label,
-        setup: TWO_REGIONS_SETUP,
-        result: format!("{ms:.0} ms; one node: {one_node_ms:.0} ms"),
-        ratio: format!("{:.2}x", ms / one_node_ms),
-    };
-    let label = "`keyrum dev`, 2 Regions: restart to first write";
-    report.headline(
-        &start_row(label, restart_ms, one_node_restart_ms),
-        format!("<= {RESTART_TARGET}x one node"),
-        RESTART_TARGET * one_node_restart_ms / restart_ms,
-    );
-    let label = "`keyrum dev`, 2 Regions: start to first write";
-    report.row(&start_row(label, fresh_ms, one_node_fresh_ms));
-    report.row(&Row {
-        label: "`keyrum dev`, 2 Regions: idle disk writes",
-        setup: TWO_REGIONS_SETUP,
-        result: format!("{} B", small_idle.written_bytes),
-        ratio: String::new(),
-    });
+    for (row, limit) in [
+        (row(small, "idle use of a core", small_idle.cpu_percent, Unit::Percent), 0.5),
+        (row(small, "idle memory", small_idle.megabytes, Unit::Megabytes), 50.0),
+        (row(large, "idle use of a core", large_idle.cpu_percent, Unit::Percent), 2.0),
+        (row(large, "idle memory", large_idle.megabytes, Unit::Megabytes), 150.0),
+        (row(large, "threads", large_idle.threads, Unit::Count), 100.0),
+    ] {
+        report.row(row.with_target(Target::Limit(limit)));
+    }
+
+    let restart = row(small, "restart to first write", restart_ms, Unit::Milliseconds);
+    report.row(restart.against("one node", one_node_restart_ms).with_target(Target::MaximumRatio(RESTART_TARGET)));
+    report.row(row(small, "start to first write", fresh_ms, Unit::Milliseconds).against("one node", one_node_fresh_ms));
+    report.row(row(small, "idle disk writes", small_idle.written_bytes as f64, Unit::Bytes));
     Ok(())
 }
 

@@ -11,7 +11,7 @@
 //! each round trip. That adds 2 µs on the same cores, and a switch between tasks, which gives about 45 %.
 //!
 //! The disk is not used, and the CPU is the bottleneck. The rate therefore depends on the CPU time of *all* processes,
-//! including the load generator, which is why the details of the results list it.
+//! including the load generator, which is why the output lists it.
 
 use std::path::Path;
 
@@ -22,7 +22,8 @@ use crate::bare_server::BareServer;
 use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::connect_clients;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::Target;
 use crate::turns::{self, MeasuredPids, Series};
 use crate::{Failure, RunSettings, versions};
 
@@ -40,48 +41,60 @@ pub(crate) fn request(key: &str, mode: &str) -> Vec<u8> {
     KmsRequest { consistency: Some(mode), ..KmsRequest::new("Encrypt", &body) }.to_bytes()
 }
 
+struct Contestant<'a> {
+    name: &'static str,
+    addr: &'a str,
+    request: Vec<u8>,
+    pids: MeasuredPids,
+}
+
+impl<'a> Contestant<'a> {
+    async fn leader(name: &'static str, cluster: &'a Cluster, mode: &str) -> Result<Self, Failure> {
+        let leader = cluster.leader().await?;
+        let request = request(&client::create_key(&leader.api).await?, mode);
+        let pids = MeasuredPids { responding: vec![leader.pid], all: cluster.pids() };
+        Ok(Self { name, addr: &leader.api, request, pids })
+    }
+}
+
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("encrypt");
     let cluster = Cluster::up(settings, &dir).await?;
     let bare = BareServer::start(settings, &dir.join("bare.log")).await?;
     report.baseline(&versions::of_library("hyper"));
-    let leader = cluster.leader().await?.clone();
-    let key = client::create_key(&leader.api).await?;
+    let packaged = Cluster::up_packaged(settings, &dir).await?;
 
-    let on_leader = MeasuredPids { responding: vec![leader.pid], all: cluster.pids() };
-    let names = ["Bare server", "Leader, lease", "Leader, linearizable"];
-    let contestants = [
-        (bare.addr(), "lease", MeasuredPids::all(vec![bare.pid()])),
-        (leader.api.as_str(), "lease", on_leader.clone()),
-        (leader.api.as_str(), "linearizable", on_leader),
+    let lease = Contestant::leader("Leader, lease", &cluster, "lease").await?;
+    let pids = MeasuredPids::all(vec![bare.pid()]);
+    let mut contestants = vec![
+        Contestant { name: "Bare server", addr: bare.addr(), request: lease.request.clone(), pids },
+        lease,
+        Contestant::leader("Leader, linearizable", &cluster, "linearizable").await?,
     ];
+    if let Some(packaged) = &packaged {
+        contestants.push(Contestant::leader("Packaged leader, linearizable", packaged, "linearizable").await?);
+    }
+
+    let names = Vec::from_iter(contestants.iter().map(|contestant| contestant.name));
     let connect = async |index: usize| {
-        let (addr, mode, pids) = &contestants[index];
-        Ok((connect_clients(addr, &request(&key, mode)).await?, pids.clone()))
+        let Contestant { addr, request, pids, .. } = &contestants[index];
+        Ok((connect_clients(addr, request).await?, pids.clone()))
     };
     let all = turns::compare(&names, settings.slice_seconds, report, connect).await?;
 
-    let bare = ("bare server", &all[0]);
-    report_share(report, "Encrypt 1 KiB, 64 clients, lease reads", &all[1], bare, LEASE_TARGET);
-    report_share(report, "Encrypt 1 KiB, 64 clients, linearizable reads", &all[2], bare, LINEARIZABLE_TARGET);
-    cluster.stop().await?;
+    let row = |series: &Series, mode: &str, target: f64| {
+        let label = format!("Encrypt on the leader's port, {mode} reads");
+        series.rates_against(&all[0]).row(&label, THREE_NODES, "bare server").with_target(Target::MinimumRatio(target))
+    };
+    let packaged_ratio = all.get(3).map(|series| series.rates_against(&all[0]).ratio());
+    report.row(row(&all[1], "lease", LEASE_TARGET));
+    report.row(row(&all[2], "linearizable", LINEARIZABLE_TARGET).in_readme(packaged_ratio));
+
+    for cluster in packaged.into_iter().chain([cluster]) {
+        cluster.stop().await?;
+    }
     remove_dir(&dir);
     Ok(())
-}
-
-/// Reports a headline row with a rate as a share of a named baseline's.
-pub(crate) fn report_share(
-    report: &mut Report,
-    label: &str,
-    series: &Series,
-    (name, baseline): (&str, &Series),
-    target: f64,
-) {
-    let rates = series.rates_against(baseline);
-    let share = rates.ratio();
-    let row = Row { label, setup: THREE_NODES, result: rates.describe(name), ratio: format!("{:.1} %", 100.0 * share) };
-    let text = format!(">= {:.0} % of the baseline", 100.0 * target);
-    report.headline(&row, text, share / target);
 }
 
 /// Deletes a part's directory, to free disk space for the next part.

@@ -17,10 +17,11 @@ use crate::client;
 use crate::cluster::{Cluster, THREE_NODES, start_standalone_endpoint};
 use crate::haproxy::{self, Haproxy};
 use crate::load::{CLIENTS, LoadClient};
-use crate::parts::encrypt::{self, remove_dir, report_share};
+use crate::parts::encrypt::{self, remove_dir};
 use crate::parts::{create_key, failover};
-use crate::report::{Report, Row};
-use crate::turns::{self, MeasuredPids, Rates, Series, format_list, median};
+use crate::report::Report;
+use crate::row::{Row, Target, Unit};
+use crate::turns::{self, MeasuredPids, Series, format_list, median};
 use crate::{Failure, RunSettings};
 
 /// The target, as a multiple of the rate of an endpoint that spreads requests.
@@ -74,9 +75,34 @@ impl Contestant {
         Ok(Self { name, addr: addr.to_owned(), pids, key: client::create_key(addr).await? })
     }
 
-    /// Returns the row of a comparison in which this contestant is the baseline.
-    fn row<'r>(&self, label: &'r str, rates: Rates) -> Row<'r> {
-        Row { label, setup: THREE_NODES, result: rates.describe(self.name), ratio: format!("{:.2}x", rates.ratio()) }
+    async fn endpoint(name: &'static str, cluster: &Cluster) -> Result<Self, Failure> {
+        Self::new(name, &cluster.ready().endpoint, cluster.pid(), cluster).await
+    }
+}
+
+/// HAProxy in front of the node that led a cluster when it started.
+struct HaproxyOnLeader<'c> {
+    haproxy: Haproxy,
+    cluster: &'c Cluster,
+    leader_pid: u32,
+}
+
+impl<'c> HaproxyOnLeader<'c> {
+    /// Returns `None` if HAProxy is not installed.
+    async fn start(cluster: &'c Cluster, dir: &Path) -> Result<Option<Self>, Failure> {
+        let leader = cluster.leader().await?;
+        Ok(Haproxy::start(dir, leader).await?.map(|haproxy| Self { haproxy, cluster, leader_pid: leader.pid }))
+    }
+
+    async fn contestant(&self, name: &'static str) -> Result<Contestant, Failure> {
+        Contestant::new(name, &self.haproxy.addr, self.haproxy.pid(), self.cluster).await
+    }
+
+    async fn check_leader(&self) -> Result<(), Failure> {
+        if self.cluster.leader().await?.pid != self.leader_pid {
+            return Err("the leader changed, so HAProxy called a follower; repeat the part on an idle machine".into());
+        }
+        Ok(())
     }
 }
 
@@ -89,15 +115,16 @@ struct Throughput<'s> {
 }
 
 impl Throughput<'_> {
-    /// Runs a workload on the endpoint and on a baseline in turns, and returns their series in that order.
+    /// Runs a workload on the endpoint and on the others in turns, and returns their series in that order.
     async fn compare(
         &mut self,
         workload: Workload,
-        baseline: &Contestant,
+        others: &[Contestant],
         report: &mut Report,
     ) -> Result<Vec<Series>, Failure> {
-        let contestants = [&self.endpoint, baseline];
-        let names = contestants.map(|contestant| format!("{} ({})", workload.label(), contestant.name));
+        let contestants = Vec::from_iter([&self.endpoint].into_iter().chain(others));
+        let names =
+            Vec::from_iter(contestants.iter().map(|contestant| format!("{} ({})", workload.label(), contestant.name)));
         let last_account = &mut self.last_account;
         let connect = async |index: usize| {
             let contestant = contestants[index];
@@ -118,38 +145,51 @@ impl Throughput<'_> {
     /// Compares each workload with `keyrum endpoint` in front of the endpoint's own cluster, which runs in `dir`.
     async fn against_spreading(&mut self, cluster: &Cluster, dir: &Path, report: &mut Report) -> Result<(), Failure> {
         let (process, addr) = start_standalone_endpoint(self.settings, dir).await?;
-        let baseline = Contestant::new("`keyrum endpoint`", &addr, process.pid(), cluster).await?;
+        let others = [Contestant::new("`keyrum endpoint`", &addr, process.pid(), cluster).await?];
         for workload in Workload::ALL {
-            let series = self.compare(workload, &baseline, report).await?;
-            let rates = series[0].rates_against(&series[1]);
-            report.headline(
-                &baseline.row(&workload.spreading_label(), rates),
-                format!(">= {SPREADING_TARGET}x the baseline"),
-                rates.ratio() / SPREADING_TARGET,
-            );
+            let series = self.compare(workload, &others, report).await?;
+            let row = series[0].rates_against(&series[1]).row(&workload.spreading_label(), THREE_NODES, others[0].name);
+            report.row(row.with_target(Target::MinimumRatio(SPREADING_TARGET)));
         }
         process.stop().await
     }
 
-    /// Compares each workload with HAProxy in front of the leader of the endpoint's own cluster.
+    /// Compares each workload with HAProxy in front of the leader of the endpoint's own cluster. HAProxy's rate depends on
+    /// the nodes behind it, so the packaged binary's cluster has its own HAProxy.
     async fn against_haproxy(&mut self, cluster: &Cluster, dir: &Path, report: &mut Report) -> Result<(), Failure> {
-        let leader = cluster.leader().await?;
-        let Some(haproxy) = Haproxy::start(dir, leader).await? else {
+        let Some(baseline) = HaproxyOnLeader::start(cluster, dir).await? else {
             let reason = format!("HAProxy is not installed: {}", haproxy::INSTALL);
             Workload::ALL.iter().for_each(|workload| report.skipped(&workload.label(), &reason));
             return Ok(());
         };
-        report.baseline(&haproxy.name);
+        report.baseline(&baseline.haproxy.name);
 
-        let baseline = Contestant::new("HAProxy", &haproxy.addr, haproxy.pid(), cluster).await?;
+        let mut others = vec![baseline.contestant("HAProxy").await?];
+        let mut baselines = vec![baseline];
+        let packaged = Cluster::up_packaged(self.settings, dir).await?;
+        if let Some(packaged) = &packaged
+            && let Some(baseline) = HaproxyOnLeader::start(packaged, &dir.join("packaged")).await?
+        {
+            others.push(Contestant::endpoint("packaged endpoint", packaged).await?);
+            others.push(baseline.contestant("HAProxy with packaged nodes").await?);
+            baselines.push(baseline);
+        }
+
         for workload in Workload::ALL {
-            let series = self.compare(workload, &baseline, report).await?;
-            if cluster.leader().await?.api != leader.api {
-                return Err(
-                    "the leader changed, so HAProxy called a follower; repeat the part on an idle machine".into()
-                );
+            let is_in_readme = matches!(workload, Workload::Encrypt("linearizable"));
+            let series = self.compare(workload, if is_in_readme { &others } else { &others[..1] }, report).await?;
+            for baseline in &baselines {
+                baseline.check_leader().await?;
             }
-            report_share(report, &workload.label(), &series[0], (baseline.name, &series[1]), HAPROXY_TARGET);
+
+            let rates = Vec::from_iter(series.chunks(2).map(|pair| pair[0].rates_against(&pair[1])));
+            let row = rates[0].row(&workload.label(), THREE_NODES, others[0].name);
+            let row = row.with_target(Target::MinimumRatio(HAPROXY_TARGET));
+            report.row(if is_in_readme { row.in_readme(rates.get(1).map(|packaged| packaged.ratio())) } else { row });
+        }
+
+        if let Some(packaged) = packaged {
+            packaged.stop().await?;
         }
         Ok(())
     }
@@ -158,7 +198,7 @@ impl Throughput<'_> {
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("endpoint");
     let cluster = Cluster::up(settings, &dir).await?;
-    let endpoint = Contestant::new("endpoint", &cluster.ready().endpoint, cluster.pid(), &cluster).await?;
+    let endpoint = Contestant::endpoint("endpoint", &cluster).await?;
     let mut throughput = Throughput { settings, endpoint, last_account: 0 };
 
     throughput.against_spreading(&cluster, &dir, report).await?;
@@ -175,8 +215,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 
         let label = &format!("Leader {event}: time to the next write through the endpoint");
         report.detail(format!("{label}: {} ms", format_list(&times)));
-        let result = format!("median {:.0} ms", median(times));
-        report.row(&Row { label, setup: THREE_NODES, result, ratio: String::new() });
+        report.row(Row::new(label, THREE_NODES, median(times), Unit::Milliseconds));
     }
     Ok(())
 }

@@ -19,7 +19,8 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdBinary, EtcdCluster};
 use crate::parts::encrypt::remove_dir;
 use crate::process::signal;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Target, Unit};
 use crate::turns::{format_list, maximum, median};
 use crate::{Failure, RunSettings};
 
@@ -59,11 +60,14 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 /// Compares Keyrum with etcd. Without an election timeout, each has its default.
 async fn compare(settings: &RunSettings, election_timeout_ms: Option<u64>, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("failover");
-    let mut ours = Vec::new();
+    let binaries = Vec::from_iter([settings.clone()].into_iter().chain(settings.for_packaged()));
+    let (mut ours, mut packaged) = (Vec::new(), Vec::new());
     let mut theirs = vec![Vec::new(); settings.etcds.len()];
     for round in 0..ROUNDS {
-        ours.push(keyrum_failover_ms(settings, &dir, Signal::KILL, Via::Followers, election_timeout_ms).await?);
-        remove_dir(&dir);
+        for (settings, times) in binaries.iter().zip([&mut ours, &mut packaged]) {
+            times.push(keyrum_failover_ms(settings, &dir, Signal::KILL, Via::Followers, election_timeout_ms).await?);
+            remove_dir(&dir);
+        }
         if round >= ETCD_ROUNDS {
             continue;
         }
@@ -82,18 +86,15 @@ async fn compare(settings: &RunSettings, election_timeout_ms: Option<u64>, repor
         medians.push((&program.name, median(times)));
     }
 
-    let (longest, ms) = (maximum(&ours), median(ours));
-    let mut result = format!("median {ms:.0} ms, max {longest:.0} ms");
+    let label = &format!("Leader killed: next write{variant}");
     let limit = election_timeout_ms.unwrap_or(VOTE_LEASE_MS) as f64 + MARGIN_MS;
-    let mut ratio = format!("{:.2} of the limit", ms / limit);
-    if let Some((etcd, etcd_ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
-        result.push_str(&format!("; {etcd}: median {etcd_ms:.0} ms"));
-        ratio = format!("{:.2}x", ms / etcd_ms);
+    let mut row = Row::new(label, THREE_NODES, median(ours.clone()), Unit::Milliseconds)
+        .with("max", maximum(&ours), Unit::Milliseconds)
+        .with_target(Target::Limit(limit));
+    if let Some(&(etcd, etcd_ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
+        row = row.against(etcd, etcd_ms).in_readme(settings.packaged.is_some().then(|| median(packaged) / etcd_ms));
     }
-    let label = &format!("Leader killed: time to the next write{variant}");
-    let row = Row { label, setup: THREE_NODES, result, ratio };
-    let target = format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)");
-    report.headline(&row, target, limit / ms);
+    report.row(row);
     Ok(())
 }
 

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
 use crate::process::wait_until_idle;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::{Failure, RunSettings};
 
 const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-south-1"];
@@ -23,15 +24,10 @@ const SETUP: &str = "3 Regions of 1 node";
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let label = |keys| format!("Failover check of {keys} keys and {ROLES} roles");
     let seconds = measure(settings, 1_000).await?;
-    report.seconds(&label(1_000), SETUP, seconds);
+    report.row(Row::new(&label(1_000), SETUP, seconds, Unit::Seconds));
 
     let large_seconds = measure(settings, 10_000).await?;
-    report.row(&Row {
-        label: &label(10_000),
-        setup: SETUP,
-        result: format!("{large_seconds:.2} s; 1000 keys: {seconds:.2} s"),
-        ratio: format!("{:.1}x", large_seconds / seconds),
-    });
+    report.row(Row::new(&label(10_000), SETUP, large_seconds, Unit::Seconds).against("1000 keys", seconds));
     Ok(())
 }
 

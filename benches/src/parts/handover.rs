@@ -19,7 +19,8 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::LoadClient;
 use crate::parts::encrypt::remove_dir;
 use crate::process::{POLL_INTERVAL, signal, wait_for_exit};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Target, Unit};
 use crate::turns::{format_list, maximum, median};
 use crate::{Failure, RunSettings};
 
@@ -72,23 +73,15 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         format_list(&stalls_before)
     ));
     if let Some(failure) = failures.first() {
-        report.detail(format!("First failed request: {failure}"));
+        return Err(format!("{} requests failed, such as {failure}", failures.len()).into());
     }
-    let (longest, before) = (maximum(&stalls), median(stalls_before));
-    let ratio = longest / before;
-    let row = Row {
-        label: "Leader stopped gracefully: longest write stall",
-        setup: THREE_NODES,
-        result: format!(
-            "max {longest:.1} ms, median {:.1} ms; {} failed requests; before the stop: {before:.1} ms",
-            median(stalls),
-            failures.len()
-        ),
-        ratio: format!("{ratio:.2}x"),
-    };
-    let target = format!("<= {TARGET}x the stall before, no failed request");
-    let score = if failures.is_empty() { TARGET / ratio } else { 0.0 };
-    report.headline(&row, target, score);
+
+    report.row(
+        Row::new("Leader stopped gracefully: longest write stall", THREE_NODES, maximum(&stalls), Unit::Milliseconds)
+            .with("median", median(stalls), Unit::Milliseconds)
+            .against("before the stop", median(stalls_before))
+            .with_target(Target::MaximumRatio(TARGET)),
+    );
     Ok(())
 }
 

@@ -17,7 +17,8 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{self, CLIENTS, LoadClient};
 use crate::parts::encrypt::remove_dir;
 use crate::process::resident_bytes;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::{MeasuredPids, Series, TURNS, median};
 use crate::{Failure, RunSettings};
 
@@ -28,6 +29,8 @@ const KEYS: usize = 10_000;
 /// The queried key has this many entries, spread evenly over the history.
 const QUERIED_KEY_ENTRIES: usize = 10;
 const QUERIES: usize = 201;
+
+const ONE_NODE: &str = "1 node, fsynced";
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     measure_queries(settings, report).await?;
@@ -62,12 +65,15 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
         }
     }
     let [small_ms, large_ms] = times.map(median);
-    report.row(&Row {
-        label: &format!("Query for one key's {QUERIED_KEY_ENTRIES} of {LARGE_EVENTS} events"),
-        setup: "1 node, fsynced",
-        result: format!("p50 {large_ms:.2} ms; with {SMALL_EVENTS} events: {small_ms:.2} ms"),
-        ratio: format!("{:.2}x", large_ms / small_ms),
-    });
+    report.row(
+        Row::new(
+            &format!("Query for one key's {QUERIED_KEY_ENTRIES} of {LARGE_EVENTS} events: p50"),
+            ONE_NODE,
+            large_ms,
+            Unit::Milliseconds,
+        )
+        .against(&format!("with {SMALL_EVENTS} events"), small_ms),
+    );
     // Compare the size of the index with that of the history.
     let status = large.nodes()[0].status().await?;
     let index_bytes = status["history"]["index_bytes"].as_u64().unwrap_or(0);
@@ -81,17 +87,13 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
     query(&large, &large_key).await?;
     let reopened = began.elapsed().as_secs_f64();
     large.stop().await?;
-    report.row(&Row {
-        label: &format!("Index build, {LARGE_EVENTS} events"),
-        setup: "1 node, fsynced",
-        result: format!(
-            "{build_seconds:.1} s, {} MiB of files, {} MiB more memory; the history has {} MiB; first query after a clean restart {reopened:.2} s",
-            index_bytes >> 20,
-            added_memory >> 20,
-            history_bytes >> 20
-        ),
-        ratio: format!("{:.0} % of the history's size", index_bytes as f64 * 100.0 / history_bytes as f64),
-    });
+    report.row(
+        Row::new(&format!("Index of {LARGE_EVENTS} events"), ONE_NODE, (index_bytes >> 20) as f64, Unit::Mebibytes)
+            .against("the history", (history_bytes >> 20) as f64)
+            .with("build", build_seconds, Unit::Seconds)
+            .with("added memory", (added_memory >> 20) as f64, Unit::Mebibytes)
+            .with("first query after a clean restart", reopened, Unit::Seconds),
+    );
     remove_dir(&dir);
     Ok(())
 }
@@ -178,12 +180,7 @@ async fn measure_writes(settings: &RunSettings, report: &mut Report) -> Result<(
         ("with a history query every second", &contestants[2].series),
     ] {
         let rates = series.rates_against(baseline);
-        report.row(&Row {
-            label: &format!("CreateKey {label}, 64 clients"),
-            setup: THREE_NODES,
-            result: rates.describe("without an index"),
-            ratio: format!("{:.1} %", rates.ratio() * 100.0),
-        });
+        report.row(rates.row(&format!("CreateKey {label}, 64 clients"), THREE_NODES, "without an index"));
     }
     for Contestant { cluster, series, .. } in contestants {
         report.detail(series.summary());

@@ -20,7 +20,8 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{CLIENTS, LoadClient};
 use crate::parts::security_overhead::SecuredCluster;
 use crate::parts::{create_key, encrypt};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::{maximum, median};
 use crate::{Failure, RunSettings, binary};
 
@@ -80,22 +81,22 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let creators = cluster.nodes().iter().cycle().zip(1..=CLIENTS as u64);
     let loads = [
         Load::read("bare", "Bare server", vec![bare.pid()], (bare.addr(), lease.clone())),
-        Load::read("lease", "Encrypt, lease reads: the leader", vec![leader.pid], (&leader.api, lease.clone())),
+        Load::read("lease", "Encrypt, lease reads, on the leader", vec![leader.pid], (&leader.api, lease.clone())),
         Load::read(
             "linearizable",
-            "Encrypt, linearizable reads: all nodes",
+            "Encrypt, linearizable reads, on all nodes",
             cluster.pids(),
             (&leader.api, encrypt::request(&key, "linearizable")),
         ),
         Load::read(
             "endpoint",
-            "Encrypt through the endpoint: the proxy",
+            "Encrypt through the endpoint, in the proxy",
             vec![cluster.pid()],
             (&cluster.ready().endpoint, lease),
         ),
         Load {
             name: "create",
-            label: "CreateKey over 3 nodes: all nodes",
+            label: "CreateKey over 3 nodes, on all nodes",
             pids: cluster.pids(),
             clients: creators.map(|(node, account)| (node.api.as_str(), create_key::request(account))).collect(),
             rounds: 30,
@@ -109,7 +110,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let secured = SecuredCluster::up(settings, &dir.join("guarded"), SLOW_NODES).await?;
     let load = Load::read(
         "guarded",
-        "Encrypt with signature, policy, grant and audit record: the leader",
+        "Encrypt with signature, policy, grant and audit record, on the leader",
         vec![secured.leader.pid],
         (&secured.leader.api, secured.request()?),
     );
@@ -149,20 +150,17 @@ impl Counter<'_> {
         let instructions = median(each.clone());
         let deviations = each.iter().map(|one| (one / instructions - 1.0).abs());
         let deviation = 100.0 * maximum(&Vec::from_iter(deviations));
-        let allocations = match median(per_request(|counts| counts.allocations)) {
-            0.0 => "allocations unknown (the binary is stripped)".to_owned(),
-            count => format!("{count:.1} allocations"),
-        };
-        let system_calls = median(per_request(|counts| counts.system_calls));
-        let baseline = *self.baseline.get_or_insert(instructions);
-        self.report.row(&Row {
-            label: load.label,
-            setup: if load.name == "bare" { "" } else { THREE_NODES },
-            result: format!(
-                "{instructions:.0} instructions ±{deviation:.1} %, {allocations}, {system_calls:.1} system calls"
-            ),
-            ratio: format!("{:.2}x the bare server", instructions / baseline),
-        });
+
+        let setup = if load.name == "bare" { "" } else { THREE_NODES };
+        let mut row = Row::new(&format!("{}: instructions", load.label), setup, instructions, Unit::Count)
+            .against("bare server", *self.baseline.get_or_insert(instructions))
+            .with("deviation", deviation, Unit::Percent)
+            .with("system calls", median(per_request(|counts| counts.system_calls)), Unit::Count);
+        match median(per_request(|counts| counts.allocations)) {
+            0.0 => self.report.skipped(&format!("{}: allocations", load.label), "the binary is stripped"),
+            count => row = row.with("allocations", count, Unit::Count),
+        }
+        self.report.row(row);
         Ok(())
     }
 }

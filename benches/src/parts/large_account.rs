@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 
 use crate::parts::encrypt::remove_dir;
 use crate::process::{Usage, run_measured};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::{Failure, RunSettings};
 
 const REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
@@ -25,7 +26,7 @@ const ROLES: usize = 5_000;
 const STATE_BYTES: usize = 200_000_000;
 
 const SECONDS_MAX: f64 = 60.0;
-const PEAK_MIB_MAX: u64 = 2_048;
+const PEAK_MIB_MAX: f64 = 2_048.0;
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("account");
@@ -34,28 +35,20 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 
     std::fs::write(&file, export().to_string())?;
     let usage = check(settings, &file, &format!("{} of {KEYS} keys break", KEYS / 4)).await?;
-    add_row(report, &format!("Load and check an export of {KEYS} keys and {ROLES} roles"), &usage);
+    add_rows(report, &format!("Load and check an export of {KEYS} keys and {ROLES} roles"), &usage);
 
     write_state(&file)?;
     let usage = check(settings, &file, "1 of 1 key breaks").await?;
-    add_row(report, "Load and check a Terraform state of 200 MB", &usage);
+    add_rows(report, "Load and check a Terraform state of 200 MB", &usage);
 
     remove_dir(&dir);
     Ok(())
 }
 
-fn add_row(report: &mut Report, label: &str, usage: &Usage) {
-    let peak_mib = usage.peak_kib >> 10;
-    report.row(&Row {
-        label,
-        setup: "2 Regions of 1 node",
-        result: format!("{:.1} s, {peak_mib} MiB", usage.seconds),
-        ratio: format!(
-            "{:.0}% of a minute, {}% of 2 GiB",
-            100.0 * usage.seconds / SECONDS_MAX,
-            100 * peak_mib / PEAK_MIB_MAX
-        ),
-    });
+fn add_rows(report: &mut Report, label: &str, usage: &Usage) {
+    let row = |name, value, unit| Row::new(&format!("{label}: {name}"), "2 Regions of 1 node", value, unit);
+    report.row(row("time", usage.seconds, Unit::Seconds).against("budget", SECONDS_MAX));
+    report.row(row("peak memory", (usage.peak_kib >> 10) as f64, Unit::Mebibytes).against("budget", PEAK_MIB_MAX));
 }
 
 /// Checks a file, and fails unless the report has `expected`.

@@ -24,7 +24,8 @@ use crate::cluster::{Cluster, Node, THREE_NODES, time_to_first_success};
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
 use crate::process::{resident_bytes, wait_until_idle};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::{median, quantile_ms};
 use crate::{Failure, RunSettings};
 
@@ -72,35 +73,33 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let count = settings.keys;
     let per_key = |now: &[u64]| {
         let costs = now.iter().zip(&fresh).map(|(now, fresh)| now.saturating_sub(*fresh) / count as u64);
-        costs.max().unwrap_or(0)
+        costs.max().unwrap_or(0) as f64
     };
-    report.row(&Row {
-        label: &format!("Memory per key, {count} keys"),
-        setup: THREE_NODES,
-        result: format!(
-            "{} B after creation, {} B after a restart (worst node)",
+    report.row(
+        Row::new(
+            &format!("Memory per key on the worst node, {count} keys"),
+            THREE_NODES,
             per_key(&filled),
-            per_key(&restarted)
-        ),
-        ratio: String::new(),
-    });
-    let [killed_seconds, stopped_seconds] = [&killed, &stopped].map(|times| times.all_nodes.as_secs_f64());
-    report.row(&Row {
-        label: &format!("Restart of all nodes, {count} keys"),
-        setup: THREE_NODES,
-        result: format!(
-            "{killed_seconds:.2} s after SIGKILL, {stopped_seconds:.2} s after a graceful stop; one snapshot: \
-             {snapshot_seconds:.2} s"
-        ),
-        ratio: format!("{:.2}x", killed_seconds.max(stopped_seconds) / snapshot_seconds),
-    });
+            Unit::Bytes,
+        )
+        .with("after a restart", per_key(&restarted), Unit::Bytes),
+    );
+    for (shutdown, times) in [("SIGKILL", &killed), ("a graceful stop", &stopped)] {
+        let label = format!("Restart of all nodes after {shutdown}, {count} keys");
+        let row = Row::new(&label, THREE_NODES, times.all_nodes.as_secs_f64(), Unit::Seconds);
+        report.row(row.against("one snapshot", snapshot_seconds));
+    }
     let [p99, other_p99] = [&during_snapshots, &between_snapshots].map(|latency| quantile_ms(latency, 0.99));
-    report.row(&Row {
-        label: &format!("DescribeKey during a snapshot of {count} keys, 8 clients"),
-        setup: THREE_NODES,
-        result: format!("p99 {p99:.2} ms of {} requests; otherwise {other_p99:.2} ms", during_snapshots.len()),
-        ratio: format!("{:.2}x", p99 / other_p99),
-    });
+    report.row(
+        Row::new(
+            &format!("DescribeKey during a snapshot of {count} keys, 8 clients: p99"),
+            THREE_NODES,
+            p99,
+            Unit::Milliseconds,
+        )
+        .with("requests", during_snapshots.len() as f64, Unit::Count)
+        .against("otherwise", other_p99),
+    );
     let mib = |bytes: &[u64]| bytes.iter().map(|bytes| format!("{} MiB", bytes >> 20)).collect::<Vec<_>>().join(" ");
     report.detail(format!(
         "resident memory of the three nodes: fresh {}; filled {}; after {SNAPSHOTS} snapshots of \

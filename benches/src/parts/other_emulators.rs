@@ -24,8 +24,9 @@ use crate::cluster::{Cluster, FIXTURE};
 use crate::load::LoadClient;
 use crate::parts::encrypt::remove_dir;
 use crate::process::{ChildGuard, POLL_INTERVAL};
-use crate::report::{Report, Row};
-use crate::turns::{self, MeasuredPids};
+use crate::report::Report;
+use crate::row::Target;
+use crate::turns::{self, MeasuredPids, Series};
 use crate::{Failure, RunSettings, versions};
 
 /// The number of clients, typical of a test suite that runs in parallel.
@@ -43,11 +44,14 @@ const PYTHON_EMULATORS: [&str; 2] =
 /// The command that installs them.
 const INSTALL: &str = "pip install 'moto[server]' ministack cryptography";
 
-/// The name and the setup of each of Keyrum's clusters.
-const CLUSTERS: [(&str, &str); 2] =
-    [("`keyrum dev`", "2 x 3 nodes in one process, fsynced; baseline in memory"), ("a test's cluster", FIXTURE)];
+/// The target for Encrypt and Decrypt on a test's cluster, as a multiple of the fastest other emulator's rate.
+const TARGET_RATIO: f64 = 1.0;
 
-#[derive(Clone, Copy)]
+/// The name and the setup of each cluster that a binary runs.
+const CLUSTERS: [(&str, &str); 2] =
+    [("a test's cluster", FIXTURE), ("`keyrum dev`", "2 x 3 nodes in one process, fsynced")];
+
+#[derive(Clone, Copy, PartialEq)]
 enum Workload {
     Encrypt,
     Decrypt,
@@ -55,7 +59,7 @@ enum Workload {
 }
 
 const WORKLOADS: [(&str, Workload); 3] =
-    [("Encrypt 1 KiB", Workload::Encrypt), ("Decrypt 1 KiB", Workload::Decrypt), ("CreateKey", Workload::CreateKey)];
+    [("Encrypt", Workload::Encrypt), ("Decrypt", Workload::Decrypt), ("CreateKey", Workload::CreateKey)];
 
 /// A running KMS emulator.
 struct Emulator {
@@ -125,30 +129,23 @@ impl Emulator {
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("peers");
-    let clusters = [
-        Cluster::dev(settings, &dir, &["us-east-1", "eu-west-1"]).await?,
-        Cluster::fixture(settings, &dir.join("fixture")).await?,
-    ];
+    let mut clusters = Vec::from(start_clusters(settings, &dir).await?);
+    if let Some(settings) = settings.for_packaged() {
+        clusters.extend(start_clusters(&settings, &dir.join("packaged")).await?);
+    }
+    let names = ["", ", packaged"].into_iter().flat_map(|binary| CLUSTERS.map(|(name, _)| format!("{name}{binary}")));
     let mut emulators =
-        Vec::from_iter(CLUSTERS.iter().zip(&clusters).map(|((name, _), cluster)| Emulator::of_cluster(name, cluster)));
+        Vec::from_iter(names.zip(&clusters).map(|(name, cluster)| Emulator::of_cluster(&name, cluster)));
     emulators.extend(start_others(settings, &dir, report).await?);
 
     for (label, workload) in WORKLOADS {
         let names = Vec::from_iter(emulators.iter().map(|emulator| format!("{}, {label}", emulator.name)));
         let connect = async |index: usize| emulators[index].connect(workload).await;
-        let series = turns::compare(&names, settings.slice_seconds / 2.0, report, connect).await?;
+        let series = turns::compare(&names, settings.slice_seconds, report, connect).await?;
 
-        for ((name, setup), ours) in CLUSTERS.into_iter().zip(&series) {
-            for (other, theirs) in emulators.iter().zip(&series).skip(CLUSTERS.len()) {
-                let rates = ours.rates_against(theirs);
-                report.row(&Row {
-                    label: &format!("{label}, {CONNECTIONS} clients: {name} vs. {}", other.name),
-                    setup,
-                    result: rates.describe(&other.name),
-                    ratio: format!("{:.2}x", rates.ratio()),
-                });
-            }
-        }
+        let mut others = Vec::from_iter(emulators.iter().zip(&series).skip(clusters.len()));
+        others.sort_by(|(_, a), (_, b)| b.rate().total_cmp(&a.rate()));
+        report_workload(report, (label, workload), &series[..clusters.len()], &others);
     }
 
     for process in emulators.into_iter().filter_map(|emulator| emulator.process) {
@@ -159,6 +156,40 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     }
     remove_dir(&dir);
     Ok(())
+}
+
+/// Starts the [`CLUSTERS`].
+async fn start_clusters(settings: &RunSettings, dir: &Path) -> Result<[Cluster; 2], Failure> {
+    Ok([
+        Cluster::fixture(settings, &dir.join("fixture")).await?,
+        Cluster::dev(settings, dir, &["us-east-1", "eu-west-1"]).await?,
+    ])
+}
+
+/// Compares each cluster with each other emulator, of which the fastest comes first. The README shows a test's cluster
+/// against the fastest, and Encrypt under `keyrum dev` against all.
+fn report_workload(
+    report: &mut Report,
+    (label, workload): (&str, Workload),
+    ours: &[Series],
+    others: &[(&Emulator, &Series)],
+) {
+    let (from_source, packaged) = ours.split_at(CLUSTERS.len());
+    for (index, (name, setup)) in CLUSTERS.into_iter().enumerate() {
+        let label = format!("{label} on {name}, {CONNECTIONS} clients");
+        for (rank, (other, theirs)) in others.iter().enumerate() {
+            let mut row = from_source[index].rates_against(theirs).row(&label, setup, &other.name);
+
+            let is_closest_match = setup == FIXTURE && rank == 0;
+            if is_closest_match && workload != Workload::CreateKey {
+                row = row.with_target(Target::MinimumRatio(TARGET_RATIO));
+            }
+            if is_closest_match || (setup != FIXTURE && workload == Workload::Encrypt) {
+                row = row.in_readme(packaged.get(index).map(|series| series.rates_against(theirs).ratio()));
+            }
+            report.row(row);
+        }
+    }
 }
 
 /// Starts the other emulators. Only one that `--emulator` names has to be installed.

@@ -22,7 +22,8 @@ use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, Node, THREE_NODES};
 use crate::load::{self, connect_clients};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::signer::Signer;
 use crate::turns::{self, MeasuredPids};
 use crate::{Failure, RunSettings};
@@ -89,13 +90,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let all = turns::compare(&names, settings.slice_seconds, report, connect);
     let all = load::without_sleeping(all).await?;
     let (plain_us, checked_us) = (all[0].cpu_us(), all[1].cpu_us());
-    let added = 100.0 * (checked_us / plain_us - 1.0);
-    report.row(&Row {
-        label,
-        setup: THREE_NODES,
-        result: format!("{checked_us:.1} µs on the leader; without them: {plain_us:.1} µs"),
-        ratio: format!("{added:+.0} %"),
-    });
+    let row = Row::new(&format!("{label}: CPU time on the leader"), THREE_NODES, checked_us, Unit::Microseconds);
+    report.row(row.against("without them", plain_us));
     open.stop().await?;
     secured.cluster.stop().await?;
     remove_dir(&dir);

@@ -11,7 +11,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::process::cpu_time_of_children;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::{Failure, RunSettings};
 
 /// The number of seeds. A seed gives different faults and a different load in each version, so only the sum over many
@@ -54,12 +55,12 @@ pub(crate) fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Fai
     for seed in 1..=SEEDS {
         total.add_run(&settings.keyrum, seed)?;
     }
-    report.row(&Row {
-        label: "`lab sim`, mixed run: calls per CPU second",
-        setup: "3 x 3 simulated nodes, one thread",
-        result: format!("{:.0}", total.speed()),
-        ratio: String::new(),
-    });
+    report.row(Row::new(
+        "`lab sim`, mixed run: calls per CPU second",
+        "3 x 3 simulated nodes, one thread",
+        total.speed(),
+        Unit::Count,
+    ));
     report.detail(format!("{SEEDS} seeds made {} calls", total.calls));
     Ok(())
 }

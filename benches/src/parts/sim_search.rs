@@ -14,7 +14,9 @@ use serde_json::Value;
 
 use crate::Failure;
 use crate::process::cpu_time_of_children;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
+use crate::turns::{maximum, median};
 
 /// The first seed of each search. The time to a find varies about as much as its mean, so one search says little.
 const FIRST_SEEDS: [u64; 3] = [1_000_000, 2_000_000, 3_000_000];
@@ -39,12 +41,9 @@ pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
         report.detail(format!("without {mechanism}: {}", finds.join(", ")));
     }
 
-    report.row(&Row {
-        label: "`lab sim --without`: CPU seconds to find the failures of all mechanisms",
-        setup: "swarm runs, from three first seeds",
-        result: totals.map(|total| format!("{total:.0}")).join(", "),
-        ratio: String::new(),
-    });
+    let label = "`lab sim --without`: CPU time to find the failures of all mechanisms";
+    let row = Row::new(label, "swarm runs, median of three first seeds", median(totals.to_vec()), Unit::Seconds);
+    report.row(row.with("max", maximum(&totals), Unit::Seconds));
     Ok(())
 }
 

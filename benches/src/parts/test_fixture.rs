@@ -22,7 +22,8 @@ use crate::binary::repository;
 use crate::client::{self, Connection};
 use crate::cluster::{Cluster, FIXTURE};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
@@ -79,23 +80,16 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         cluster.stop().await?;
         let baseline = median(starts);
         for (label, ms) in results {
-            report.row(&Row {
-                label,
-                setup,
-                result: format!("{ms:.1} ms; new cluster: {baseline:.1} ms"),
-                ratio: format!("{:.2}x", ms / baseline),
-            });
+            report.row(Row::new(label, setup, ms, Unit::Milliseconds).against("new cluster", baseline));
         }
     }
     time_seeded_reset(settings, report, &dir).await?;
     let took_ms = |jobs| explore(settings, &["--jobs", jobs], WAITING_PROGRAM, "took_ms");
     let (one, four) = (took_ms("1")?, took_ms("4")?);
-    report.row(&Row {
-        label: "`lab explore --jobs 4`",
-        setup: "36 cases of a command that waits 0.5 s",
-        result: format!("{:.1} s; one job: {:.1} s", four / 1e3, one / 1e3),
-        ratio: format!("{:.2}x", four / one),
-    });
+    report.row(
+        Row::new("`lab explore --jobs 4`", "36 cases of a command that waits 0.5 s", four / 1e3, Unit::Seconds)
+            .against("one job", one / 1e3),
+    );
     remove_dir(&dir);
     for (setup, modules) in PYTEST_IMPORTS {
         compare_forking(settings, report, setup, modules)?;
@@ -127,14 +121,9 @@ fn compare_forking(
     }
 
     let result: Value = serde_json::from_slice(&output.stdout)?;
-    let seconds = |way: &str| result[way].as_f64().ok_or("explore_pytest.py printed no CPU time");
-    let (forked, new) = (seconds("forked")?, seconds("new")?);
-    report.row(&Row {
-        label: LABEL,
-        setup,
-        result: format!("{forked:.1} s for {} cases; new processes: {new:.1} s", result["cases"]),
-        ratio: format!("{:.2}x", forked / new),
-    });
+    let number = |name: &str| result[name].as_f64().ok_or(format!("explore_pytest.py printed no {name:?}"));
+    let row = Row::new(LABEL, setup, number("forked")?, Unit::Seconds).against("new processes", number("new")?);
+    report.row(row.with("cases", number("cases")?, Unit::Count));
     Ok(())
 }
 
@@ -151,12 +140,10 @@ async fn time_seeded_reset(settings: &RunSettings, report: &mut Report, dir: &Pa
     let cluster = Cluster::start(command, dir).await?;
     let (reset_ms, restore_ms) = time_reset_and_restore(&cluster).await?;
     cluster.stop().await?;
-    report.row(&Row {
-        label: &format!("Reset with {SEEDED_KEYS} seeded keys"),
-        setup: THREE_NODES,
-        result: format!("{reset_ms:.1} ms; restore: {restore_ms:.1} ms"),
-        ratio: format!("{:.2}x", reset_ms / restore_ms),
-    });
+    report.row(
+        Row::new(&format!("Reset with {SEEDED_KEYS} seeded keys"), THREE_NODES, reset_ms, Unit::Milliseconds)
+            .against("restore", restore_ms),
+    );
     Ok(())
 }
 

@@ -13,11 +13,14 @@ use tokio::time::{Instant, timeout};
 
 use crate::client::{Connection, KmsRequest};
 use crate::cluster::{Cluster, FIXTURE};
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Target, Unit};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
 const REPEATS: usize = 31;
+
+const IAM_TARGET: Target = Target::MaximumRatio(3.0);
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -41,14 +44,10 @@ pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path)
     cluster.stop().await?;
 
     let [key_ms, replica_ms, user_ms, store_ms] = [keys, replicas, users, stores].map(median);
-    for (label, ms, baseline, baseline_ms) in [
-        ("ReplicateKey", replica_ms, "CreateKey", key_ms),
-        ("IAM's CreateUser", user_ms, "ReplicateKey", replica_ms),
-        ("ConnectCustomKeyStore, until the store is connected", store_ms, "CreateKey", key_ms),
-    ] {
-        let result = format!("{ms:.1} ms; {baseline}: {baseline_ms:.1} ms");
-        report.row(&Row { label, setup: FIXTURE, result, ratio: format!("{:.1}x", ms / baseline_ms) });
-    }
+    let row = |label, ms| Row::new(label, FIXTURE, ms, Unit::Milliseconds);
+    report.row(row("ReplicateKey", replica_ms).against("CreateKey", key_ms));
+    report.row(row("IAM's CreateUser", user_ms).against("ReplicateKey", replica_ms).with_target(IAM_TARGET));
+    report.row(row("ConnectCustomKeyStore, until the store is connected", store_ms).against("CreateKey", key_ms));
     Ok(())
 }
 

@@ -1,28 +1,20 @@
-//! The files that `--write` maintains. Two JSON files hold the measurements, and the others are generated from them.
+//! The files that `--write` maintains. `results.json` holds the measurements, and the others are generated from it.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use serde::Serialize;
-
 use super::markdown::{self, BEGIN, END};
-use super::{Comparisons, Results, plot};
+use super::{Results, plot};
 use crate::Failure;
 
 const DATA: &str = "benches/results.json";
 const PAGE: &str = "benches/RESULTS.md";
 const PLOT: &str = "benches/results.svg";
-pub(super) const COMPARISONS: &str = "benches/comparisons.json";
 const README: &str = "README.md";
 
-/// The files that a run with one binary writes, relative to the repository's root.
-pub(crate) const OF_RESULTS: [&str; 3] = [DATA, PAGE, PLOT];
-/// The files that a run with `--packaged` writes.
-pub(crate) const OF_COMPARISONS: [&str; 2] = [COMPARISONS, README];
-
-/// The name and the text of a file.
-type Rendered = (&'static str, String);
+/// The files that a run writes, relative to the repository's root.
+pub(crate) const WRITTEN: [&str; 4] = [DATA, PAGE, PLOT, README];
 
 /// Reads the stored results. The error explains why there are none.
 pub(crate) fn load(root: &Path) -> Result<Results, String> {
@@ -36,32 +28,20 @@ pub(crate) fn check_readme(root: &Path) -> Result<(), Failure> {
 }
 
 pub(crate) fn save(root: &Path, results: &Results) -> Result<(), Failure> {
-    write_all(root, &render_results(results)?)
-}
-
-pub(crate) fn save_comparisons(root: &Path, comparisons: &Comparisons) -> Result<(), Failure> {
-    write_all(root, &render_comparisons(root, comparisons)?)
-}
-
-/// The JSON file comes first, so that an interrupted write loses no row.
-pub(super) fn render_results(results: &Results) -> Result<[Rendered; 3], Failure> {
-    Ok([(DATA, json(results)?), (PLOT, plot::svg(&results.headlines())), (PAGE, markdown::page(results))])
-}
-
-pub(super) fn render_comparisons(root: &Path, comparisons: &Comparisons) -> Result<[Rendered; 2], Failure> {
-    let table = markdown::comparison_table(comparisons)?;
-    Ok([(COMPARISONS, json(comparisons)?), (README, readme_with(root, &table)?)])
-}
-
-fn json(value: &impl Serialize) -> Result<String, Failure> {
-    Ok(serde_json::to_string_pretty(value)? + "\n")
-}
-
-fn write_all(root: &Path, files: &[Rendered]) -> Result<(), Failure> {
-    for (name, text) in files {
-        replace_atomically(&root.join(name), text).map_err(|error| format!("cannot write {name}: {error}"))?;
+    for (name, text) in render(root, results)? {
+        replace_atomically(&root.join(name), &text).map_err(|error| format!("cannot write {name}: {error}"))?;
     }
     Ok(())
+}
+
+/// Returns the name and the text of each file. The JSON file comes first, so that an interrupted write loses no row.
+pub(super) fn render(root: &Path, results: &Results) -> Result<[(&'static str, String); 4], Failure> {
+    Ok([
+        (DATA, serde_json::to_string_pretty(results)? + "\n"),
+        (PLOT, plot::svg(&results.headlines())),
+        (PAGE, markdown::page(results)),
+        (README, readme_with(root, &markdown::readme_table(results))?),
+    ])
 }
 
 /// Returns the README's text, with `block` between its markers.

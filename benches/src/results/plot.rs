@@ -1,6 +1,6 @@
 //! Draws the headline rows as an SVG bar chart. Each bar extends from the row's target to its result.
 
-use crate::report::{StoredRow, Target};
+use crate::row::Row;
 
 const WIDTH: usize = 900;
 const ROW_HEIGHT: usize = 26;
@@ -30,8 +30,8 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 }
 ";
 
-/// Returns the chart of these rows and their targets.
-pub(super) fn svg(rows: &[(&StoredRow, &Target)]) -> String {
+/// Returns the chart of these rows and their scores.
+pub(super) fn svg(rows: &[(&Row, f64)]) -> String {
     let bottom = TOP + rows.len() * ROW_HEIGHT;
     let height = bottom + BOTTOM;
     let title = "Each figure relative to its target";
@@ -55,9 +55,9 @@ pub(super) fn svg(rows: &[(&StoredRow, &Target)]) -> String {
         svg += &format!("<path class=\"{class}\" d=\"M{x} {TOP}V{bottom}\"/>\n");
         svg += &text(x, bottom + 18, "middle", &label);
     }
-    for (index, (row, target)) in rows.iter().enumerate() {
-        let (y, x) = (TOP + index * ROW_HEIGHT, x_of(target.score));
-        let verdict = if target.is_met() { "met" } else { "missed" };
+    for (index, &(row, score)) in rows.iter().enumerate() {
+        let (y, x) = (TOP + index * ROW_HEIGHT, x_of(score));
+        let verdict = if score >= 1.0 { "met" } else { "missed" };
         svg += &text(LABELS_X, y + 17, "end", &row.label);
         svg += &format!(
             "<rect class=\"{verdict}\" x=\"{:.1}\" y=\"{}\" width=\"{:.1}\" height=\"16\"/>\n",
@@ -66,7 +66,7 @@ pub(super) fn svg(rows: &[(&StoredRow, &Target)]) -> String {
             (x - TARGET_X).abs().max(2.0),
         );
         // Rounded down, so that a near miss does not read as 1.00.
-        let label = format!("{:.2}x, {verdict}", (target.score * 100.0 + 1e-6).floor() / 100.0);
+        let label = format!("{:.2}x, {verdict}", (score * 100.0 + 1e-6).floor() / 100.0);
         svg += &text(x.max(TARGET_X) + 8.0, y + 17, "start", &label);
     }
     svg + "</svg>\n"

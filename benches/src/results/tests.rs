@@ -2,7 +2,8 @@
 
 use super::markdown::{BEGIN, END, SECTIONS};
 use super::*;
-use crate::report::Row;
+use crate::binary::BinarySource;
+use crate::row::{Target, Unit};
 
 fn build() -> Build {
     Build {
@@ -11,6 +12,7 @@ fn build() -> Build {
             profile: "dist".to_owned(),
             source: BinarySource::Built { commit: "c0ffee00".to_owned(), is_modified: false },
         },
+        packaged: None,
         benches_profile: "dist".to_owned(),
         machine: "2 cores".to_owned(),
     }
@@ -21,11 +23,8 @@ fn part_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> PartResult {
     let mut report = Report::default();
     report.baseline("etcd 3.4.23");
     for &(label, score) in rows {
-        let row = Row { label, setup: "3 nodes", result: "1 s".to_owned(), ratio: String::new() };
-        match score {
-            Some(score) => report.headline(&row, "<= 1 s".to_owned(), score),
-            None => report.row(&row),
-        }
+        let row = Row::new(label, "3 nodes", 1.0, Unit::Seconds);
+        report.row(Row { target: score.map(Target::Limit), ..row });
     }
     let run = Run { started: "2026-01-02T03:04:05Z".to_owned(), conditions: "idle".to_owned() };
     PartResult { run, seconds: 1, ending, report }
@@ -141,77 +140,70 @@ fn bars_start_at_the_target() {
     }
 }
 
-/// Catches results that change when they are read back, and leftover temporary files.
+/// Catches results that change when they are read back, a corrupted README, and leftover temporary files.
 #[test]
 fn saved_results_are_read_back() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     std::fs::create_dir(root.join("benches")).unwrap();
     assert!(files::load(root).is_err());
+    let readme = root.join("README.md");
+    std::fs::write(&readme, format!("before\n{BEGIN}\n")).unwrap();
+    assert!(files::check_readme(root).is_err());
+    std::fs::write(&readme, format!("before\n{BEGIN}\nold\n{END}\nafter\n")).unwrap();
 
     for _ in 0..2 {
         files::save(root, &stored()).unwrap();
     }
     assert_eq!(files::load(root), Ok(stored()));
     assert_eq!(std::fs::read_to_string(root.join("benches/RESULTS.md")).unwrap(), markdown::page(&stored()));
+    let table = markdown::readme_table(&stored());
+    assert_eq!(std::fs::read_to_string(readme).unwrap(), format!("before\n{BEGIN}\n\n{table}\n{END}\nafter\n"));
     // Only results.json, RESULTS.md and results.svg remain.
     assert_eq!(std::fs::read_dir(root.join("benches")).unwrap().count(), 3);
 }
 
-fn published_comparisons() -> Comparisons {
-    serde_json::from_slice(&std::fs::read(crate::binary::repository().join(files::COMPARISONS)).unwrap()).unwrap()
-}
-
-/// Catches a README that is corrupted, or that loses a comparison because its baseline was not installed.
+/// Catches a record with the binaries of two commits, or with the rows of two packaged binaries.
 #[test]
-fn only_complete_comparisons_replace_those_of_the_readme() {
-    let directory = tempfile::tempdir().unwrap();
-    let (root, readme) = (directory.path(), directory.path().join("README.md"));
-    std::fs::create_dir(root.join("benches")).unwrap();
-    std::fs::write(&readme, format!("before\n{BEGIN}\n")).unwrap();
-    assert!(files::check_readme(root).is_err());
-
-    std::fs::write(&readme, format!("before\n{BEGIN}\nold\n{END}\nafter\n")).unwrap();
-    let complete = published_comparisons();
-    files::save_comparisons(root, &complete).unwrap();
-    let incomplete = Comparisons { from_source: stored(), ..complete.clone() };
-    assert!(files::save_comparisons(root, &incomplete).is_err());
-
-    let table = markdown::comparison_table(&complete).unwrap();
-    assert_eq!(std::fs::read_to_string(readme).unwrap(), format!("before\n{BEGIN}\n\n{table}\n{END}\nafter\n"));
-}
-
-/// Catches a figure in the other binary's column, a ratio that is not the row's own, and a shorter time that counts as
-/// slower.
-#[test]
-fn comparisons_show_the_ratios_of_their_rows() {
-    let mut comparisons = published_comparisons();
-    let set_first_row = |results: &mut Results, part: Part, result: &str, ratio: &str| {
-        let row = &mut results.parts.get_mut(&part.to_string()).unwrap().report.rows[0];
-        (row.result, row.ratio) = (result.to_owned(), ratio.to_owned());
+fn the_packaged_binary_has_the_same_commit() {
+    let with_packaged = |sha256: &str, commit: &str| {
+        let source = BinarySource::Stated { commit: commit.to_owned() };
+        Build { packaged: Some(Binary { sha256: sha256.to_owned(), source, ..build().keyrum }), ..build() }
     };
-    set_first_row(&mut comparisons.packaged, Part::Create, "100/s; etcd 3.4: 250/s", "0.43x");
-    set_first_row(&mut comparisons.from_source, Part::Failover, "median 50 ms, max 900 ms; etcd: median 99 ms", "0.5x");
+    let resume = |stored: &Results, build| Results::resume(Ok(stored.clone()), build, &[Part::Create]);
+    assert!(resume(&stored(), with_packaged("bb", "decade00")).unwrap_err().contains("one commit"));
 
-    let table = markdown::comparison_table(&comparisons).unwrap();
-    for cells in ["| etcd 3.4 | 0.43x, **slower** (100/s vs. 250/s) |", "| 0.5x, faster (50 ms vs. 99 ms) |\n"] {
-        assert!(table.contains(cells), "{cells}\n{table}");
-    }
+    let both = resume(&stored(), with_packaged("bb", "c0ffee00")).unwrap();
+    assert!(resume(&both, with_packaged("cc", "c0ffee00")).unwrap_err().contains("another keyrum binary"));
+    assert_eq!(resume(&both, build()), Ok(both));
 }
 
-/// Catches published figures that were edited manually or come from another run than their JSON file, and a renamed row
-/// that drops out of the README.
+/// Catches a figure in the other binary's column, a shorter time that counts as slower, and pages that disagree.
+#[test]
+fn both_pages_show_the_same_comparisons() {
+    let mut part = part_result(Ending::Completed, &[("Internal", None)]);
+    part.report.row(Row::new("Rate", "", 100.0, Unit::PerSecond).against("etcd", 250.0).in_readme(Some(1.5)));
+    part.report.row(Row::new("Time", "", 50.0, Unit::Milliseconds).against("etcd", 100.0).in_readme(None));
+    let mut results = Results::new(build());
+    results.record(Part::Create, part);
+
+    let table = markdown::readme_table(&results);
+    let rows = "---|\n| Rate | etcd: 250/s | 0.40x, **slower** (100/s) | 1.50x, faster |\n\
+        | Time | etcd: 100 ms | 0.50x, faster (50 ms) | not measured |\n\n";
+    assert!(table.contains(rows), "{table}");
+    assert!(markdown::page(&results).contains("| 100/s | etcd: 250/s | 0.40x; packaged: 1.50x |"));
+}
+
+/// Catches published figures that were edited manually, or come from another run than the JSON file.
 #[test]
 fn the_published_figures_match_the_stored_results() {
     let root = crate::binary::repository();
-    let (results, comparisons) = (files::load(root).unwrap(), published_comparisons());
+    let results = files::load(root).unwrap();
     if std::env::var_os("KEYRUM_UPDATE_GOLDEN").is_some() {
         files::save(root, &results).unwrap();
-        files::save_comparisons(root, &comparisons).unwrap();
     }
 
-    let rendered = files::render_results(&results).unwrap().into_iter();
-    for (name, text) in rendered.chain(files::render_comparisons(root, &comparisons).unwrap()) {
+    for (name, text) in files::render(root, &results).unwrap() {
         let is_current = std::fs::read_to_string(root.join(name)).unwrap() == text;
         assert!(is_current, "{name} is stale; rerun this test with KEYRUM_UPDATE_GOLDEN=1");
     }

@@ -15,6 +15,7 @@ use super::rotations::{check_all_rotated, materials};
 use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
@@ -28,7 +29,7 @@ pub(super) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     }
 
     let label = "`clock advance` over 2,000 rotating multi-Region keys";
-    report.seconds(label, "2 x 3 nodes in one process, fsynced", median(times));
+    report.row(Row::new(label, "2 x 3 nodes in one process, fsynced", median(times), Unit::Seconds));
     Ok(())
 }
 

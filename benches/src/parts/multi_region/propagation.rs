@@ -23,7 +23,8 @@ use crate::client::{self, Connection};
 use crate::cluster::Cluster;
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::quantile_ms;
 use crate::{Failure, RunSettings};
 
@@ -67,21 +68,15 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let cluster = Cluster::dev(settings, &dir.join("dev"), &REGIONS).await?;
     let in_dev = measure(&cluster).await?;
     cluster.stop().await?;
-    let [create_p50, create_p99] = [0.5, 0.99].map(|quantile| quantile_ms(&latencies.create, quantile));
     for (label, latency) in [
         ("ReplicateKey: time until the replica is Enabled", &latencies.replicate),
         ("UpdatePrimaryRegion: time until both keys are Enabled", &latencies.update),
         ("RotateKeyOnDemand: time until 3 Regions have rotated", &latencies.rotate),
     ] {
-        let [p50, p99] = [0.5, 0.99].map(|quantile| quantile_ms(latency, quantile));
-        report.row(&Row {
-            label,
-            setup: SETUP,
-            result: format!(
-                "p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create_p50:.2} ms, p99 {create_p99:.2} ms"
-            ),
-            ratio: format!("p50 {:.2}x, p99 {:.2}x", p50 / create_p50, p99 / create_p99),
-        });
+        for (name, quantile) in [("p50", 0.5), ("p99", 0.99)] {
+            let row = Row::new(&format!("{label}, {name}"), SETUP, quantile_ms(latency, quantile), Unit::Milliseconds);
+            report.row(row.against("CreateKey", quantile_ms(&latencies.create, quantile)));
+        }
     }
     for (setup, latencies) in [(SETUP, &latencies), (DEV_SETUP, &in_dev)] {
         report.detail(format!(

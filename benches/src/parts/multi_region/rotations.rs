@@ -25,7 +25,8 @@ use crate::client::Connection;
 use crate::cluster::Cluster;
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row};
+use crate::report::Report;
+use crate::row::{Row, Unit};
 use crate::turns::quantile_ms;
 use crate::{Failure, RunSettings};
 
@@ -96,19 +97,11 @@ async fn rotate_all(settings: &RunSettings, report: &mut Report, regions: &[&'st
             "3 Regions of 3 nodes, fsynced",
         ),
     };
-    report.row(&Row {
-        label,
-        setup,
-        result: format!("{rate:.0}/s, all in {:.1} s", took.as_secs_f64()),
-        ratio: String::new(),
-    });
+    report.row(Row::new(label, setup, rate, Unit::PerSecond).with("all keys", took.as_secs_f64(), Unit::Seconds));
     let [p99, baseline_p99] = [&during_rotation, &baseline].map(|latency| quantile_ms(latency, 0.99));
-    report.row(&Row {
-        label: encrypt_label,
-        setup,
-        result: format!("p99 {p99:.2} ms; before: {baseline_p99:.2} ms"),
-        ratio: format!("{:.2}x", p99 / baseline_p99),
-    });
+    report.row(
+        Row::new(&format!("{encrypt_label}: p99"), setup, p99, Unit::Milliseconds).against("before", baseline_p99),
+    );
     report.detail(format!(
         "10,000 keys in {} Regions were created in {:.1} s; all rotations had begun after {:.1} s",
         regions.len(),
