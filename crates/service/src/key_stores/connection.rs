@@ -20,9 +20,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::backend::{BackendCall, BackendError};
 use crate::key_stores::KeyStoreClients;
 
-/// The minimum time between two checks of the state, so that a busy Region is not slowed down.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
 /// How long to wait after a proposal failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -121,11 +118,11 @@ impl KeyStoreClients {
                 stores.iter().filter(|store| is_used(store)).map(|store| store.reference()).collect();
             self.backend_clients.retain(|store| used.contains(&store));
             next_checks.retain(|store, _| used.contains(store));
-            let next_check = next_checks.values().map(|check| check.due).min();
+            // A check that is still overdue waits for its store or for the previous check, and not for a timer.
+            let next_check = next_checks.values().map(|check| check.due).filter(|due| *due > now).min();
             drop(stores);
 
             // Wait for the next reason to repeat. This also drives the running tasks.
-            sleep(POLL_INTERVAL).await;
             let health_check_due = async {
                 match next_check {
                     Some(at) => sleep_until(at).await,
