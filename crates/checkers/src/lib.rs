@@ -68,6 +68,8 @@ pub struct Checker {
     /// Whether Keyrum guarantees the property under all faults. The other checkers demonstrate anomalies, such as those
     /// of the weaker read modes.
     pub is_guaranteed: bool,
+    /// Whether it searches for an order of each object's calls, and so finds at most one violation for each key or alias.
+    pub counts_objects: bool,
     /// Decides whether a history has the property.
     pub check_fn: fn(&History<'_>) -> ResultBuilder,
 }
@@ -114,6 +116,7 @@ pub static CHECKERS: [Checker; 22] = [
         description: "writes, linearizable reads and lease reads appear to execute one at a time, in \
              real-time order",
         is_guaranteed: true,
+        counts_objects: true,
         check_fn: checkers::linearizability::check_linearizable,
     },
     Checker {
@@ -121,30 +124,35 @@ pub static CHECKERS: [Checker; 22] = [
         description: "a client's local and eventual reads from one node never return older state, unless \
              the node restarts",
         is_guaranteed: true,
+        counts_objects: true,
         check_fn: checkers::session_guarantees::check_monotonic_reads,
     },
     Checker {
         name: "one-primary",
         description: "no multi-Region key has two primaries at the same time",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::one_primary::check,
     },
     Checker {
         name: "moves-complete",
         description: "an acknowledged UpdatePrimaryRegion makes its Region the primary",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::multi_region::check_moves_complete,
     },
     Checker {
         name: "families-agree",
         description: "the primary and the replicas of a multi-Region key agree once all messages are delivered",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::multi_region::check_families_agree,
     },
     Checker {
         name: "channels",
         description: "a Region applies each message from another Region exactly once and in order",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::multi_region::check_channels,
     },
     Checker {
@@ -152,30 +160,35 @@ pub static CHECKERS: [Checker; 22] = [
         description: "every ciphertext decrypts to its plaintext, unless the key's state prevents \
              decryption",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::decryptable::check,
     },
     Checker {
         name: "verifiable",
         description: "every signature and MAC is valid for exactly its message, and a key always computes the same results",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::verifiable::check,
     },
     Checker {
         name: "durable",
         description: "reads after the last write return the acknowledged state, and every final read is answered",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::linearizability::check_durable,
     },
     Checker {
         name: "exactly-once",
         description: "no request creates a key or grant twice, and a rejected request creates nothing",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::exactly_once::check,
     },
     Checker {
         name: "authorization-order",
         description: "no call succeeds with a permission that was revoked before the call started",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::authorization_order::check,
     },
     Checker {
@@ -183,12 +196,14 @@ pub static CHECKERS: [Checker; 22] = [
         description: "a paginated listing returns every item that existed throughout the listing, and no \
              item that did not exist",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::lists::check,
     },
     Checker {
         name: "responses",
         description: "every response fits its request and its key, and none is an internal error",
         is_guaranteed: true,
+        counts_objects: false,
         check_fn: checkers::responses::check,
     },
     Checker {
@@ -196,6 +211,7 @@ pub static CHECKERS: [Checker; 22] = [
         description: "like linearizable, but including local and eventual reads, which are not guaranteed \
              to be linearizable",
         is_guaranteed: false,
+        counts_objects: true,
         check_fn: checkers::linearizability::check_linearizable_all,
     },
     Checker {
@@ -203,24 +219,28 @@ pub static CHECKERS: [Checker; 22] = [
         description: "no local or eventual read returns state that was overwritten before the read \
              started; counts stale reads",
         is_guaranteed: false,
+        counts_objects: false,
         check_fn: checkers::stale_reads::check,
     },
     Checker {
         name: "read-your-writes",
         description: "local and eventual reads reflect the client's own acknowledged writes",
         is_guaranteed: false,
+        counts_objects: true,
         check_fn: checkers::session_guarantees::check_read_your_writes,
     },
     Checker {
         name: "monotonic-reads-anywhere",
         description: "a client's local and eventual reads never return older state, even across nodes",
         is_guaranteed: false,
+        counts_objects: true,
         check_fn: checkers::session_guarantees::check_monotonic_reads_anywhere,
     },
     Checker {
         name: "monotonic-writes",
         description: "a client's writes become visible in the order in which the client made them",
         is_guaranteed: false,
+        counts_objects: true,
         check_fn: checkers::session_guarantees::check_monotonic_writes,
     },
     Checker {
@@ -228,6 +248,7 @@ pub static CHECKERS: [Checker; 22] = [
         description: "if a client reads one write and then makes another, every client that sees both \
              writes sees them in that order",
         is_guaranteed: false,
+        counts_objects: true,
         check_fn: checkers::session_guarantees::check_writes_follow_reads,
     },
     Checker {
@@ -235,18 +256,21 @@ pub static CHECKERS: [Checker; 22] = [
         description: "a client that increments a counter in a tag of its own key never writes the same \
              value twice",
         is_guaranteed: false,
+        counts_objects: false,
         check_fn: checkers::lost_updates::check,
     },
     Checker {
         name: "usable",
         description: "a client that creates a key and tries to use it eventually succeeds",
         is_guaranteed: false,
+        counts_objects: false,
         check_fn: checkers::usable::check,
     },
     Checker {
         name: LEFT_BEHIND,
         description: "no key or grant is orphaned: its creator always received its ID",
         is_guaranteed: false,
+        counts_objects: false,
         check_fn: checkers::left_behind::check,
     },
 ];

@@ -12,6 +12,7 @@ pub(super) const CHECKER: Checker = Checker {
     name: EXERCISED,
     description: "every fault that the scenario lists took effect, where its effects can be measured",
     is_guaranteed: true,
+    counts_objects: false,
     check_fn: check,
 };
 

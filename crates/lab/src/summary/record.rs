@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_checkers::LEFT_BEHIND;
+use keyrum_checkers::{LEFT_BEHIND, checker_by_name};
 use keyrum_types::Operation;
 
 use super::row::{NOT_REACHED, Rank, Row, Sample, Source};
@@ -17,17 +17,6 @@ use crate::scenario::{FaultKind, Scenario};
 
 /// The maximum number of characters of an unlabeled line's name.
 const NAME_CHARS_MAX: usize = 36;
-
-/// The checkers that search for an order of each object's calls, and so find at most one violation for each key or alias.
-const PER_OBJECT_CHECKERS: [&str; 7] = [
-    "linearizable",
-    "linearizable-all",
-    "monotonic-reads",
-    "monotonic-reads-anywhere",
-    "read-your-writes",
-    "monotonic-writes",
-    "writes-follow-reads",
-];
 
 /// A checked experiment, and the seed that repeats it.
 pub(super) struct Record<'e> {
@@ -79,7 +68,7 @@ impl Record<'_> {
     }
 
     pub(super) fn checker_row(&self, name: &str, label: Option<&str>) -> Row {
-        let counts_objects = PER_OBJECT_CHECKERS.contains(&name);
+        let counts_objects = checker_by_name(name).is_some_and(|checker| checker.counts_objects);
         let default_label =
             if counts_objects { format!("objects that violate {name}") } else { format!("violations of {name}") };
         let row = |value| self.row(Source::Checker(name.to_owned()), label.unwrap_or(&default_label), value);
