@@ -65,9 +65,9 @@ pub struct Measurements {
     /// For each duration that began and ended with a fault, the length of that fault in milliseconds.
     #[serde(skip)]
     pub fault_lengths_ms: BTreeMap<String, f64>,
-    /// The calls behind each share, in words such as `3 of 40 failed`.
+    /// The calls behind each share, in words such as `3 of 40 failed`. The first is the most important.
     #[serde(skip)]
-    pub counts: BTreeMap<String, String>,
+    pub counts: BTreeMap<String, Vec<String>>,
 }
 
 impl Measurements {

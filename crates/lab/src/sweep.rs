@@ -148,10 +148,10 @@ impl Cell {
     }
 
     /// Returns the calls behind a share's median. Runs arrive in any order, so the text decides among equal ones.
-    pub(crate) fn median_counts(&self, metric: &Metric) -> Option<&String> {
+    pub(crate) fn median_counts(&self, metric: &Metric) -> Option<String> {
         let median = self.spread(metric)?.median;
         let runs = self.runs.iter().filter(|run| run.values.get(metric.name) == Some(&median));
-        runs.filter_map(|run| run.counts.get(metric.name)).min()
+        runs.filter_map(|run| run.counts.get(metric.name)).min().map(|counts| counts.join("; "))
     }
 
     /// Returns the numbers of runs by status, such as "9 passed, 1 inconclusive".

@@ -14,7 +14,7 @@ pub struct ChildResult {
     verdict: Verdict,
     summary: Summary,
     lower_bounds: BTreeSet<String>,
-    counts: BTreeMap<String, String>,
+    counts: BTreeMap<String, Vec<String>>,
 }
 
 impl ChildResult {

@@ -21,7 +21,7 @@ pub struct Metric {
     pub(super) value: fn(&Observations<'_>) -> Option<f64>,
     pub(super) caveat: Option<CaveatRule>,
     /// Returns the counts of calls that stand beside a share, or the evidence beside an outage, which may be empty.
-    pub(super) counts: Option<fn(&Observations<'_>) -> String>,
+    pub(super) counts: Option<fn(&Observations<'_>) -> Vec<String>>,
     /// Returns the spans among which the value is one length, if a fault's length can decide it.
     pub(super) spans: for<'e> fn(&Observations<'e>) -> Vec<Span<'e>>,
 }
@@ -48,7 +48,7 @@ impl Metric {
         Self { caveat: Some(rule), ..self }
     }
 
-    const fn with_counts(self, counts: fn(&Observations<'_>) -> String) -> Self {
+    const fn with_counts(self, counts: fn(&Observations<'_>) -> Vec<String>) -> Self {
         Self { counts: Some(counts), ..self }
     }
 
@@ -369,7 +369,7 @@ pub const METRICS: [Metric; 50] = [
         "The share of the reads during a fault of their Region that failed.",
         |run| run.in_faults(Reads).failed_percent(),
     )
-    .with_counts(|run| run.in_faults(Reads).failed_counts()),
+    .with_counts(|run| vec![run.in_faults(Reads).failed_counts()]),
     metric(
         "fault_write_failed_percent",
         "in-fault writes failed",
@@ -377,7 +377,7 @@ pub const METRICS: [Metric; 50] = [
         "The share of the writes during a fault of their Region that failed.",
         |run| run.in_faults(Writes).failed_percent(),
     )
-    .with_counts(|run| run.in_faults(Writes).failed_counts()),
+    .with_counts(|run| vec![run.in_faults(Writes).failed_counts()]),
     metric(
         "fault_read_p50_ms",
         "in-fault read p50",

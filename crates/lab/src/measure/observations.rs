@@ -193,36 +193,36 @@ impl<'e> Observations<'e> {
         kind.select(reads, writes)
     }
 
-    pub(super) fn failed_counts(&self, kinds: &[CallKind]) -> String {
-        Latency::of(&Vec::from_iter(self.calls_of(kinds))).failed_counts()
+    pub(super) fn failed_counts(&self, kinds: &[CallKind]) -> Vec<String> {
+        vec![Latency::of(&Vec::from_iter(self.calls_of(kinds))).failed_counts()]
     }
 
     /// Counts the stale reads, also among only those that a weak mode or a fault exposed.
-    pub(super) fn stale_counts(&self) -> String {
+    pub(super) fn stale_counts(&self) -> Vec<String> {
         let reads = self.experiment.calls.iter().filter(|call| is_served_read(self.experiment, call));
         let weak = reads.filter(|call| matches!(call.reads.as_deref(), Some("local" | "eventual")));
         let stale = self.stale_ages.iter().flatten();
         let in_fault = |at_us| self.experiment.faults.iter().any(|fault| Period::of(fault).overlaps(at_us, at_us));
 
-        let mut text = format!("{} of {}", stale.clone().count(), self.served_reads);
+        let mut parts = vec![format!("{} of {}", stale.clone().count(), self.served_reads)];
         if (1..self.served_reads).contains(&(weak.clone().count() as u64)) {
-            text += &format!("; {} were local or eventual", weak.clone().count());
+            parts.push(format!("{} were local or eventual", weak.clone().count()));
         }
         if let exposed @ 1.. = weak.filter(|call| in_fault(call.start_us)).count() {
-            text += &format!("; in faults {} of {exposed}", stale.filter(|age| in_fault(age.period.until_us)).count());
+            parts.push(format!("in faults {} of {exposed}", stale.filter(|age| in_fault(age.period.until_us)).count()));
         }
-        text
+        parts
     }
 
     /// Names a client that tried for much longer than the longest outage, or says how little that outage proves.
-    pub(super) fn outage_evidence(&self, kinds: &[CallKind]) -> String {
+    pub(super) fn outage_evidence(&self, kinds: &[CallKind]) -> Vec<String> {
         let mut calls = Vec::from_iter(self.calls_of(kinds));
         calls.sort_by_key(|call| call.client);
         let tries = calls.chunk_by(|a, b| a.client == b.client && !a.is_served && b.start_us < a.end_us + STALL_US);
         let us = tries.map(|calls| calls[calls.len() - 1].end_us.saturating_sub(calls[0].start_us)).max().unwrap_or(0);
 
         let outage = self.outages(kinds).into_iter().max_by_key(|span| span.period.length_us());
-        match outage.map(|span| calls.iter().filter(|call| span.has(call)).count()) {
+        vec![match outage.map(|span| calls.iter().filter(|call| span.has(call)).count()) {
             _ if outage.is_some_and(|span| hits_one_follower(self.experiment, span)) => {
                 "the leader stayed, but all clients were held up by one faulty follower".to_owned()
             }
@@ -231,8 +231,8 @@ impl<'e> Observations<'e> {
             }
             Some(0) => format!("inferred from blocked {}", kinds[0].select("writes", "reads")),
             Some(1) => "only one call tried".to_owned(),
-            _ => String::new(),
-        }
+            _ => return Vec::new(),
+        }]
     }
 
     /// Returns each Region's timelines of these kinds, with the Region's name.

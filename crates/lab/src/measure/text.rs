@@ -108,8 +108,8 @@ impl Measurements {
             return Some(FAILED.to_owned());
         }
         let value = format!("{} {}", format_rounded(*self.values.get(metric.name)?), metric.unit);
-        let counts = self.counts.get(metric.name).map(|counts| format!(" ({counts})")).unwrap_or_default();
-        Some(value.trim_end().to_owned() + self.caveat(metric).map_or("", Caveat::words) + &counts)
+        let counts = self.counts.get(metric.name).map(|counts| format!(" ({})", counts.join("; ")));
+        Some(value.trim_end().to_owned() + self.caveat(metric).map_or("", Caveat::words) + &counts.unwrap_or_default())
     }
 
     /// Returns one indented paragraph for each topic that the run measured.

@@ -89,7 +89,7 @@ pub(crate) struct Row {
     /// The length of the fault, for each run in which the row's duration only repeats it.
     pub(super) fault_lengths_ms: Vec<f64>,
     /// The calls behind a share, by seed.
-    pub(super) counts: BTreeMap<u64, String>,
+    pub(super) counts: BTreeMap<u64, Vec<String>>,
     /// The words that follow the value of a single run.
     pub(super) evidence: String,
 }
@@ -204,7 +204,7 @@ impl Row {
     pub(super) fn brief_value(&self) -> String {
         let mut brief = self.clone();
         for counts in brief.counts.values_mut() {
-            counts.truncate(counts.find(';').unwrap_or(counts.len()));
+            counts.truncate(1);
         }
         brief.value()
     }
@@ -251,7 +251,7 @@ impl Row {
 
         let counts = middles.iter().filter_map(|middle| {
             let runs = samples.iter().filter(|sample| sample.number() == Some(*middle));
-            runs.filter_map(|sample| self.counts.get(&sample.seed)).min().cloned()
+            runs.filter_map(|sample| self.counts.get(&sample.seed)).min().map(|counts| counts.join("; "))
         });
         let mut remarks = Vec::from_iter(counts.reduce(|lower, upper| format!("{lower}, or {upper}")));
         let runs = seeds(samples.iter().filter(|sample| sample.number().is_some())).len();

@@ -247,3 +247,17 @@ fn an_outage_names_a_faulty_follower() {
         assert_eq!(answer.contains("the leader stayed"), is_named, "{answer}");
     }
 }
+
+/// Catches a figure that hides how few calls it rests on.
+#[test]
+fn a_figure_names_the_few_calls_behind_it() {
+    let stale = "20 30 DisableKey, 40 50 DescribeKey Disabled, 60 70 DescribeKey local Disabled @2, \
+        100 200 fault isolate @3, 110 120 DescribeKey local @3";
+    for (metric, events, evidence) in [
+        ("write_outage_max_ms", "10 20 EnableKey, 20 2020 fault blackout, 30 2020 EnableKey", "(only one call tried"),
+        ("stale_reads_percent", stale, "(1 of 3; 2 were local or eventual; in faults 1 of 1)"),
+    ] {
+        let answer = Summary::of(&record(events), 1, None, &[Metric::named(metric).unwrap()], false).to_string();
+        assert!(answer.contains(evidence), "{answer}");
+    }
+}
