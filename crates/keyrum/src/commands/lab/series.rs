@@ -81,7 +81,10 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
     let asks = options.scenario.as_ref().is_some_and(|(_, file)| file.script().is_some() || file.question.is_some());
     let is_brief = asks && !args.is_swarm() && detail != Detail::Full && !args.require_reached;
     if is_brief {
-        text = format!("{}\nFigures are medians over the seeds. Show all details with --verbose.\n", series.tally());
+        text = format!("{}\n", series.tally());
+        if series.runs() > 0 {
+            text += "Figures are medians over the seeds. Show all details with --verbose.\n";
+        }
     }
     text = format!("{summary}{text}");
     if interrupted {
