@@ -598,13 +598,15 @@ fn unread_resources_leave_a_gap_where_they_can_matter() {
         (pod("s3:GetObject"), false),
         (share("!GetAtt Key.Arn, !GetAtt Bucket.Arn"), true),
         (share("!Ref Required"), true),
+        (share("!Ref Authority"), false),
         (share("!GetAtt Bucket.Arn, !Sub 'arn:aws:ec2:${Required}'"), false),
         (("Organizations::Policy", "Type: TAG_POLICY".to_owned()), true),
         (("ServiceCatalog::CloudFormationProvisionedProduct", String::new()), true),
     ] {
         for (condition, expected) in [("", is_gap), ("Condition: IsProd,", false)] {
             let resource = format!("{{Type: AWS::{kind}, {condition} Properties: {{{properties}}}}}");
-            let text = describe(Path::new("app.yaml"), Some(&format!("{}\n  It: {resource}", with_key(""))), &[]);
+            let resources = format!("\n  Authority: {{Type: AWS::ACMPCA::CertificateAuthority}}\n  It: {resource}");
+            let text = describe(Path::new("app.yaml"), Some(&(with_key("") + &resources)), &[]);
             assert!(text.contains("skipped It"), "{resource}: {text}");
             assert_eq!(text.contains("{gap:"), expected, "{resource}: {text}");
         }

@@ -46,10 +46,20 @@ fn values_of(scope: Scope<'_>, resource: &Resource, name: &str) -> Result<Vec<Pr
     Ok(Vec::from_iter(items.filter_map(|item| match &item.value {
         Value::Text(text) if text.is_empty() => None,
         Value::Text(text) => Some(PropertyValue::Known(text.clone())),
-        Value::Unknown(problem) => Some(problem.missing.as_deref().map_or(PropertyValue::Unknown, with_wildcards)),
+        Value::Unknown(problem) => match problem.missing.as_deref() {
+            Some(missing) if name.starts_with("ResourceArn") && is_ref_to_other_service(scope, missing) => None,
+            missing => Some(missing.map_or(PropertyValue::Unknown, with_wildcards)),
+        },
         _ if item.require_known().is_ok() => Some(PropertyValue::Known(policy_json(item).to_string())),
         _ => Some(PropertyValue::Partial(policy_json(item).to_string())),
     })))
+}
+
+/// Returns whether a whole value is the `Ref` of a resource that is no key. A custom resource can return any ARN.
+fn is_ref_to_other_service(scope: Scope<'_>, missing: &Missing) -> bool {
+    let id = missing.pattern.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+    let kind = id.and_then(|id| scope.stack.resources.get(id)?.kind.strip_prefix("AWS::"));
+    kind.is_some_and(|kind| !kind.starts_with("KMS::") && !kind.starts_with("CloudFormation::"))
 }
 
 /// Returns the known parts of a text, with `*` for the others.
