@@ -138,6 +138,12 @@ impl Summary {
             }
         }
 
+        if let Some(first_metric) = rows.iter().position(|row| matches!(row.source, Source::Metric(_)))
+            && let Some(row) = record.key_store_row()
+        {
+            rows.insert(first_metric, Row { rank: rows[first_metric].rank, ..row });
+        }
+
         for row in rows {
             if summary.row(&row.source).is_none() {
                 summary.rows.push(row);

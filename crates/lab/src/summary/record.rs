@@ -8,12 +8,12 @@ use keyrum_types::Operation;
 use super::row::{NOT_REACHED, Rank, Row, Sample, Source};
 use crate::comparison::first_sentence;
 use crate::experiment::{
-    CheckVerdict, EXERCISED, Experiment, FaultWindow, LineValue, Outcome, ScriptStep, Status, StepRole,
+    Call, CheckVerdict, EXERCISED, Experiment, FaultWindow, LineValue, Outcome, ScriptStep, Status, StepRole,
 };
 use crate::formatting::list;
 use crate::measure::{FAILED, Measurements, Metric, awaited_fault_ms};
 use crate::report::text::truncate;
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::{Component, FaultKind, Scenario};
 
 /// The maximum number of characters of an unlabeled line's name.
 const NAME_CHARS_MAX: usize = 36;
@@ -186,6 +186,37 @@ impl Record<'_> {
             observations.rfind(|seen| fault.nodes.contains(&seen.node)).is_some_and(|last| last.leader.is_none());
         let reaction = if stayed_down && has_new_node { "detected it, and was replaced" } else { "was not replaced" };
         Some(self.row(Source::FlippedBit, "the damaged node", LineValue::Text(reaction.to_owned())))
+    }
+
+    /// Compares the rejections during faults of the key stores with the others. KMS reports a store's failure as a
+    /// rejection, so no availability shows it.
+    pub(super) fn key_store_row(&self) -> Option<Row> {
+        let hits_stores = |fault: &&FaultWindow| {
+            let component = FaultKind::from_name(&fault.kind).map(FaultKind::component);
+            component == Some(Component::KeyStores) && fault.skipped.is_none()
+        };
+        let faults = Vec::from_iter(self.experiment.faults.iter().filter(hits_stores));
+        let calls = self.experiment.calls.iter().filter(|call| call.start_us < self.experiment.load_until_us);
+        let (during, otherwise): (Vec<_>, Vec<_>) = calls.partition(|call| {
+            faults.iter().any(|fault| (fault.from_us..fault.until_us.unwrap_or(u64::MAX)).contains(&call.start_us))
+        });
+        if during.is_empty() {
+            return None;
+        }
+
+        let rejected =
+            |calls: &[&Call]| calls.iter().filter(|call| matches!(call.outcome, Outcome::Refused { .. })).count();
+        let counts = vec![
+            format!("{} of {} calls", rejected(&during), during.len()),
+            format!("otherwise {} of {}", rejected(&otherwise), otherwise.len()),
+            "a store's errors and timeouts are rejections, which the other rows count as served".to_owned(),
+        ];
+        let percent = 100.0 * rejected(&during) as f64 / during.len() as f64;
+        Some(Row {
+            unit: "%".to_owned(),
+            counts: [(self.seed, counts)].into(),
+            ..self.row(Source::KeyStoreRejections, "rejected in key store faults", LineValue::Number(percent))
+        })
     }
 
     /// Returns why the run did not get into the situation that its scenario asks about. A failure is always an answer.

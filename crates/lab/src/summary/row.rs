@@ -24,6 +24,7 @@ pub(crate) enum Source {
     Earlier(usize),
     Checker(String),
     FlippedBit,
+    KeyStoreRejections,
 }
 
 /// Why a summary has a row, in the order in which rows are shown.

@@ -261,3 +261,17 @@ fn a_figure_names_the_few_calls_behind_it() {
         assert!(answer.contains(evidence), "{answer}");
     }
 }
+
+/// Catches "100 % available" as the whole answer, although a key store's fault made KMS reject the calls.
+#[test]
+fn an_availability_follows_the_rejections_of_a_key_store() {
+    let metrics = [Metric::named("availability_percent").unwrap()];
+    for (kind, start) in [
+        ("store-slow", "rejected in key store faults  50 % (1 of 2 calls; otherwise 0 of 1;"),
+        ("slow", "sub-second availability  100 %"),
+    ] {
+        let run = record(&format!("20 900 fault {kind}, 30 280 Encrypt rejected, 300 310 DescribeKey"));
+        let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
+        assert!(answer.starts_with(start), "{answer}");
+    }
+}
