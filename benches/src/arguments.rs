@@ -95,7 +95,8 @@ impl Part {
     ];
 
     /// The parts that have rows in the project's README, and therefore measure the packaged binary too.
-    const IN_README: [Self; 5] = [Self::Create, Self::Encrypt, Self::Endpoint, Self::Failover, Self::OtherEmulators];
+    pub(crate) const IN_README: [Self; 5] =
+        [Self::Create, Self::Encrypt, Self::Endpoint, Self::Failover, Self::OtherEmulators];
 }
 
 impl fmt::Display for Part {

@@ -94,16 +94,18 @@ impl Results {
     /// two builds.
     pub(crate) fn resume(stored: Result<Self, String>, build: Build, parts: &[Part]) -> Result<Self, String> {
         let is_full = Part::ALL.iter().all(|part| parts.contains(part));
+        let omits_packaged = build.packaged.is_none() && parts.iter().any(|part| Part::IN_README.contains(part));
         let stored = stored.and_then(|stored| match build.difference(&stored.build) {
+            None if stored.build.packaged.is_some() && omits_packaged => {
+                Err("the existing results include the packaged binary, but --packaged is missing".to_owned())
+            }
             None => Ok(stored),
             Some(other) => Err(format!("the existing results come from {other}")),
         });
         let results = match stored {
             Ok(mut stored) => {
-                // Several commits can produce the same binary. The first recorded commit is kept until a full run, or for
-                // as long as the packaged binary of that commit has rows.
-                let replaces_all = is_full && (build.packaged.is_some() || stored.build.packaged.is_none());
-                if build.keyrum.commit().is_some() && (replaces_all || stored.build.keyrum.commit().is_none()) {
+                // Several commits can produce the same binary. The first recorded commit is kept until a full run.
+                if build.keyrum.commit().is_some() && (is_full || stored.build.keyrum.commit().is_none()) {
                     stored.build.keyrum = build.keyrum;
                 }
                 stored.build.packaged = build.packaged.or(stored.build.packaged);

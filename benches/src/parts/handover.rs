@@ -73,7 +73,9 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         format_list(&stalls_before)
     ));
     if let Some(failure) = failures.first() {
-        return Err(format!("{} requests failed, such as {failure}", failures.len()).into());
+        report.detail(format!("First failed request: {failure}"));
+        let row = Row::new("Leader stopped gracefully: failed writes", THREE_NODES, failures.len() as f64, Unit::Count);
+        report.row(row.with_target(Target::Limit(0.0)));
     }
 
     report.row(

@@ -175,7 +175,8 @@ fn the_packaged_binary_has_the_same_commit() {
 
     let both = resume(&stored(), with_packaged("bb", "c0ffee00")).unwrap();
     assert!(resume(&both, with_packaged("cc", "c0ffee00")).unwrap_err().contains("another keyrum binary"));
-    assert_eq!(resume(&both, build()), Ok(both));
+    assert!(resume(&both, build()).unwrap_err().contains("--packaged"));
+    assert_eq!(Results::resume(Ok(both.clone()), build(), &[Part::Keys]), Ok(both));
 }
 
 /// Catches a figure in the other binary's column, a shorter time that counts as slower, and pages that disagree.
@@ -207,4 +208,15 @@ fn the_published_figures_match_the_stored_results() {
         let is_current = std::fs::read_to_string(root.join(name)).unwrap() == text;
         assert!(is_current, "{name} is stale; rerun this test with KEYRUM_UPDATE_GOLDEN=1");
     }
+}
+
+/// Catches published results that have lost a part, a baseline, the fastest rival or the packaged binary.
+#[test]
+fn the_published_results_are_complete() {
+    let results = files::load(crate::binary::repository()).unwrap();
+    assert_eq!(results.unfinished(&Part::ALL), []);
+    assert!(results.in_order().all(|(_, part)| part.report.skipped.is_empty()));
+
+    let table = markdown::readme_table(&results);
+    assert!(table.contains("fakecloud") && !table.contains("not measured"), "see benches/README.md:\n{table}");
 }
