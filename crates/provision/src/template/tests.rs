@@ -599,6 +599,7 @@ fn unread_resources_leave_a_gap_where_they_can_matter() {
         (share("!GetAtt Key.Arn, !GetAtt Bucket.Arn"), true),
         (share("!Ref Required"), true),
         (share("!Ref Authority"), false),
+        (share("!ImportValue Authority"), true),
         (share("!GetAtt Bucket.Arn, !Sub 'arn:aws:ec2:${Required}'"), false),
         (("Organizations::Policy", "Type: TAG_POLICY".to_owned()), true),
         (("ServiceCatalog::CloudFormationProvisionedProduct", String::new()), true),

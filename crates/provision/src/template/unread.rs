@@ -42,12 +42,16 @@ fn values_of(scope: Scope<'_>, resource: &Resource, name: &str) -> Result<Vec<Pr
         return Ok(vec![PropertyValue::Unknown]);
     }
 
+    let shared = resource.node.find(&["Properties", &name]).filter(|_| name.starts_with("ResourceArn"));
+    let shared = shared.into_iter().flat_map(TemplateNode::one_or_many);
+    let other_services = Vec::from_iter(shared.filter_map(|item| ref_to_other_service(scope, item)));
+
     let items = property.iter().flat_map(TemplateNode::one_or_many);
     Ok(Vec::from_iter(items.filter_map(|item| match &item.value {
         Value::Text(text) if text.is_empty() => None,
         Value::Text(text) => Some(PropertyValue::Known(text.clone())),
         Value::Unknown(problem) => match problem.missing.as_deref() {
-            Some(missing) if name.starts_with("ResourceArn") && is_ref_to_other_service(scope, missing) => None,
+            Some(missing) if other_services.contains(&missing.pattern) => None,
             missing => Some(missing.map_or(PropertyValue::Unknown, with_wildcards)),
         },
         _ if item.require_known().is_ok() => Some(PropertyValue::Known(policy_json(item).to_string())),
@@ -55,11 +59,11 @@ fn values_of(scope: Scope<'_>, resource: &Resource, name: &str) -> Result<Vec<Pr
     })))
 }
 
-/// Returns whether a whole value is the `Ref` of a resource that is no key. A custom resource can return any ARN.
-fn is_ref_to_other_service(scope: Scope<'_>, missing: &Missing) -> bool {
-    let id = missing.pattern.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
-    let kind = id.and_then(|id| scope.stack.resources.get(id)?.kind.strip_prefix("AWS::"));
-    kind.is_some_and(|kind| !kind.starts_with("KMS::") && !kind.starts_with("CloudFormation::"))
+/// Returns the pattern of an unevaluated `Ref` to a resource that is no key. A custom resource can return any ARN.
+fn ref_to_other_service(scope: Scope<'_>, item: &TemplateNode) -> Option<String> {
+    let id = item.find(&["Ref"])?.text().ok()?;
+    let kind = scope.stack.resources.get(id)?.kind.strip_prefix("AWS::")?;
+    (!kind.starts_with("KMS::") && !kind.starts_with("CloudFormation::")).then(|| format!("${{{id}}}"))
 }
 
 /// Returns the known parts of a text, with `*` for the others.
