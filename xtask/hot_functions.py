@@ -3,6 +3,8 @@
 The argument is the binary of `make run`, in its target directory. The script needs Valgrind and readelf.
 """
 
+# ruff: noqa: S607
+
 from __future__ import annotations
 
 import base64
@@ -109,6 +111,9 @@ def hot_patterns(library: Path, hot: set[str]) -> set[str]:
 def main() -> None:
     """Profile the binary, and write the linker script."""
     binary = Path(sys.argv[1]).resolve()
+    if not (binary.parent / "deps").is_dir():
+        sys.exit(f"{binary} is not in its target directory; run `make hot-functions`")
+
     print("Profiling the requests, which takes about a minute")
     with tempfile.TemporaryDirectory() as directory:
         hot = hot_symbols(record_profile(binary, Path(directory)))
