@@ -13,6 +13,7 @@ use super::{
     is_settled, is_slowdown, measured_period, percent, percentile,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
+use crate::formatting::count;
 use crate::scenario::FaultKind;
 
 /// Reads, which include cryptographic calls, or writes.
@@ -214,20 +215,23 @@ impl<'e> Observations<'e> {
         parts
     }
 
-    /// Names a client that tried for much longer than the longest outage, or says how little that outage proves.
+    /// Counts the clients that tried for much longer than the longest outage, or says how little that outage proves.
     pub(super) fn outage_evidence(&self, kinds: &[CallKind]) -> Vec<String> {
         let mut calls = Vec::from_iter(self.calls_of(kinds));
         calls.sort_by_key(|call| call.client);
         let tries = calls.chunk_by(|a, b| a.client == b.client && !a.is_served && b.start_us < a.end_us + STALL_US);
-        let us = tries.map(|calls| calls[calls.len() - 1].end_us.saturating_sub(calls[0].start_us)).max().unwrap_or(0);
+        let spans =
+            tries.map(|calls| (calls[0].client, calls[calls.len() - 1].end_us.saturating_sub(calls[0].start_us)));
 
         let outage = self.outages(kinds).into_iter().max_by_key(|span| span.period.length_us());
+        let waits = spans.filter(|(_, us)| *us > outage.map_or(0, |span| span.period.length_us()) + DEADLINE_US);
+        let (clients, waits_us): (BTreeSet<_>, BTreeSet<_>) = waits.unzip();
         vec![match outage.map(|span| calls.iter().filter(|call| span.has(call)).count()) {
             _ if outage.is_some_and(|span| hits_one_follower(self.experiment, span)) => {
                 "the leader stayed, but all clients were held up by one faulty follower".to_owned()
             }
-            _ if us > outage.map_or(0, |span| span.period.length_us()) + DEADLINE_US => {
-                format!("one client: {:.1} s", us as f64 / 1e6)
+            _ if let Some(us) = waits_us.last() => {
+                format!("{} waited up to {:.1} s", count(clients.len(), "client", "clients"), *us as f64 / 1e6)
             }
             Some(0) => format!("inferred from blocked {}", kinds[0].select("writes", "reads")),
             Some(1) => "only one call tried".to_owned(),

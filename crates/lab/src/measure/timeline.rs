@@ -200,7 +200,8 @@ impl Context {
             let usual_us = around.map(|call| call.period().length_us()).max().unwrap_or(0);
             let wait = |call: &LogicalCall<'_>| call.period().intersection(from_us, until_us);
             let is_long = |wait: Period| wait.length_us() >= (2 * usual_us).clamp(STALL_US, DEADLINE_US);
-            let stalls = |call: &LogicalCall<'_>| is_long(wait(call)) && self.may_have_stopped(wait(call));
+            let stalls =
+                |call: &LogicalCall<'_>| is_long(wait(call)) && (call.is_retried || self.may_have_stopped(wait(call)));
             let mut blocked = waiting.iter().filter(|call| !call.is_served || stalls(call)).filter(|call| {
                 !previous.into_iter().chain(next).any(|served| self.bypasses(served, call, wait(call).from_us))
             });

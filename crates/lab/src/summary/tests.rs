@@ -228,7 +228,7 @@ fn only_a_complete_run_counts_zero_violations() {
 fn an_outage_names_the_client_that_waited_longer() {
     let served = String::from_iter((2..50).map(|tenth| format!(", {tenth}00 {tenth}10 TagResource @1")));
     let metrics = [Metric::named("write_outage_max_ms").unwrap()];
-    for (end_ms, answer) in [(4100, "0 ms (one client: 4.0 s)"), (110, "0 ms")] {
+    for (end_ms, answer) in [(4100, "0 ms (1 client waited up to 4.0 s)"), (110, "0 ms")] {
         let run = record(&format!("100 {end_ms} TagResource @2{served}"));
         let summary = Summary::of(&run, 1, None, &metrics, false);
         assert_eq!(summary.table_entry(&Source::Metric(metrics[0].name.to_owned())), answer);
@@ -272,6 +272,21 @@ fn an_availability_follows_the_rejections_of_a_key_store() {
     ] {
         let run = record(&format!("20 900 fault {kind}, 30 280 Encrypt rejected, 300 310 DescribeKey"));
         let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
+        assert!(answer.starts_with(start), "{answer}");
+    }
+}
+
+/// Catches a slow link under which attempts time out, and that counts as no outage, or as one client's problem.
+#[test]
+fn a_slowdown_that_fails_attempts_is_an_outage() {
+    let metrics = [Metric::named("write_outage_max_ms").unwrap()];
+    for (calls, start) in [
+        ("100 4000 EnableKey @1 fails, 4000 4600 EnableKey @1 again", "4.5 s"),
+        ("100 4600 EnableKey @1, 100 4500 EnableKey @2", "0 ms (2 clients waited up to 4.5 s)"),
+    ] {
+        let run = record(&format!("20 9000 fault slow @1, {calls}, 4610 8990 EnableKey @1"));
+        let answer =
+            Summary::of(&run, 1, None, &metrics, false).table_entry(&Source::Metric(metrics[0].name.to_owned()));
         assert!(answer.starts_with(start), "{answer}");
     }
 }
