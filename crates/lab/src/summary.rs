@@ -111,7 +111,7 @@ impl Summary {
             _ => BTreeMap::new(),
         });
         if let Some(question) = question {
-            rows.extend(record.flipped_bit_row());
+            rows.extend(record.damaged_node_row());
             for part in question.answer.iter().map(toml::Spanned::get_ref) {
                 let label = part.label.as_deref();
                 if metrics.is_empty()

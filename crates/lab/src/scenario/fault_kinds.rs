@@ -112,7 +112,7 @@ pub enum FaultKind {
     Tear,
     /// The node's disk is copied when the fault begins, and restored from that copy when the fault ends. Needs 3 nodes.
     OldDisk,
-    /// The node loses all of its stored data. Needs 3 nodes.
+    /// The node loses all of its stored data. The lab then replaces it. Needs 3 nodes.
     LostDisk,
     /// The node is partitioned from the other nodes. Needs 2 nodes.
     Isolate,

@@ -172,20 +172,26 @@ impl Record<'_> {
         row
     }
 
-    /// Says what became of the node, if the only fault flipped a bit. The lab replaces such a node only if it stops itself.
-    pub(super) fn flipped_bit_row(&self) -> Option<Row> {
-        let [fault] = &self.experiment.faults[..] else { return None };
-        if fault.kind != FaultKind::BitFlip.name() || fault.skipped.is_some() {
-            return None;
-        }
-        let region = self.experiment.regions.iter().find(|region| Some(&region.name) == fault.region.as_ref())?;
+    /// Says what became of each node whose disk a fault damaged. The lab replaces such a node only if it stops itself.
+    pub(super) fn damaged_node_row(&self) -> Option<Row> {
+        let reaction = |fault: &FaultWindow| {
+            let kind = FaultKind::from_name(&fault.kind)?;
+            if kind.component() != Component::Disk || !kind.adds_node() || fault.skipped.is_some() {
+                return None;
+            }
+            let region = self.experiment.regions.iter().find(|region| Some(&region.name) == fault.region.as_ref())?;
 
-        let mut observations = self.experiment.leaders.iter().filter(|seen| seen.region == region.name);
-        let has_new_node = observations.clone().any(|seen| !region.nodes.contains(&seen.node));
-        let stayed_down =
-            observations.rfind(|seen| fault.nodes.contains(&seen.node)).is_some_and(|last| last.leader.is_none());
-        let reaction = if stayed_down && has_new_node { "detected it, and was replaced" } else { "was not replaced" };
-        Some(self.row(Source::FlippedBit, "the damaged node", LineValue::Text(reaction.to_owned())))
+            let mut observations = self.experiment.leaders.iter().filter(|seen| seen.region == region.name);
+            let is_new = |node| !region.nodes.contains(node) && !fault.nodes.contains(node);
+            let has_new_node = observations.clone().any(|seen| is_new(&seen.node));
+            let stayed_down =
+                observations.rfind(|seen| fault.nodes.contains(&seen.node)).is_some_and(|last| last.leader.is_none());
+            let text = if stayed_down && has_new_node { "detected it, and was replaced" } else { "was not replaced" };
+            Some(self.sample(LineValue::Text(text.to_owned()), 1))
+        };
+
+        let samples = Vec::from_iter(self.experiment.faults.iter().filter_map(reaction));
+        (!samples.is_empty()).then(|| Row { samples, ..Row::new(Source::DamagedNode, "the damaged node") })
     }
 
     /// Compares the rejections during faults of the key stores with the others. KMS reports a store's failure as a

@@ -23,7 +23,7 @@ pub(crate) enum Source {
     /// What the call of this `within` line returned while it waited.
     Earlier(usize),
     Checker(String),
-    FlippedBit,
+    DamagedNode,
     KeyStoreRejections,
 }
 

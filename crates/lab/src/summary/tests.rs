@@ -290,3 +290,14 @@ fn a_slowdown_that_fails_attempts_is_an_outage() {
         assert!(answer.starts_with(start), "{answer}");
     }
 }
+
+/// Catches an answer that does not say what became of a damaged node, because another fault followed.
+#[test]
+fn a_damaged_node_is_named_beside_other_faults() {
+    let scenario = scenario(LABELED, "[question]\ntext = 'Q?'");
+    for (kind, answer) in [("lost-disk", "was not replaced"), ("slow-disk", "-")] {
+        let mut run = record(&format!("20 30 fault {kind} @2, 40 50 fault crash @1"));
+        run.regions = serde_json::from_str(r#"[{"name": "us-east-1", "nodes": [1, 2, 3]}]"#).unwrap();
+        assert_eq!(Summary::of(&run, 1, Some(&scenario), &[], false).table_entry(&Source::DamagedNode), answer);
+    }
+}
