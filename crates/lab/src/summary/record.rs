@@ -11,7 +11,7 @@ use crate::experiment::{
     Call, CheckVerdict, EXERCISED, Experiment, FaultWindow, LineValue, Outcome, ScriptStep, Status, StepRole,
 };
 use crate::formatting::list;
-use crate::measure::{FAILED, Measurements, Metric, awaited_fault_ms};
+use crate::measure::{FAILED, FaultImpact, Measurements, Metric, awaited_fault_ms, format_rounded, impacts};
 use crate::report::text::truncate;
 use crate::scenario::{Component, FaultKind, Scenario};
 
@@ -58,13 +58,29 @@ impl Record<'_> {
             Some(label) if metric.name == "stale_reads_percent" => format!("{label} (within a Region)"),
             _ => label.unwrap_or(metric.label).to_owned(),
         };
+        let counts = measured.counts.get(metric.name).cloned();
+        let counts = counts.or_else(|| Some(vec![self.worst_fault(metric, *measured.values.get(metric.name)?)?]));
         Row {
-            counts: BTreeMap::from_iter(measured.counts.get(metric.name).map(|counts| (self.seed, counts.clone()))),
+            counts: BTreeMap::from_iter(counts.map(|counts| (self.seed, counts))),
             unit: metric.unit.to_owned(),
             caveats: Vec::from_iter(measured.caveat(metric)),
             fault_lengths_ms: Vec::from_iter(measured.fault_lengths_ms.get(metric.name).copied()),
             ..self.row(Source::Metric(metric.name.to_owned()), &label, value)
         }
+    }
+
+    /// Names the fault with the highest median latency, if the many calls of a milder one hide it in the median of all.
+    fn worst_fault(&self, metric: &Metric, overall_ms: f64) -> Option<String> {
+        let median_ms = match metric.name {
+            "fault_read_p50_ms" => |impact: &FaultImpact| impact.reads.p50_ms,
+            "fault_write_p50_ms" => |impact: &FaultImpact| impact.writes.p50_ms,
+            _ => return None,
+        };
+
+        let medians =
+            impacts(self.experiment).into_iter().filter_map(|impact| Some((median_ms(&impact)?, impact.fault)));
+        let (worst_ms, fault) = medians.max_by(|one, other| one.0.total_cmp(&other.0))?;
+        (worst_ms > 2.0 * overall_ms).then(|| format!("{} ms during {fault}", format_rounded(worst_ms)))
     }
 
     pub(super) fn checker_row(&self, name: &str, label: Option<&str>) -> Row {

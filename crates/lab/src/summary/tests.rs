@@ -301,3 +301,14 @@ fn a_damaged_node_is_named_beside_other_faults() {
         assert_eq!(Summary::of(&run, 1, Some(&scenario), &[], false).table_entry(&Source::DamagedNode), answer);
     }
 }
+
+/// Catches a median over all faults that hides the one under which every call was slow.
+#[test]
+fn a_median_names_a_much_slower_fault() {
+    let metrics = [Metric::named("fault_write_p50_ms").unwrap()];
+    let calls = "20 900 fault slow-disk @2, 30 40 EnableKey, 50 60 EnableKey, 200 800 EnableKey";
+    for (second_fault, is_named) in [(", 100 900 fault crash @3", true), ("", false)] {
+        let answer = Summary::of(&record(&format!("{calls}{second_fault}")), 1, None, &metrics, false).to_string();
+        assert_eq!(answer.contains("10 ms (600 ms during"), is_named, "{answer}");
+    }
+}
