@@ -185,13 +185,11 @@ impl<'e> Observations<'e> {
     }
 
     pub(super) fn in_faults(&self, kind: CallKind) -> Latency {
-        let [reads, writes] = self.in_faults;
-        kind.select(reads, writes)
+        kind.select(self.in_faults[0], self.in_faults[1])
     }
 
     pub(super) fn calm(&self, kind: CallKind) -> Latency {
-        let [reads, writes] = self.calm;
-        kind.select(reads, writes)
+        kind.select(self.calm[0], self.calm[1])
     }
 
     pub(super) fn failed_counts(&self, kinds: &[CallKind]) -> Vec<String> {
@@ -220,8 +218,7 @@ impl<'e> Observations<'e> {
         let mut calls = Vec::from_iter(self.calls_of(kinds));
         calls.sort_by_key(|call| call.client);
         let tries = calls.chunk_by(|a, b| a.client == b.client && !a.is_served && b.start_us < a.end_us + STALL_US);
-        let spans =
-            tries.map(|calls| (calls[0].client, calls[calls.len() - 1].end_us.saturating_sub(calls[0].start_us)));
+        let spans = tries.filter_map(|of| Some((of[0].client, of.last()?.end_us.saturating_sub(of[0].start_us))));
 
         let outage = self.outages(kinds).into_iter().max_by_key(|span| span.period.length_us());
         let waits = spans.filter(|(_, us)| *us > outage.map_or(0, |span| span.period.length_us()) + DEADLINE_US);

@@ -312,3 +312,14 @@ fn a_median_names_a_much_slower_fault() {
         assert_eq!(answer.contains("10 ms (600 ms during"), is_named, "{answer}");
     }
 }
+
+/// Catches reads that seem less available than writes, only because the clients' writes were blocked for longer.
+#[test]
+fn the_kind_that_is_blocked_for_longer_is_less_available() {
+    let run = record(
+        "10 9000 fault slow @3, 20 30 EnableKey @1, 20 30 DescribeKey @2, 30 1630 DescribeKey @1, 30 2080 EnableKey @2, \
+         1630 1640 EnableKey @1, 1640 2080 DescribeKey @1, 2080 2090 EnableKey @1, 2080 2090 DescribeKey @2",
+    );
+    let values = crate::measure::Measurements::of(&run).values;
+    assert!(values["write_availability_percent"] < values["read_availability_percent"], "{values:?}");
+}
