@@ -38,6 +38,7 @@ use observations::{Observations, Span};
 pub use spread::Spread;
 pub(crate) use text::{Caveat, METRICS_LEGEND, unobserved_note};
 pub use text::{SIMULATION_LEGEND, paragraph};
+pub(crate) use timeline::STALL_US;
 
 /// The longest pause between two calls of a client that counts towards the time of the first call. It covers the pauses
 /// of the built-in clients.

@@ -19,7 +19,7 @@ use crate::experiment::{Experiment, LeaderObservation};
 use crate::scenario::{Component, FaultKind};
 
 /// A wait of this length can be an outage, even if no call fails. A shorter pause can therefore hide none.
-pub(super) const STALL_US: u64 = 500_000;
+pub(crate) const STALL_US: u64 = 500_000;
 
 /// A call that is served in less than this time has not waited.
 const PROMPT_US: u64 = 100_000;

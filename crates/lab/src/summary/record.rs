@@ -1,6 +1,6 @@
 //! Reads the rows of a summary from the record of one run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_checkers::{LEFT_BEHIND, checker_by_name};
 use keyrum_types::Operation;
@@ -11,7 +11,7 @@ use crate::experiment::{
     Call, CheckVerdict, EXERCISED, Experiment, FaultWindow, LineValue, Outcome, ScriptStep, Status, StepRole,
 };
 use crate::formatting::list;
-use crate::measure::{FAILED, FaultImpact, Measurements, Metric, awaited_fault_ms, format_rounded, impacts};
+use crate::measure::{FAILED, FaultImpact, Measurements, Metric, STALL_US, awaited_fault_ms, format_rounded, impacts};
 use crate::report::text::truncate;
 use crate::scenario::{Component, FaultKind, Scenario};
 
@@ -58,15 +58,29 @@ impl Record<'_> {
             Some(label) if metric.name == "stale_reads_percent" => format!("{label} (within a Region)"),
             _ => label.unwrap_or(metric.label).to_owned(),
         };
-        let counts = measured.counts.get(metric.name).cloned();
-        let counts = counts.or_else(|| Some(vec![self.worst_fault(metric, *measured.values.get(metric.name)?)?]));
+        let mut counts = measured.counts.get(metric.name).cloned().unwrap_or_default();
+        if let LineValue::Number(number) = value {
+            counts.extend(self.worst_fault(metric, number));
+            if metric.name.ends_with("availability_percent") && number < 100.0 {
+                counts.extend(self.unaffected_regions());
+            }
+        }
         Row {
-            counts: BTreeMap::from_iter(counts.map(|counts| (self.seed, counts))),
+            counts: BTreeMap::from_iter((!counts.is_empty()).then_some((self.seed, counts))),
             unit: metric.unit.to_owned(),
             caveats: Vec::from_iter(measured.caveat(metric)),
             fault_lengths_ms: Vec::from_iter(measured.fault_lengths_ms.get(metric.name).copied()),
             ..self.row(Source::Metric(metric.name.to_owned()), &label, value)
         }
+    }
+
+    /// Names the Regions that served every call promptly, if others did not. They raise an availability over all Regions.
+    fn unaffected_regions(&self) -> Option<String> {
+        let calls = self.experiment.calls.iter().filter(|call| call.start_us < self.experiment.load_until_us);
+        let is_prompt = |call: &&Call| call.outcome.is_definite() && call.end_us < Some(call.start_us + STALL_US);
+        let affected = BTreeSet::from_iter(calls.clone().filter(|call| !is_prompt(call)).map(|call| &call.region));
+        let others = &BTreeSet::from_iter(calls.map(|call| &call.region)) - &affected;
+        (!affected.is_empty() && !others.is_empty()).then(|| format!("unaffected: {}", list(others)))
     }
 
     /// Names the fault with the highest median latency, if the many calls of a milder one hide it in the median of all.

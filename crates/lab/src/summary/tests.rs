@@ -323,3 +323,15 @@ fn the_kind_that_is_blocked_for_longer_is_less_available() {
     let values = crate::measure::Measurements::of(&run).values;
     assert!(values["write_availability_percent"] < values["read_availability_percent"], "{values:?}");
 }
+
+/// Catches an availability over two Regions that does not say that one of them was fine.
+#[test]
+fn an_availability_names_an_unaffected_region() {
+    let metrics = [Metric::named("write_availability_percent").unwrap()];
+    for (other_call, is_named) in [("30 40 EnableKey @2", true), ("30 40 EnableKey @2 fails", false)] {
+        let mut run = record(&format!("20 2000 EnableKey fails, {other_call}"));
+        run.calls[2].region = "eu-west-1".to_owned();
+        let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
+        assert_eq!(answer.contains("unaffected: eu-west-1"), is_named, "{answer}");
+    }
+}
