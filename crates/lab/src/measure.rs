@@ -175,6 +175,11 @@ impl LogicalCall<'_> {
         Period { from_us: self.start_us, until_us: self.end_us }
     }
 
+    /// Returns whether the client then paused for longer than the built-in clients do, before a call of any kind.
+    fn precedes_rest(&self) -> bool {
+        self.weight_us >= self.period().length_us() + PAUSE_US_MAX
+    }
+
     /// Returns whether the call was served within `DEADLINE_US`.
     fn is_in_time(&self) -> bool {
         self.is_served && self.period().length_us() + self.excluded_us <= DEADLINE_US

@@ -241,9 +241,10 @@ impl Context {
         for (calls, shares) in served_shares(calls) {
             let longest_pause_us = longest_usual_pause_us(&calls);
             for (index, (call, share)) in calls.iter().zip(shares).enumerate() {
-                // A call also speaks for a usual pause after it, until something changes.
-                let next_us = calls.get(index + 1).map_or(0, |next| next.start_us);
-                let pause = Period::new(call.end_us, next_us.clamp(call.end_us, call.end_us + longest_pause_us));
+                // A call also speaks for a usual pause after it, until something changes or its client goes idle.
+                let pause_us = calls.get(index + 1).map_or(0, |next| next.start_us.saturating_sub(call.end_us));
+                let limit_us = if pause_us > longest_pause_us && call.precedes_rest() { 0 } else { longest_pause_us };
+                let pause = Period::new(call.end_us, call.end_us + pause_us.min(limit_us));
                 let span = Period::new(call.start_us, self.first_change_us(pause).unwrap_or(pause.until_us));
                 add(span, CLIENTS, 1.0);
                 add(if call.is_served && !call.is_in_time() { call.period() } else { span }, FAILING, 1.0 - share);
