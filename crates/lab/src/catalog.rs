@@ -64,7 +64,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
             experiment!("quorum-loss", "--set nodes=5"),
             experiment!("bridge", "--without pre-vote --seed 1"),
             experiment!("one-way", "--set values.direction=out"),
-            experiment!("event-faults", "--without log-sync --seed 3"),
+            experiment!("event-faults", "--without log-sync --seed 1"),
             experiment!("all-faults", "--without read-index --seed 1"),
         ],
     ),
