@@ -324,6 +324,9 @@ impl StoreClient<'_> {
                 input["XksProxyConnectivity"] = json!("PUBLIC_ENDPOINT");
                 input["XksProxyUriEndpoint"] = json!(format!("https://{MOCK_PROXY_HOST}"));
             }
+            Update::VpcService if self.client.api.cluster().lacks_private_proxy => {
+                self.add_fields(input, store_index, Update::PublicEndpoint);
+            }
             Update::VpcService => {
                 let region = self.client.region_name(self.client.home);
                 let number = self.client.rng.number();
