@@ -35,9 +35,8 @@
 //! the start of that batch, so that more messages share the next batch and its log entry. It skips the wait if the
 //! batch could not hold all queued messages, so a Region that is catching up receives full batches without pauses.
 //!
-//! The 20 ms pause measured best for Encrypt while multi-Region keys rotate, with a p99 latency of 1.3 ms. Longer
-//! pauses raise it to 1.5 ms (30 ms pause) and 2.0 ms (60 ms pause). Shorter pauses leave it at 1.3 to 1.5 ms, but
-//! raise the median. Trade-off: when many multi-Region keys change at once, each message is delayed by up to 20 ms.
+//! The pause keeps reads fast while many multi-Region keys rotate, and delays each message by up to 20 ms. The messages
+//! of IAM writes and of ReplicateKey cause no pause, because their callers wait for the delivery.
 
 mod batch;
 mod bypass;
@@ -145,9 +144,10 @@ pub(crate) struct Route {
 struct BatchingWindow(Option<Instant>);
 
 impl BatchingWindow {
-    /// Records that a delivery of `messages` messages starts now. `empties_queue` is true if no other messages are
-    /// waiting.
-    fn begin(&mut self, now: Instant, messages: usize, empties_queue: bool) {
+    /// Records that the delivery of a batch starts now. `empties_queue` is true if no other messages are waiting.
+    fn begin(&mut self, now: Instant, batch: &[(u64, Arc<Message>)], empties_queue: bool) {
+        let is_awaited = |message: &Message| matches!(message, Message::Identity(_) | Message::FirstRecord { .. });
+        let messages = batch.iter().filter(|(_, message)| !is_awaited(message)).count();
         self.0 = (messages >= BATCHING_THRESHOLD && empties_queue).then(|| now + BATCHING_DELAY);
     }
 
@@ -405,7 +405,7 @@ impl Replication {
         self.couriers.record_waiting(&to, *oldest, channel);
         let empties_queue = batch.last().is_some_and(|(last, _)| *last == channel.sent);
         let started = Instant::now();
-        route.batching.begin(started, batch.len(), empties_queue);
+        route.batching.begin(started, &batch, empties_queue);
 
         // Wrap the batch's secrets for the other Region, and send it.
         let replication = self.clone();

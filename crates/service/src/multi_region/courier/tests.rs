@@ -16,22 +16,58 @@ fn tombstone(number: u64) -> (u64, Arc<Message>) {
     (number, Arc::new(Message::Tombstone { key, incarnation }))
 }
 
+/// Returns a Region's state, and the other Region to which it sends its identities.
+fn state_that_shares_identities() -> (State, Region) {
+    let [home, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+    let mut state = crate::bulk_load::empty_state(&home);
+    apply_command(&mut state, None, UnixMillis(0), &command::ShareIdentities { with: to.clone() }.into()).unwrap();
+    (state, to)
+}
+
+fn change_accounts(state: &mut State, count: u64, round: u32) {
+    for number in 0..count {
+        let identity = Identity::Account(Account {
+            account: format!("{number:012}").parse().unwrap(),
+            alias: Some(format!("alias-{number}-{round}")),
+            access_keys: Vec::new(),
+            created: UnixMillis(0),
+            organization: None,
+        });
+        apply_command(state, None, UnixMillis(0), &command::PutIdentity { identity, expected: None }.into()).unwrap();
+    }
+}
+
 /// Catches a missing batching delay under load, and a delay that slows down a Region that is catching up or a caller
 /// who waits for a single change.
 #[test]
 fn a_large_delivery_delays_the_next_one() {
     let (empties_queue, leaves_backlog) = (true, false);
+    let batch = |size: usize| Vec::from_iter((1..=size as u64).map(tombstone));
     let start = Instant::now();
     let mut batching = BatchingWindow::default();
     assert_eq!(batching.until(start), None);
-    batching.begin(start, BATCHING_THRESHOLD, empties_queue);
+    batching.begin(start, &batch(BATCHING_THRESHOLD), empties_queue);
     assert_eq!(batching.until(start), Some(start + BATCHING_DELAY));
     assert_eq!(batching.until(start + BATCHING_DELAY), None);
-    batching.begin(start, MESSAGES_MAX, leaves_backlog);
+    batching.begin(start, &batch(MESSAGES_MAX), leaves_backlog);
     assert_eq!(batching.until(start), None, "a delivery was delayed although more messages are waiting");
-    batching.begin(start, BATCHING_THRESHOLD, empties_queue);
-    batching.begin(start, BATCHING_THRESHOLD - 1, empties_queue);
+    batching.begin(start, &batch(BATCHING_THRESHOLD), empties_queue);
+    batching.begin(start, &batch(BATCHING_THRESHOLD - 1), empties_queue);
     assert_eq!(batching.until(start), None, "a small delivery delayed the next one");
+}
+
+/// Catches concurrent IAM writes that wait for the batching delay.
+#[test]
+fn identities_do_not_delay_the_next_delivery() {
+    let (mut state, to) = state_that_shares_identities();
+    change_accounts(&mut state, 10, 0);
+    let mut route = Route::new(to);
+    let batch = route.next_batch(&state, 0, None);
+    assert!(batch.len() >= BATCHING_THRESHOLD);
+
+    let (start, empties_queue) = (Instant::now(), true);
+    route.batching.begin(start, &batch, empties_queue);
+    assert_eq!(route.batching.until(start), None);
 }
 
 /// Catches a delivery of unbounded size, messages out of order, and a large message that is never sent.
@@ -87,27 +123,12 @@ async fn the_reported_age_is_that_of_the_oldest_message() {
 /// delivered.
 #[test]
 fn a_catch_up_ends_although_its_messages_keep_being_replaced() {
-    let [home, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
-    let apply = |state: &mut State, command: Command| apply_command(state, None, UnixMillis(0), &command).unwrap();
     let count = 2 * MESSAGES_MAX as u64 + 1;
-    let change_all = |state: &mut State, round: u32| {
-        for number in 0..count {
-            let identity = Identity::Account(Account {
-                account: format!("{number:012}").parse().unwrap(),
-                alias: Some(format!("alias-{number}-{round}")),
-                access_keys: Vec::new(),
-                created: UnixMillis(0),
-                organization: None,
-            });
-            apply(state, command::PutIdentity { identity, expected: None }.into());
-        }
-    };
-    let mut state = crate::bulk_load::empty_state(&home);
-    apply(&mut state, command::ShareIdentities { with: to.clone() }.into());
+    let (mut state, to) = state_that_shares_identities();
     let (mut route, mut sent) = (Route::new(to.clone()), Vec::new());
     for round in 0..3 {
         assert!(route.acknowledged.is_none());
-        change_all(&mut state, round);
+        change_accounts(&mut state, count, round);
         let batch = route.next_batch(&state, route.received(state.channel(&to)), None);
         sent.extend(batch.iter().map(|(number, _)| *number));
         let progress = route.acknowledge(*sent.last().unwrap());
