@@ -9,7 +9,7 @@ use std::time::Duration;
 use keyrum_consensus::Delivery;
 use keyrum_state::{Command, Feature, KeyRef, command};
 use keyrum_types::{CodeProbe, Region};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::Route;
 use super::batch::MESSAGES_MAX;
@@ -44,6 +44,7 @@ impl Replication {
             Some(new_key) => key == new_key,
             None => route.postponed_keys.contains(&key),
         };
+        let mut outbox = self.group.outbox_changed();
         let (postponed, held) = {
             let state = self.group.state();
             let postponed = state.deferrable(&route.to, through, |_, message| message.key().is_some_and(moves));
@@ -53,7 +54,8 @@ impl Replication {
         let is_deferred =
             postponed.first() == Some(first_number) && self.defer_if_blocking(&route.to, postponed, &held).await?;
         if !is_deferred {
-            sleep(RETRY_INTERVAL).await;
+            // A new message can overtake at once.
+            let _ = timeout(RETRY_INTERVAL, outbox.changed()).await;
         }
         Ok(())
     }
