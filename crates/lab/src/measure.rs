@@ -143,24 +143,24 @@ pub(crate) fn percentile<T: Copy>(sorted: &[T], percent: usize) -> Option<T> {
 
 /// A call together with all of its retries, as the application sees it.
 #[derive(Clone, Copy)]
-struct LogicalCall<'e> {
+pub(crate) struct LogicalCall<'e> {
     client: usize,
-    region: &'e str,
+    pub(crate) region: &'e str,
     /// The node that the client chose, or `None` for the endpoint.
     node: Option<NodeId>,
     is_write: bool,
     /// Whether the call waits for another Region.
     is_cross_region: bool,
-    start_us: u64,
-    end_us: u64,
+    pub(crate) start_us: u64,
+    pub(crate) end_us: u64,
     /// For how long the call went on after the clean-up, if `end_us` is the time of the clean-up.
     excluded_us: u64,
     /// Whether KMS executed or rejected the last attempt.
-    is_served: bool,
+    pub(crate) is_served: bool,
     /// Whether KMS rejected the last attempt.
     is_rejected: bool,
     /// Whether the call took more than one attempt.
-    is_retried: bool,
+    pub(crate) is_retried: bool,
     /// The time that the client spent on the call, including the pause that follows. Availability is weighted by this
     /// time, because a blocked client makes few calls, so a share of calls would hide an outage.
     weight_us: u64,
@@ -239,7 +239,7 @@ fn measured_period(experiment: &Experiment, calls: &[LogicalCall<'_>]) -> Period
 }
 
 /// Returns the calls that are measured, with retries merged into their first attempt.
-fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
+pub(crate) fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
     let from_us = first_success_or_fault_us(experiment);
     let is_measured = |call: &&Call| !experiment.unmeasured.contains(&call.client);
     // If every client is marked as unmeasured, measure all of them instead of nothing.
@@ -358,7 +358,7 @@ pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
 }
 
 /// Returns whether a fault applies to a Region. All Regions share the key stores.
-fn is_in_region(fault: &FaultWindow, region: &str) -> bool {
+pub(crate) fn is_in_region(fault: &FaultWindow, region: &str) -> bool {
     fault.region.as_deref().is_none_or(|faulty| faulty == region)
         || FaultKind::from_name(&fault.kind).is_some_and(|kind| kind.component() == Component::KeyStores)
 }

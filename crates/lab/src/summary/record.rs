@@ -11,7 +11,10 @@ use crate::experiment::{
     Call, CheckVerdict, EXERCISED, Experiment, FaultWindow, LineValue, Outcome, ScriptStep, Status, StepRole,
 };
 use crate::formatting::list;
-use crate::measure::{FAILED, FaultImpact, Measurements, Metric, STALL_US, awaited_fault_ms, format_rounded, impacts};
+use crate::measure::{
+    FAILED, FaultImpact, LogicalCall, Measurements, Metric, STALL_US, awaited_fault_ms, format_rounded, impacts,
+    is_in_region, measured_calls,
+};
 use crate::report::text::truncate;
 use crate::scenario::{Component, FaultKind, Scenario};
 
@@ -74,27 +77,41 @@ impl Record<'_> {
         }
     }
 
-    /// Names the Regions that served every call promptly, if others did not. They raise an availability over all Regions.
+    /// Names the Regions that served every call promptly while others did not. They raise an availability over all Regions.
     fn unaffected_regions(&self) -> Option<String> {
-        let calls = self.experiment.calls.iter().filter(|call| call.start_us < self.experiment.load_until_us);
-        let is_prompt = |call: &&Call| call.outcome.is_definite() && call.end_us < Some(call.start_us + STALL_US);
-        let affected = BTreeSet::from_iter(calls.clone().filter(|call| !is_prompt(call)).map(|call| &call.region));
-        let others = &BTreeSet::from_iter(calls.map(|call| &call.region)) - &affected;
-        (!affected.is_empty() && !others.is_empty()).then(|| format!("unaffected: {}", list(others)))
+        let is_prompt =
+            |call: &LogicalCall<'_>| call.is_served && !call.is_retried && call.end_us < call.start_us + STALL_US;
+        let (prompt, troubled): (Vec<_>, Vec<_>) = measured_calls(self.experiment).into_iter().partition(is_prompt);
+        let from_us = troubled.iter().map(|call| call.start_us).min()?;
+        let until_us = troubled.iter().map(|call| call.end_us).max()?;
+
+        let meanwhile = prompt.iter().filter(|call| from_us <= call.end_us && call.start_us <= until_us);
+        let affected = BTreeSet::from_iter(troubled.iter().map(|call| call.region));
+        let others = &BTreeSet::from_iter(meanwhile.map(|call| call.region)) - &affected;
+        (!others.is_empty()).then(|| format!("unaffected: {}", list(others)))
     }
 
     /// Names the fault with the highest median latency, if the many calls of a milder one hide it in the median of all.
     fn worst_fault(&self, metric: &Metric, overall_ms: f64) -> Option<String> {
-        let median_ms = match metric.name {
-            "fault_read_p50_ms" => |impact: &FaultImpact| impact.reads.p50_ms,
-            "fault_write_p50_ms" => |impact: &FaultImpact| impact.writes.p50_ms,
+        let latency = match metric.name {
+            "fault_read_p50_ms" => |impact: &FaultImpact| impact.reads,
+            "fault_write_p50_ms" => |impact: &FaultImpact| impact.writes,
             _ => return None,
         };
+        let is_in_own_region = |impact: &FaultImpact| {
+            let mut faults = self.experiment.faults.iter();
+            faults.any(|fault| fault.description == impact.fault && is_in_region(fault, &impact.region))
+        };
 
-        let medians =
-            impacts(self.experiment).into_iter().filter_map(|impact| Some((median_ms(&impact)?, impact.fault)));
-        let (worst_ms, fault) = medians.max_by(|one, other| one.0.total_cmp(&other.0))?;
-        (worst_ms > 2.0 * overall_ms).then(|| format!("{} ms during {fault}", format_rounded(worst_ms)))
+        // A median that falls on a failed call is the highest.
+        let median_ms = |impact: &FaultImpact| latency(impact).p50_ms.unwrap_or(f64::INFINITY);
+        let worst = impacts(self.experiment)
+            .into_iter()
+            .filter(|impact| latency(impact).calls > 0 && is_in_own_region(impact))
+            .max_by(|one, other| median_ms(one).total_cmp(&median_ms(other)))?;
+
+        let median = latency(&worst).p50_ms.map_or(FAILED.to_owned(), |ms| format!("{} ms", format_rounded(ms)));
+        (median_ms(&worst) > 2.0 * overall_ms).then(|| format!("{median} during {}", worst.fault))
     }
 
     pub(super) fn checker_row(&self, name: &str, label: Option<&str>) -> Row {

@@ -307,9 +307,17 @@ fn a_damaged_node_is_named_beside_other_faults() {
 fn a_median_names_a_much_slower_fault() {
     let metrics = [Metric::named("fault_write_p50_ms").unwrap()];
     let calls = "20 900 fault slow-disk @2, 30 40 EnableKey, 50 60 EnableKey, 200 800 EnableKey";
-    for (second_fault, is_named) in [(", 100 900 fault crash @3", true), ("", false)] {
-        let answer = Summary::of(&record(&format!("{calls}{second_fault}")), 1, None, &metrics, false).to_string();
-        assert_eq!(answer.contains("10 ms (600 ms during"), is_named, "{answer}");
+    for (outcome, crashed_region, expected) in [
+        ("", "us-east-1", "10 ms (600 ms during the crash)"),
+        (" fails", "us-east-1", "10 ms (failed during the crash)"),
+        ("", "eu-west-1", "10 ms"),
+    ] {
+        let mut run = record(&format!("{calls}{outcome}, 100 900 fault crash @3"));
+        run.faults[1].description = "the crash".to_owned();
+        run.faults[1].region = Some(crashed_region.to_owned());
+
+        let summary = Summary::of(&run, 1, None, &metrics, false);
+        assert_eq!(summary.table_entry(&Source::Metric(metrics[0].name.to_owned())), expected);
     }
 }
 
@@ -328,7 +336,9 @@ fn the_kind_that_is_blocked_for_longer_is_less_available() {
 #[test]
 fn an_availability_names_an_unaffected_region() {
     let metrics = [Metric::named("write_availability_percent").unwrap()];
-    for (other_call, is_named) in [("30 40 EnableKey @2", true), ("30 40 EnableKey @2 fails", false)] {
+    for (other_call, is_named) in
+        [("30 40 EnableKey @2", true), ("30 40 EnableKey @2 fails", false), ("2100 2110 EnableKey @2", false)]
+    {
         let mut run = record(&format!("20 2000 EnableKey fails, {other_call}"));
         run.calls[2].region = "eu-west-1".to_owned();
         let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
