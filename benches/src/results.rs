@@ -96,13 +96,15 @@ impl Results {
         let is_full = Part::ALL.iter().all(|part| parts.contains(part));
         let omits_packaged = build.packaged.is_none() && parts.iter().any(|part| Part::IN_README.contains(part));
         let stored = stored.and_then(|stored| match build.difference(&stored.build) {
-            None if stored.build.packaged.is_some() && omits_packaged => {
-                Err("the existing results include the packaged binary, but --packaged is missing".to_owned())
-            }
             None => Ok(stored),
             Some(other) => Err(format!("the existing results come from {other}")),
         });
         let results = match stored {
+            Ok(stored) if stored.build.packaged.is_some() && omits_packaged => {
+                return Err(
+                    "the existing results include the packaged binary; add --packaged, or omit --write".to_owned()
+                );
+            }
             Ok(mut stored) => {
                 // Several commits can produce the same binary. The first recorded commit is kept until a full run.
                 if build.keyrum.commit().is_some() && (is_full || stored.build.keyrum.commit().is_none()) {

@@ -176,6 +176,7 @@ fn the_packaged_binary_has_the_same_commit() {
     let both = resume(&stored(), with_packaged("bb", "c0ffee00")).unwrap();
     assert!(resume(&both, with_packaged("cc", "c0ffee00")).unwrap_err().contains("another keyrum binary"));
     assert!(resume(&both, build()).unwrap_err().contains("--packaged"));
+    assert!(Results::resume(Ok(both.clone()), build(), &Part::ALL).unwrap_err().contains("--packaged"));
     assert_eq!(Results::resume(Ok(both.clone()), build(), &[Part::Keys]), Ok(both));
 }
 
