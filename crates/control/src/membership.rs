@@ -122,10 +122,17 @@ impl GroupStatus {
             let group = Self::with_leader(region, &nodes, leaving, started).await?.probe().await;
             match guard::check_links(region, &group.statuses, leaving) {
                 Ok(()) => return Ok(group),
-                Err(error) if group.has_waited_for(&error, started) => return Err(error),
+                Err(error) if group.has_waited_for(&error, started) && !group.is_outdated().await => return Err(error),
                 Err(_) => sleep(PROBE_INTERVAL).await,
             }
         }
+    }
+
+    /// Returns whether the voters have changed since these statuses. A node that is removed during a slow probe exits,
+    /// and would seem to be a voter that has failed.
+    async fn is_outdated(&self) -> bool {
+        let voters = |group: &Self| best_informed(&group.statuses).map(NodeStatus::voter_sets);
+        voters(&Self::query(&self.region, self.admins.clone()).await) != voters(self)
     }
 
     /// Polls the nodes of a Region until one leads, and a majority responds also without the node `leaving`.

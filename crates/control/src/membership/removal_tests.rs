@@ -1,4 +1,4 @@
-//! Tests the removal of a leader, against mock admin APIs.
+//! Tests the removal of a node, against mock admin APIs.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -35,11 +35,14 @@ async fn respond(node: NodeId, removals: Removals, request: Request<Incoming>) -
     json!(NodeStatus { term, leader: Some(leader), ..status(node, role, &[1, 2, 3]) })
 }
 
-async fn mock_node(world: &World, node: NodeId, removals: Removals) -> AdminClient {
+async fn mock_node<F>(world: &World, respond: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static) -> AdminClient
+where
+    F: Future<Output = Value> + Send + 'static,
+{
     let mut listener = world.network.listen("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let service = service_fn(move |request| {
-        let body = respond(node, removals.clone(), request);
+        let body = respond(request);
         async move {
             let body = Bytes::from(body.await.to_string());
             Ok::<_, Infallible>(Response::new(Full::new(body)))
@@ -59,11 +62,38 @@ async fn mock_node(world: &World, node: NodeId, removals: Removals) -> AdminClie
 async fn the_removal_of_a_deposed_leader_is_repeated_on_its_successor() {
     let (region, removals): (Region, Removals) = ("us-east-1".parse().unwrap(), Arc::default());
     let world = keyrum_http_fixtures::world();
-    let admins = join_all([1, 2, 3].map(|node| mock_node(&world, node, removals.clone()))).await;
+    let start = |node| {
+        let removals = removals.clone();
+        mock_node(&world, move |request| respond(node, removals.clone(), request))
+    };
+    let admins = join_all([1, 2, 3].map(start)).await;
     let group = GroupStatus::query(&region, admins).await;
     let leader = NodeName { region, id: 1 };
     let removed = tokio::time::timeout(Duration::from_secs(20), group.remove(&leader)).await;
     removed.expect("the removal finishes without a response from the deposed leader").unwrap();
     let body = json!({ "id": 1 });
     assert_eq!(*lock(&removals), [(1, body.clone()), (3, body)]);
+}
+
+/// Catches the advice to start a node that another host has removed during the probe.
+#[tokio::test(start_paused = true)]
+async fn a_rejection_describes_the_current_voters() {
+    let removed_at = Instant::now() + MAJORITY_WAIT + Duration::from_secs(1);
+    let respond = move |node, request: Request<Incoming>| async move {
+        if node == 2 && request.uri().query() == Some("probe") {
+            tokio::time::sleep_until(removed_at).await;
+        }
+        let role = if node == 1 { "leader" } else { "follower" };
+        match node {
+            _ if Instant::now() < removed_at => json!(status(node, role, &[1, 2, 3, 4])),
+            2 => std::future::pending().await,
+            _ => json!(status(node, role, &[1, 3, 4])),
+        }
+    };
+    let world = keyrum_http_fixtures::world();
+    let admins = join_all([1, 2, 3].map(|node| mock_node(&world, move |request| respond(node, request)))).await;
+
+    let leaving = NodeName { region: "us-east-1".parse().unwrap(), id: 3 };
+    let error = GroupStatus::with_quorum(&leaving.region, || admins.clone(), Some(&leaving)).await.err().unwrap();
+    assert!(matches!(&error, SupervisorError::WouldLoseQuorum { down, .. } if *down == [4]), "{error}");
 }
