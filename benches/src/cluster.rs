@@ -133,10 +133,10 @@ impl Cluster {
     }
 
     /// Runs the test packages' default cluster: two Regions of one node, which syncs nothing.
-    pub(crate) async fn fixture(settings: &RunSettings, dir: &Path) -> Result<Self, Failure> {
+    pub(crate) async fn fixture(settings: &RunSettings, dir: &Path, extra_flags: &[&str]) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir)?;
         let mut command = settings.server_command(&settings.keyrum);
-        command.args(["dev", "--ephemeral", "--port", "0", "--nodes", "1"]);
+        command.args(["dev", "--ephemeral", "--port", "0", "--nodes", "1"]).args(extra_flags);
         Self::start(command, dir).await
     }
 

@@ -161,7 +161,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 /// Starts the [`CLUSTERS`].
 async fn start_clusters(settings: &RunSettings, dir: &Path) -> Result<[Cluster; 2], Failure> {
     Ok([
-        Cluster::fixture(settings, &dir.join("fixture")).await?,
+        Cluster::fixture(settings, &dir.join("fixture"), &[]).await?,
         Cluster::dev(settings, dir, &["us-east-1", "eu-west-1"]).await?,
     ])
 }

@@ -5,14 +5,17 @@
 //! **Estimate.** Each takes two log entries and one or two round trips, so a few times as long as CreateKey. The first
 //! connection of a key store also changes the mock HSM's password.
 
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::test_fixture::post_control;
 use crate::client::{Connection, KmsRequest};
-use crate::cluster::{Cluster, FIXTURE};
+use crate::cluster::{Cluster, FIXTURE, time_to_first_success};
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};
 use crate::turns::median;
@@ -24,8 +27,17 @@ const IAM_TARGET: Target = Target::MaximumRatio(3.0);
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const CLIENTS: usize = 8;
+
 pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
-    let cluster = Cluster::fixture(settings, dir).await?;
+    single_writes(settings, report, dir).await?;
+    report.row(concurrent_writes(settings, dir).await?);
+    report.row(writes_beside_held_key(settings, dir).await?);
+    Ok(())
+}
+
+async fn single_writes(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
+    let cluster = Cluster::fixture(settings, dir, &[]).await?;
     let client = &mut Connection::open(&cluster.ready().endpoint).await?;
 
     let [mut keys, mut replicas, mut users, mut stores] = [const { Vec::new() }; 4];
@@ -37,7 +49,7 @@ pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path)
 
         let store = call(client, "CreateCustomKeyStore", &mock_store()).await?;
         timed(&mut stores, connect(client, &store)).await?;
-        super::test_fixture::post_control(client, "reset").await?;
+        post_control(client, "reset").await?;
         // The first IAM write after a reset also creates the session key.
         create_user(client, REPEATS).await?;
     }
@@ -49,6 +61,59 @@ pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path)
     report.row(row("IAM's CreateUser", user_ms).against("ReplicateKey", replica_ms).with_target(IAM_TARGET));
     report.row(row("ConnectCustomKeyStore, until the store is connected", store_ms).against("CreateKey", key_ms));
     Ok(())
+}
+
+/// Shows whether the messages of concurrent writes wait to be batched.
+async fn concurrent_writes(settings: &RunSettings, dir: &Path) -> Result<Row, Failure> {
+    let cluster = Cluster::fixture(settings, dir, &[]).await?;
+    let alone_ms = time_users(&cluster, 0..1).await?;
+    let concurrent_ms = time_users(&cluster, 1..1 + CLIENTS).await?;
+    cluster.stop().await?;
+
+    let label = format!("IAM's CreateUser, {CLIENTS} clients");
+    Ok(Row::new(&label, FIXTURE, concurrent_ms, Unit::Milliseconds).against("one client", alone_ms))
+}
+
+/// Shows whether a write waits behind another key's postponed message.
+async fn writes_beside_held_key(settings: &RunSettings, dir: &Path) -> Result<Row, Failure> {
+    let cluster = Cluster::fixture(settings, dir, &["--hold-transient", "5s"]).await?;
+    let client = &mut Connection::open(&cluster.ready().endpoint).await?;
+
+    let key = call(client, "CreateKey", &json!({ "MultiRegion": true })).await?;
+    let id = &key["KeyMetadata"]["KeyId"];
+    call(client, "ReplicateKey", &json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" })).await?;
+    let replica_use = json!({ "KeyId": id, "Plaintext": "AA==" }).to_string();
+    let replica_use = KmsRequest { region: "eu-west-1", ..KmsRequest::new("Encrypt", &replica_use) };
+    time_to_first_success(&cluster.ready().endpoint, &replica_use, Instant::now()).await?;
+
+    let before_ms = time_users(&cluster, 0..1).await?;
+    call(client, "UpdatePrimaryRegion", &json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" })).await?;
+    let held_ms = time_users(&cluster, 1..2).await?;
+    if call(client, "DescribeKey", &json!({ "KeyId": id })).await?["KeyMetadata"]["KeyState"] != "Updating" {
+        return Err("the key left the state Updating before the writes had finished".into());
+    }
+    cluster.stop().await?;
+
+    let label = "IAM's CreateUser, while a key is held in Updating";
+    Ok(Row::new(label, FIXTURE, held_ms, Unit::Milliseconds).against("without that hold", before_ms))
+}
+
+/// Returns the median time of CreateUser for concurrent clients. A client's number decides the names of its users.
+async fn time_users(cluster: &Cluster, client_numbers: Range<usize>) -> Result<f64, Failure> {
+    let mut clients = JoinSet::new();
+    for client_number in client_numbers {
+        let mut client = Connection::open(&cluster.ready().endpoint).await?;
+        clients.spawn(async move {
+            let mut times_ms = Vec::new();
+            for number in (client_number * REPEATS..).take(REPEATS) {
+                timed(&mut times_ms, create_user(&mut client, number)).await?;
+            }
+            Ok(times_ms)
+        });
+    }
+
+    let times_ms = clients.join_all().await.into_iter().collect::<Result<Vec<_>, Failure>>()?;
+    Ok(median(times_ms.concat()))
 }
 
 async fn timed<T>(times_ms: &mut Vec<f64>, work: impl Future<Output = T>) -> T {
