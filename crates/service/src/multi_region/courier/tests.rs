@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use keyrum_state::{Account, Identity, Message, apply_command};
-use keyrum_types::UnixMillis;
+use keyrum_state::{Account, FamilyRecord, Identity, Message, apply_command};
+use keyrum_types::{KeySpec, KeyUsage, Origin, UnixMillis};
 
 use super::batch::{BYTES_MAX, MESSAGES_MAX, bytes_of};
 use super::*;
@@ -68,6 +68,32 @@ fn identities_do_not_delay_the_next_delivery() {
     let (start, empties_queue) = (Instant::now(), true);
     route.batching.begin(start, &batch, empties_queue);
     assert_eq!(route.batching.until(start), None);
+}
+
+/// Catches concurrent ReplicateKey calls that wait for the batching delay.
+#[test]
+fn new_replicas_do_not_delay_the_next_delivery() {
+    let record = Arc::new(FamilyRecord {
+        key: tombstone(1).1.key().unwrap(),
+        spec: KeySpec::SymmetricDefault,
+        usage: KeyUsage::EncryptDecrypt,
+        origin: Origin::AwsKms,
+        stamp: Default::default(),
+        primary: "us-east-1".parse().unwrap(),
+        roster: Arc::default(),
+        materials: Vec::new(),
+        rotation: Default::default(),
+    });
+    let update = Message::Record { record: record.clone(), materials: Vec::new() };
+    let creation =
+        Message::FirstRecord { record, materials: Vec::new(), imports: Default::default(), created: UnixMillis(0) };
+
+    for (message, delays) in [(update, true), (creation, false)] {
+        let (start, empties_queue) = (Instant::now(), true);
+        let mut batching = BatchingWindow::default();
+        batching.begin(start, &vec![(1, Arc::new(message)); BATCHING_THRESHOLD], empties_queue);
+        assert_eq!(batching.until(start).is_some(), delays);
+    }
 }
 
 /// Catches a delivery of unbounded size, messages out of order, and a large message that is never sent.
