@@ -117,13 +117,14 @@ impl GroupStatus {
         nodes: impl Fn() -> Vec<AdminClient>,
         leaving: Option<&NodeName>,
     ) -> Result<Self, SupervisorError> {
-        let started = Instant::now();
+        let mut started = Instant::now();
         loop {
             let group = Self::with_leader(region, &nodes, leaving, started).await?.probe().await;
             match guard::check_links(region, &group.statuses, leaving) {
                 Ok(()) => return Ok(group),
-                Err(error) if group.has_waited_for(&error, started) && !group.is_outdated().await => return Err(error),
-                Err(_) => sleep(PROBE_INTERVAL).await,
+                Err(error) if !group.has_waited_for(&error, started) => sleep(PROBE_INTERVAL).await,
+                Err(_) if group.is_outdated().await => started = Instant::now(),
+                Err(error) => return Err(error),
             }
         }
     }

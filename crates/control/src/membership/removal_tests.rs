@@ -1,6 +1,7 @@
 //! Tests the removal of a node, against mock admin APIs.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use http_body_util::{BodyExt, Full};
@@ -75,9 +76,12 @@ async fn the_removal_of_a_deposed_leader_is_repeated_on_its_successor() {
     assert_eq!(*lock(&removals), [(1, body.clone()), (3, body)]);
 }
 
-/// Catches the advice to start a node that another host has removed during the probe.
+/// Catches the advice to start a node that another host has removed during the probe, and a check that then
+/// has no time left for an election.
 #[tokio::test(start_paused = true)]
 async fn a_rejection_describes_the_current_voters() {
+    static POLLS_SINCE_REMOVAL: AtomicUsize = AtomicUsize::new(0);
+    let is_electing = || POLLS_SINCE_REMOVAL.fetch_add(1, Ordering::Relaxed) < 2;
     let removed_at = Instant::now() + MAJORITY_WAIT + Duration::from_secs(1);
     let respond = move |node, request: Request<Incoming>| async move {
         if node == 2 && request.uri().query() == Some("probe") {
@@ -86,6 +90,7 @@ async fn a_rejection_describes_the_current_voters() {
         let role = if node == 1 { "leader" } else { "follower" };
         match node {
             _ if Instant::now() < removed_at => json!(status(node, role, &[1, 2, 3, 4])),
+            1 if is_electing() => json!(status(node, "candidate", &[1, 3, 4])),
             2 => std::future::pending().await,
             _ => json!(status(node, role, &[1, 3, 4])),
         }
