@@ -28,11 +28,12 @@ const IAM_TARGET: Target = Target::MaximumRatio(3.0);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const CLIENTS: usize = 8;
+const HELD_KEYS: usize = 8;
 
 pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
     single_writes(settings, report, dir).await?;
     report.row(concurrent_writes(settings, dir).await?);
-    report.row(writes_beside_held_key(settings, dir).await?);
+    report.row(writes_beside_held_keys(settings, dir).await?);
     Ok(())
 }
 
@@ -74,28 +75,35 @@ async fn concurrent_writes(settings: &RunSettings, dir: &Path) -> Result<Row, Fa
     Ok(Row::new(&label, FIXTURE, concurrent_ms, Unit::Milliseconds).against("one client", alone_ms))
 }
 
-/// Shows whether a write waits behind another key's postponed message.
-async fn writes_beside_held_key(settings: &RunSettings, dir: &Path) -> Result<Row, Failure> {
-    let cluster = Cluster::fixture(settings, dir, &["--hold-transient", "5s"]).await?;
+/// Shows whether a write waits behind the postponed messages of keys.
+async fn writes_beside_held_keys(settings: &RunSettings, dir: &Path) -> Result<Row, Failure> {
+    let cluster = Cluster::fixture(settings, dir, &["--hold-transient", "10s"]).await?;
     let client = &mut Connection::open(&cluster.ready().endpoint).await?;
 
-    let key = call(client, "CreateKey", &json!({ "MultiRegion": true })).await?;
-    let id = &key["KeyMetadata"]["KeyId"];
-    call(client, "ReplicateKey", &json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" })).await?;
-    let replica_use = json!({ "KeyId": id, "Plaintext": "AA==" }).to_string();
-    let replica_use = KmsRequest { region: "eu-west-1", ..KmsRequest::new("Encrypt", &replica_use) };
-    time_to_first_success(&cluster.ready().endpoint, &replica_use, Instant::now()).await?;
-
+    let mut ids = Vec::new();
+    for _ in 0..HELD_KEYS {
+        let id = call(client, "CreateKey", &json!({ "MultiRegion": true })).await?["KeyMetadata"]["KeyId"].take();
+        call(client, "ReplicateKey", &json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" })).await?;
+        ids.push(id);
+    }
+    for id in &ids {
+        let body = json!({ "KeyId": id, "Plaintext": "AA==" }).to_string();
+        let replica_use = KmsRequest { region: "eu-west-1", ..KmsRequest::new("Encrypt", &body) };
+        time_to_first_success(&cluster.ready().endpoint, &replica_use, Instant::now()).await?;
+    }
     let before_ms = time_users(&cluster, 0..1).await?;
-    call(client, "UpdatePrimaryRegion", &json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" })).await?;
+
+    for id in &ids {
+        call(client, "UpdatePrimaryRegion", &json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" })).await?;
+    }
     let held_ms = time_users(&cluster, 1..2).await?;
-    if call(client, "DescribeKey", &json!({ "KeyId": id })).await?["KeyMetadata"]["KeyState"] != "Updating" {
-        return Err("the key left the state Updating before the writes had finished".into());
+    if call(client, "DescribeKey", &json!({ "KeyId": ids[0] })).await?["KeyMetadata"]["KeyState"] != "Updating" {
+        return Err("a key left the state Updating before the writes had finished".into());
     }
     cluster.stop().await?;
 
-    let label = "IAM's CreateUser, while a key is held in Updating";
-    Ok(Row::new(label, FIXTURE, held_ms, Unit::Milliseconds).against("without that hold", before_ms))
+    let label = format!("IAM's CreateUser, while {HELD_KEYS} keys are held in Updating");
+    Ok(Row::new(&label, FIXTURE, held_ms, Unit::Milliseconds).against("without that hold", before_ms))
 }
 
 /// Returns the median time of CreateUser for concurrent clients. A client's number decides the names of its users.

@@ -11,8 +11,8 @@ use keyrum_state::{Command, Feature, KeyRef, command};
 use keyrum_types::{CodeProbe, Region};
 use tokio::time::timeout;
 
-use super::Route;
 use super::batch::MESSAGES_MAX;
+use super::{BatchingWindow, Route};
 use crate::multi_region::Replication;
 use crate::multi_region::divergence::DeliveryError;
 
@@ -36,6 +36,8 @@ impl Replication {
         let Some((first_number, first)) = rest.first() else {
             return Ok(());
         };
+        // Postponed messages fill every batch, so its size is no sign of load.
+        route.batching = BatchingWindow::default();
 
         // A key that is postponed for the first time moves alone, behind the keys whose delays end earlier. Afterwards
         // the postponed keys move together, so they do not keep overtaking each other.
@@ -45,17 +47,19 @@ impl Replication {
             None => route.postponed_keys.contains(&key),
         };
         let mut outbox = self.group.outbox_changed();
-        let (postponed, held) = {
+        let (postponed, held, sent) = {
             let state = self.group.state();
             let postponed = state.deferrable(&route.to, through, |_, message| message.key().is_some_and(moves));
-            (postponed, self.faults.held_messages(&state, &route.to, through))
+            (postponed, self.faults.held_messages(&state, &route.to, through), state.channel(&route.to).sent)
         };
 
         let is_deferred =
             postponed.first() == Some(first_number) && self.defer_if_blocking(&route.to, postponed, &held).await?;
         if !is_deferred {
-            // A new message can overtake at once.
-            let _ = timeout(RETRY_INTERVAL, outbox.changed()).await;
+            // A new message for this Region can overtake at once.
+            let new_message =
+                async { while outbox.changed().await.is_ok() && self.group.state().channel(&route.to).sent == sent {} };
+            let _ = timeout(RETRY_INTERVAL, new_message).await;
         }
         Ok(())
     }
