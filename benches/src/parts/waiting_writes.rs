@@ -30,9 +30,18 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 8;
 const HELD_KEYS: usize = 8;
 
+/// A write that waits for the other Region.
+#[derive(Clone, Copy)]
+enum Write {
+    CreateUser,
+    ReplicateKey,
+}
+
 pub(super) async fn run(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
     single_writes(settings, report, dir).await?;
-    report.row(concurrent_writes(settings, dir).await?);
+    for write in [Write::CreateUser, Write::ReplicateKey] {
+        report.row(concurrent_writes(settings, dir, write).await?);
+    }
     report.row(writes_beside_held_keys(settings, dir).await?);
     Ok(())
 }
@@ -43,10 +52,9 @@ async fn single_writes(settings: &RunSettings, report: &mut Report, dir: &Path) 
 
     let [mut keys, mut replicas, mut users, mut stores] = [const { Vec::new() }; 4];
     for number in 0..REPEATS {
-        let key = timed(&mut keys, call(client, "CreateKey", &json!({ "MultiRegion": true }))).await?;
+        let id = timed(&mut keys, create_key(client)).await?;
         timed(&mut users, create_user(client, number)).await?;
-        let replica = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" });
-        timed(&mut replicas, call(client, "ReplicateKey", &replica)).await?;
+        timed(&mut replicas, replicate_key(client, &id)).await?;
 
         let store = call(client, "CreateCustomKeyStore", &mock_store()).await?;
         timed(&mut stores, connect(client, &store)).await?;
@@ -65,13 +73,16 @@ async fn single_writes(settings: &RunSettings, report: &mut Report, dir: &Path) 
 }
 
 /// Shows whether the messages of concurrent writes wait to be batched.
-async fn concurrent_writes(settings: &RunSettings, dir: &Path) -> Result<Row, Failure> {
+async fn concurrent_writes(settings: &RunSettings, dir: &Path, write: Write) -> Result<Row, Failure> {
     let cluster = Cluster::fixture(settings, dir, &[]).await?;
-    let alone_ms = time_users(&cluster, 0..1).await?;
-    let concurrent_ms = time_users(&cluster, 1..1 + CLIENTS).await?;
+    let alone_ms = time_writes(&cluster, write, 0..1).await?;
+    let concurrent_ms = time_writes(&cluster, write, 1..1 + CLIENTS).await?;
     cluster.stop().await?;
 
-    let label = format!("IAM's CreateUser, {CLIENTS} clients");
+    let label = match write {
+        Write::CreateUser => format!("IAM's CreateUser, {CLIENTS} clients"),
+        Write::ReplicateKey => format!("ReplicateKey, {CLIENTS} clients"),
+    };
     Ok(Row::new(&label, FIXTURE, concurrent_ms, Unit::Milliseconds).against("one client", alone_ms))
 }
 
@@ -82,8 +93,8 @@ async fn writes_beside_held_keys(settings: &RunSettings, dir: &Path) -> Result<R
 
     let mut ids = Vec::new();
     for _ in 0..HELD_KEYS {
-        let id = call(client, "CreateKey", &json!({ "MultiRegion": true })).await?["KeyMetadata"]["KeyId"].take();
-        call(client, "ReplicateKey", &json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" })).await?;
+        let id = create_key(client).await?;
+        replicate_key(client, &id).await?;
         ids.push(id);
     }
     for id in &ids {
@@ -91,12 +102,12 @@ async fn writes_beside_held_keys(settings: &RunSettings, dir: &Path) -> Result<R
         let replica_use = KmsRequest { region: "eu-west-1", ..KmsRequest::new("Encrypt", &body) };
         time_to_first_success(&cluster.ready().endpoint, &replica_use, Instant::now()).await?;
     }
-    let before_ms = time_users(&cluster, 0..1).await?;
+    let before_ms = time_writes(&cluster, Write::CreateUser, 0..1).await?;
 
     for id in &ids {
         call(client, "UpdatePrimaryRegion", &json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" })).await?;
     }
-    let held_ms = time_users(&cluster, 1..2).await?;
+    let held_ms = time_writes(&cluster, Write::CreateUser, 1..2).await?;
     if call(client, "DescribeKey", &json!({ "KeyId": ids[0] })).await?["KeyMetadata"]["KeyState"] != "Updating" {
         return Err("a key left the state Updating before the writes had finished".into());
     }
@@ -106,15 +117,21 @@ async fn writes_beside_held_keys(settings: &RunSettings, dir: &Path) -> Result<R
     Ok(Row::new(&label, FIXTURE, held_ms, Unit::Milliseconds).against("without that hold", before_ms))
 }
 
-/// Returns the median time of CreateUser for concurrent clients. A client's number decides the names of its users.
-async fn time_users(cluster: &Cluster, client_numbers: Range<usize>) -> Result<f64, Failure> {
+/// Returns the median time of a write for concurrent clients. A client's number decides the names of its users.
+async fn time_writes(cluster: &Cluster, write: Write, client_numbers: Range<usize>) -> Result<f64, Failure> {
     let mut clients = JoinSet::new();
     for client_number in client_numbers {
         let mut client = Connection::open(&cluster.ready().endpoint).await?;
         clients.spawn(async move {
             let mut times_ms = Vec::new();
             for number in (client_number * REPEATS..).take(REPEATS) {
-                timed(&mut times_ms, create_user(&mut client, number)).await?;
+                match write {
+                    Write::CreateUser => timed(&mut times_ms, create_user(&mut client, number)).await?,
+                    Write::ReplicateKey => {
+                        let id = create_key(&mut client).await?;
+                        timed(&mut times_ms, replicate_key(&mut client, &id)).await?;
+                    }
+                }
             }
             Ok(times_ms)
         });
@@ -135,6 +152,15 @@ async fn call(client: &mut Connection, operation: &str, body: &Value) -> Result<
     let response = client.exchange(&KmsRequest::new(operation, &body.to_string()).to_bytes()).await?;
     response.check_ok()?;
     Ok(serde_json::from_slice(response.body).unwrap_or_default())
+}
+
+/// Creates a multi-Region key, and returns its ID.
+async fn create_key(client: &mut Connection) -> Result<Value, Failure> {
+    Ok(call(client, "CreateKey", &json!({ "MultiRegion": true })).await?["KeyMetadata"]["KeyId"].take())
+}
+
+async fn replicate_key(client: &mut Connection, id: &Value) -> Result<(), Failure> {
+    call(client, "ReplicateKey", &json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" })).await.map(drop)
 }
 
 async fn create_user(client: &mut Connection, number: usize) -> Result<(), Failure> {

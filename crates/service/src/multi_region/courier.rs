@@ -35,8 +35,8 @@
 //! the start of that batch, so that more messages share the next batch and its log entry. It skips the wait if the
 //! batch could not hold all queued messages, so a Region that is catching up receives full batches without pauses.
 //!
-//! The pause keeps reads fast while many multi-Region keys rotate, and delays each message by up to 20 ms. The messages
-//! of IAM writes and of ReplicateKey cause no pause, because their callers wait for the delivery.
+//! The pause keeps reads fast while many multi-Region keys rotate, and delays each message by up to 20 ms. A message is
+//! *awaited* if an IAM write or ReplicateKey waits for its delivery. It ends a pause, and does not count towards one.
 
 mod batch;
 mod bypass;
@@ -60,7 +60,7 @@ use keyrum_state::{Channel, Command, KeyRef, Message, State, command};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Batch, CodeProbe, NodeId, Region};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::multi_region::Replication;
 use crate::multi_region::divergence::DeliveryError;
@@ -146,7 +146,6 @@ struct BatchingWindow(Option<Instant>);
 impl BatchingWindow {
     /// Records that the delivery of a batch starts now. `empties_queue` is true if no other messages are waiting.
     fn begin(&mut self, now: Instant, batch: &[(u64, Arc<Message>)], empties_queue: bool) {
-        let is_awaited = |message: &Message| matches!(message, Message::Identity(_) | Message::FirstRecord { .. });
         let messages = batch.iter().filter(|(_, message)| !is_awaited(message)).count();
         self.0 = (messages >= BATCHING_THRESHOLD && empties_queue).then(|| now + BATCHING_DELAY);
     }
@@ -155,6 +154,11 @@ impl BatchingWindow {
     fn until(&self, now: Instant) -> Option<Instant> {
         self.0.filter(|until| *until > now)
     }
+}
+
+/// Returns whether a request waits for the delivery of this message.
+fn is_awaited(message: &Message) -> bool {
+    matches!(message, Message::Identity(_) | Message::FirstRecord { .. })
 }
 
 /// Another Region's acknowledgement that its log contains all messages up to a number.
@@ -192,6 +196,18 @@ impl Route {
         let acknowledged = self.acknowledged.map(|acknowledged| acknowledged.last_number);
         let staged = self.catch_up.as_ref().map(|catch_up| catch_up.received);
         acknowledged.max(staged).unwrap_or(0).max(channel.delivered)
+    }
+
+    /// Waits until the batching window has ended, or the next batch has an awaited message.
+    async fn wait_for_batch(&self, mut outbox: watch::Receiver<u64>, current_state: impl Fn() -> Arc<State>) {
+        let Some(until) = self.batching.until(Instant::now()) else { return };
+
+        let has_awaited = || {
+            let state = current_state();
+            let after = self.received(state.channel(&self.to));
+            state.outbox_after(&self.to, after).take(MESSAGES_MAX).any(|(_, message)| is_awaited(message))
+        };
+        let _ = timeout_at(until, async { while !has_awaited() && outbox.changed().await.is_ok() {} }).await;
     }
 
     /// Returns the next batch, which follows number `after` and ends before the message `first_held`.
@@ -369,9 +385,7 @@ impl Replication {
             }
         }
 
-        if let Some(until) = route.batching.until(Instant::now()) {
-            sleep_until(until).await;
-        }
+        route.wait_for_batch(self.group.outbox_changed(), || self.group.state()).await;
 
         // Select the messages after number `after`, the last one that the other Region has, up to the first one that a
         // `hold` fault holds back. Do not hold a view of the state during network calls.

@@ -70,7 +70,38 @@ fn identities_do_not_delay_the_next_delivery() {
     assert_eq!(route.batching.until(start), None);
 }
 
-/// Catches concurrent ReplicateKey calls that wait for the batching delay.
+/// Catches an IAM write that waits for the batching delay which other messages have started, and a delay that ends for
+/// a message which the other Region already has.
+#[tokio::test(start_paused = true)]
+async fn an_awaited_message_ends_the_batching_delay() {
+    let (mut state, to) = state_that_shares_identities();
+    change_accounts(&mut state, 1, 0);
+    let mut route = Route::new(to.clone());
+    route.acknowledge(state.channel(&to).sent);
+    let (state, outbox) = (Mutex::new(state), watch::Sender::new(0));
+
+    let mut time_wait = async |write_after: Duration| {
+        let (start, empties_queue) = (Instant::now(), true);
+        route.batching.begin(start, &vec![tombstone(1); BATCHING_THRESHOLD], empties_queue);
+        let write = async {
+            sleep(write_after).await;
+            change_accounts(&mut lock(&state), 1, 1);
+            outbox.send_replace(1);
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = route.wait_for_batch(outbox.subscribe(), || Arc::new(lock(&state).clone())) => start.elapsed(),
+            never = write => never,
+        }
+    };
+
+    let (too_late, early) = (BATCHING_DELAY * 2, BATCHING_DELAY / 4);
+    assert_eq!(time_wait(too_late).await, BATCHING_DELAY);
+    assert_eq!(time_wait(early).await, early);
+    assert_eq!(time_wait(too_late).await, Duration::ZERO, "the last write's message is still waiting");
+}
+
+/// Catches a new replica's message that counts as load, which would also mean that it cannot end a batching delay.
 #[test]
 fn new_replicas_do_not_delay_the_next_delivery() {
     let record = Arc::new(FamilyRecord {
