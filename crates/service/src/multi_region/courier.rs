@@ -453,7 +453,7 @@ impl Replication {
             let progress = route.acknowledge(through);
             self.couriers.receipts.record(&route.to, progress);
         }
-        self.overtake_postponed(route, &delivery, through).await?;
+        self.overtake_postponed(route, &delivery, through, channel.sent).await?;
         Ok(true)
     }
 

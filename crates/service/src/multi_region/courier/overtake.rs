@@ -22,11 +22,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 impl Replication {
     /// Handles the messages of a delivery that follow number `through`, which the other Region has postponed because of
     /// its `hold_transient` setting. Defers them if they block others, and otherwise waits before the next attempt.
+    /// `sent` is the number of the last message that was queued when the delivery began.
     pub(super) async fn overtake_postponed(
         &self,
         route: &mut Route,
         delivery: &Delivery,
         through: u64,
+        sent: u64,
     ) -> Result<(), DeliveryError> {
         let messages = &delivery.messages;
         let (accepted, rest) = messages.split_at(messages.partition_point(|(number, _)| *number <= through));
@@ -47,10 +49,10 @@ impl Replication {
             None => route.postponed_keys.contains(&key),
         };
         let mut outbox = self.group.outbox_changed();
-        let (postponed, held, sent) = {
+        let (postponed, held) = {
             let state = self.group.state();
             let postponed = state.deferrable(&route.to, through, |_, message| message.key().is_some_and(moves));
-            (postponed, self.faults.held_messages(&state, &route.to, through), state.channel(&route.to).sent)
+            (postponed, self.faults.held_messages(&state, &route.to, through))
         };
 
         let is_deferred =
@@ -58,7 +60,7 @@ impl Replication {
         if !is_deferred {
             // A new message for this Region can overtake at once.
             let new_message =
-                async { while outbox.changed().await.is_ok() && self.group.state().channel(&route.to).sent == sent {} };
+                async { while self.group.state().channel(&route.to).sent == sent && outbox.changed().await.is_ok() {} };
             let _ = timeout(RETRY_INTERVAL, new_message).await;
         }
         Ok(())
