@@ -118,12 +118,16 @@ impl GroupStatus {
         leaving: Option<&NodeName>,
     ) -> Result<Self, SupervisorError> {
         let mut started = Instant::now();
+        let mut rechecks = 0;
         loop {
             let group = Self::with_leader(region, &nodes, leaving, started).await?.probe().await;
             match guard::check_links(region, &group.statuses, leaving) {
                 Ok(()) => return Ok(group),
                 Err(error) if !group.has_waited_for(&error, started) => sleep(PROBE_INTERVAL).await,
-                Err(_) if group.is_outdated().await => started = Instant::now(),
+                Err(_) if rechecks < RECHECKS_MAX && group.is_outdated().await => {
+                    rechecks += 1;
+                    started = Instant::now();
+                }
                 Err(error) => return Err(error),
             }
         }

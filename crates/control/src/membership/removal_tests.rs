@@ -102,3 +102,19 @@ async fn a_rejection_describes_the_current_voters() {
     let error = GroupStatus::with_quorum(&leaving.region, || admins.clone(), Some(&leaving)).await.err().unwrap();
     assert!(matches!(&error, SupervisorError::WouldLoseQuorum { down, .. } if *down == [4]), "{error}");
 }
+
+/// Catches a check that never ends, because each probe seems outdated by the following statuses.
+#[tokio::test(start_paused = true)]
+async fn a_rejection_is_checked_again_only_a_few_times() {
+    let respond = |node, request: Request<Incoming>| async move {
+        let voters: &[NodeId] = if request.uri().query() == Some("probe") { &[1, 2, 3, 4] } else { &[1, 2, 3] };
+        json!(status(node, if node == 1 { "leader" } else { "follower" }, voters))
+    };
+    let world = keyrum_http_fixtures::world();
+    let admins = join_all([1, 2, 3].map(|node| mock_node(&world, move |request| respond(node, request)))).await;
+
+    let leaving = NodeName { region: "us-east-1".parse().unwrap(), id: 3 };
+    let check = GroupStatus::with_quorum(&leaving.region, || admins.clone(), Some(&leaving));
+    let error = tokio::time::timeout(MAJORITY_WAIT * 20, check).await.expect("the check did not end").err().unwrap();
+    assert!(matches!(&error, SupervisorError::WouldLoseQuorum { .. }), "{error}");
+}
