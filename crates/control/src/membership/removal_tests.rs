@@ -107,7 +107,7 @@ async fn a_rejection_describes_the_current_voters() {
 #[tokio::test(start_paused = true)]
 async fn a_rejection_is_checked_again_only_a_few_times() {
     let respond = |node, request: Request<Incoming>| async move {
-        let voters: &[NodeId] = if request.uri().query() == Some("probe") { &[1, 2, 3, 4] } else { &[1, 2, 3] };
+        let voters: &[NodeId] = if request.uri().query() == Some("probe") { &[1, 2, 3, 4, 5] } else { &[1, 2, 3] };
         json!(status(node, if node == 1 { "leader" } else { "follower" }, voters))
     };
     let world = keyrum_http_fixtures::world();
