@@ -36,7 +36,7 @@
 //! batch could not hold all queued messages, so a Region that is catching up receives full batches without pauses.
 //!
 //! The pause keeps reads fast while many multi-Region keys rotate, and delays each message by up to 20 ms. A message is
-//! *awaited* if an IAM write or ReplicateKey waits for its delivery. It ends a pause, and does not count towards one.
+//! *awaited* if an IAM write or ReplicateKey may be waiting for it. It ends a pause, and does not count towards one.
 
 mod batch;
 mod bypass;
@@ -156,7 +156,8 @@ impl BatchingWindow {
     }
 }
 
-/// Returns whether a request waits for the delivery of this message.
+/// Returns whether a request may be waiting for the delivery of this message. A record that replaces an untrimmed
+/// `FirstRecord` keeps that type, and only loses its chance to be batched.
 fn is_awaited(message: &Message) -> bool {
     matches!(message, Message::Identity(_) | Message::FirstRecord { .. })
 }
