@@ -14,6 +14,19 @@ const VOLUME_MIB: usize = 160;
 /// The size of each policy. Each write stores it in the log and in the history.
 const POLICY_BYTES: usize = 30_000;
 
+async fn free_bytes(volume: &str) -> u64 {
+    let stat = Command::new("stat").args(["--file-system", "--format=%a %S", volume]).output().await.unwrap();
+    assert!(stat.status.success(), "{stat:?}");
+    String::from_utf8(stat.stdout).unwrap().split_whitespace().map(|factor| factor.parse::<u64>().unwrap()).product()
+}
+
+/// Appends this many bytes to a file on the volume, or as many as fit.
+async fn fill(volume: &str, bytes: u64) {
+    let mut dd = Command::new("dd");
+    dd.args(["if=/dev/zero", "bs=64k", "iflag=count_bytes", "oflag=append", "conv=notrunc"]);
+    dd.args([format!("count={bytes}"), format!("of={volume}/filler")]).stderr(Stdio::null()).status().await.unwrap();
+}
+
 /// Catches a log or a history that fills the volume, and a node that stays down although it could trim its history.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stays_within_its_volume() {
@@ -53,18 +66,18 @@ async fn a_node_stays_within_its_volume() {
     }
 
     // Another program fills the rest of the volume, which it reaches through the node's root directory in `/proc`.
-    let filler = format!("of=/proc/{}/root{}/filler", dev.pid(), volume.display());
-    // It keeps filling, because the node frees space in the background after a snapshot.
+    let volume = format!("/proc/{}/root{}", dev.pid(), volume.display());
+    // It keeps filling, because the node frees space in the background after a snapshot. It takes only the space that was
+    // free before a successful write, and so leaves the space that the node frees when it stops.
     let mut number = 0;
     wait::until_true("a write on the full disk to fail", wait::LONG, async || {
-        let filled = Command::new("dd")
-            .args(["if=/dev/zero", "bs=64k", "oflag=append", "conv=notrunc", &filler])
-            .stderr(Stdio::null())
-            .status()
-            .await;
-        assert!(!filled.unwrap().success());
+        let free_bytes = free_bytes(&volume).await;
         number += 1;
-        put_policy(number).await.status != 200 || dev.output().contains("has restarted")
+        let has_stopped = put_policy(number).await.status != 200 || dev.output().contains("has restarted");
+        if !has_stopped {
+            fill(&volume, free_bytes).await;
+        }
+        has_stopped
     })
     .await;
     wait::until_true("restart after the disk was full", wait::LONG, async || {
