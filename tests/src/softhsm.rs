@@ -55,8 +55,8 @@ impl SoftHsm {
     pub fn key_count(&self) -> usize {
         let files = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let objects = files(&self.tokens_dir()).flat_map(|token| files(&token.path()));
-        let names = objects.map(|object| object.file_name());
-        names.filter(|name| *name != "token.object").filter(|name| name.to_string_lossy().ends_with(".object")).count()
+        let paths = objects.map(|object| object.path());
+        paths.filter(|path| path.extension() == Some("object".as_ref()) && has_key_value(path)).count()
     }
 
     fn config_file(&self) -> PathBuf {
@@ -66,4 +66,17 @@ impl SoftHsm {
     fn tokens_dir(&self) -> PathBuf {
         self.dir().join("tokens")
     }
+}
+
+/// Returns whether an object's file holds a key. The token's own object does not. Nor does the incomplete file that
+/// SoftHSM 2.6.1 can leave when a concurrent request makes `C_GenerateKey` fail.
+fn has_key_value(path: &Path) -> bool {
+    const CKA_VALUE: u64 = 0x11;
+    const BYTE_STRING: u64 = 3;
+
+    // An attribute begins with its type, its kind and, for a byte string, its length.
+    let header = [CKA_VALUE.to_be_bytes(), BYTE_STRING.to_be_bytes()].concat();
+    let contents = std::fs::read(path).unwrap_or_default();
+    let mut lengths = contents.windows(header.len() + 8).filter_map(|bytes| bytes.strip_prefix(&*header));
+    lengths.any(|length| length != [0; 8])
 }
