@@ -110,11 +110,6 @@ run_long_simulations() {
   run --tests -- extended_
 }
 
-# The same work on every machine, so its CPU time tells a slow machine from slow tests.
-run_fixed_simulation() {
-  "$KEYRUM_BIN" lab sim --seed 1 --minutes 1 >/dev/null
-}
-
 quick_tier() {
   stage 'build' build --tests
   exit_if_failed
@@ -124,7 +119,7 @@ quick_tier() {
 
 # The client packages need the binary, which `make test PROFILE=dev` has built.
 gate_tests() {
-  total_budget=500
+  total_budget=485
   # The next build uses only one core, and the client packages should be done before the real processes need both.
   budget=380 lane 'client packages' clients/test.sh gate
   budget=80 stage 'build the slow tests' build_slow_tests
@@ -134,7 +129,6 @@ gate_tests() {
   budget=70 stage 'simulations' run_long_simulations
   budget=330 stage 'real processes and browser' run_with_cluster "${slow_targets[@]}"
   join_lanes
-  budget=15 stage 'one fixed simulation, to compare machines' run_fixed_simulation
 }
 
 slow_tests() {
