@@ -76,12 +76,10 @@ async fn a_grant_token_works_before_the_grant_propagates() {
     let checks: Vec<_> = rows
         .map(|row| async move {
             let (name, permissions) = (row[0], parse_permissions(row[1]));
-            for _ in 0..10 {
-                if check_token_before_propagation(fixture, delayed, caller, name, &permissions).await {
-                    return;
-                }
-            }
-            panic!("{name}: the grant was visible at once in every attempt");
+            // A node keeps each random lag for a whole delay, so many attempts can share one that is too short.
+            let description = format!("a {name} request that is denied before its grant propagates");
+            let attempt = async || check_token_before_propagation(fixture, delayed, caller, name, &permissions).await;
+            wait::until_true(&description, wait::LONG, attempt).await;
         })
         .collect();
     let checks: Vec<()> = futures_util::stream::iter(checks).buffered(CONCURRENCY).collect().await;
