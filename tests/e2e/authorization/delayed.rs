@@ -12,7 +12,7 @@ use crate::authorization::table::Table;
 /// Creates a grant for the request of a row of `matrix.tsv`, and asserts that the request succeeds immediately with the
 /// grant token and eventually without it.
 ///
-/// Returns whether the request was first denied without the token. If it was not, the lag was too short for this
+/// Returns whether every grant was still hidden after the token had worked. If not, the lag was too short for this
 /// attempt to prove anything.
 async fn check_token_before_propagation(
     fixture: &Fixture,
@@ -40,13 +40,16 @@ async fn check_token_before_propagation(
     with_tokens["GrantTokens"] = tokens.into();
     let result_with_tokens = delayed.call(caller, operation, &with_tokens).await;
     assert!(result_with_tokens.is_ok(), "{row}: {result_with_tokens:?}");
-    let result_without_tokens = delayed.call(caller, operation, &request.body).await;
-    let denied_at_first = result_without_tokens.is_err();
-    if let Err(error) = result_without_tokens {
-        // `R` means that no resource-based policy allows the action.
-        let expected = expected_error("R", permissions, caller, &request);
-        assert_eq!(Some(error), expected, "{row}");
+
+    let error_without_tokens = delayed.call(caller, operation, &request.body).await.err();
+    // `R` means that no resource-based policy allows the action.
+    let denial_without = |missing: &[Permission]| expected_error("R", missing, caller, &request);
+    let denied_at_first = error_without_tokens == denial_without(permissions);
+    if !denied_at_first && error_without_tokens.is_some() {
+        // ReEncrypt needs two grants, and only the earlier one may have propagated.
+        assert_eq!(error_without_tokens, denial_without(&permissions[permissions.len() - 1..]), "{row}");
     }
+
     wait::until_true("grant in delayed reads", wait::LONG, async || {
         let response = delayed.call(caller, operation, &request.body).await;
         response.is_ok()
