@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-latest=88bea0c4
+latest=83d206d1
 export CORRECTED=$PWD/tests/released/corrected.txt
 
 # Checks the release in this directory, and prints the output in one piece.

@@ -33,7 +33,14 @@ TOOLS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "c
 PYTHON = TOOLS / "python/.venv/bin/python"
 NODE_MODULES = TOOLS / "node/node_modules"
 
-RELEASES = {"1.8.0": "88bea0c4", "1.7.0": "49b63d4a", "1.6.0": "a7bc8f18", "1.5.0": "c01b2104", "1.4.0": "fb273ad7"}
+RELEASES = {
+    "1.9.0": "83d206d1",
+    "1.8.0": "88bea0c4",
+    "1.7.0": "49b63d4a",
+    "1.6.0": "a7bc8f18",
+    "1.5.0": "c01b2104",
+    "1.4.0": "fb273ad7",
+}
 # Ends a command that hangs.
 COMMAND_SECONDS_MAX = 600
 # The explorer tries only this fault, because each of its cases starts the test runner again.

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/data");
 
 /// No binary of 1.2.0 was kept.
-const RELEASES: &[&str] = &["0.1.0", "1.0.0", "1.1.0", "1.3.0", "1.4.0", "1.5.0", "1.6.0", "1.7.0", "1.8.0"];
+const RELEASES: &[&str] = &["0.1.0", "1.0.0", "1.1.0", "1.3.0", "1.4.0", "1.5.0", "1.6.0", "1.7.0", "1.8.0", "1.9.0"];
 
 /// A KMS call that a release has served, with some fields of its response.
 #[derive(Deserialize)]
