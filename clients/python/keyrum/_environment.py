@@ -12,7 +12,9 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from ._role_url import plain_url
+from ._proxy import no_proxy_variables
+from ._role_url import kms_endpoint, plain_url, with_path
+from ._start_method import allow_fork_server, avoid_fork_server
 from ._types import Credentials
 
 # Variables and profile settings that each select a source of credentials.
@@ -36,6 +38,9 @@ ROOT_KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 # Settings with which an SDK ignores or rejects an endpoint URL.
 CONFLICTING_SETTINGS = ("ignore_configured_endpoint_urls", "use_dualstack_endpoint", "use_fips_endpoint")
 
+# The endpoint of a cluster that has failed to start. Nothing listens on this port.
+DEAD_ENDPOINT = "http://127.0.0.1:1"
+
 # The endpoints of the clusters that this process has pointed clients at.
 _own_endpoints: set[str] = set()
 
@@ -43,11 +48,12 @@ _own_endpoints: set[str] = set()
 def endpoint_variables(endpoint: str, *, forwards: bool) -> dict[str, str]:
     """Return the variables that point KMS, STS and IAM at `endpoint`, and all services if the cluster `forwards`.
 
-    Only KMS and STS lose an endpoint of the user's.
+    Only KMS and STS lose an endpoint of the user's. The endpoint of another Keyrum cluster is not one.
     """
     _own_endpoints.add(endpoint)
     # moto's in-process mock intercepts only requests to AWS's endpoints, and may start after the variables are set.
-    is_elsewhere = has_iam_endpoint() or "moto" in sys.modules or importlib.util.find_spec("moto")
+    may_be_mocked = not keyrum_iam_endpoint() and ("moto" in sys.modules or importlib.util.find_spec("moto"))
+    is_elsewhere = has_iam_endpoint() or may_be_mocked
     services = ["KMS", "STS"] if is_elsewhere else ["KMS", "STS", "IAM"]
     # A project that forwards to moto's server has moto installed, so only an import suggests the mock.
     serves_all = forwards and not has_global_endpoint() and "moto" not in sys.modules
@@ -59,20 +65,39 @@ def endpoint_variables(endpoint: str, *, forwards: bool) -> dict[str, str]:
         **({"AWS_ENDPOINT_URL": endpoint} if serves_all else {}),
         **{f"AWS_ENDPOINT_URL_{service}": endpoint for service in services},
         **{f"AWS_{name.upper()}": "false" for name in conflicts},
+        **no_proxy_variables(endpoint, os.environ),
     }
+
+
+def child_proxy_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that exempt the cluster from the proxy of a child, which the test may have set itself."""
+    endpoint = kms_endpoint(environment)
+    return no_proxy_variables(endpoint, environment) if plain_url(endpoint) in _own_endpoints else {}
+
+
+def _is_keyrum(url: str) -> bool:
+    """Return whether a URL belongs to a cluster of this process, or to that of `keyrum env` or `keyrum dev --`."""
+    outer = os.environ.get("KEYRUM_ENDPOINT", "")
+    return plain_url(url) in _own_endpoints or with_path(url, "").rstrip("/") == with_path(outer, "").rstrip("/")
+
+
+def keyrum_iam_endpoint() -> str | None:
+    """Return the URL that the environment gives IAM clients, if it belongs to a Keyrum cluster."""
+    url = os.environ.get("AWS_ENDPOINT_URL_IAM") or os.environ.get("AWS_ENDPOINT_URL")
+    return plain_url(url).rstrip("/") if url and _is_keyrum(url) else None
 
 
 def has_iam_endpoint() -> bool:
     """Return whether the user has configured an endpoint for IAM, such as an emulator whose services need roles."""
     if url := os.environ.get("AWS_ENDPOINT_URL_IAM"):
-        return plain_url(url) not in _own_endpoints
+        return not _is_keyrum(url)
     return has_global_endpoint()
 
 
 def has_global_endpoint() -> bool:
     """Return whether the user has configured an endpoint that a new value of AWS_ENDPOINT_URL would override."""
     if url := os.environ.get("AWS_ENDPOINT_URL"):
-        return plain_url(url) not in _own_endpoints
+        return not _is_keyrum(url)
     return not profile_settings().keys().isdisjoint(["endpoint_url", "services"])
 
 
@@ -160,15 +185,18 @@ class Override:
         self._variables = variables
         self._previous = {name: os.environ.get(name) for name in variables}
         for name, value in variables.items():
-            _set(name, value)
+            set_variable(name, value)
+        if variables:
+            avoid_fork_server(self)
 
     def undo(self) -> None:
         """Restore the previous values, except where other code, such as an outer `monkeypatch`, has replaced ours."""
+        allow_fork_server(self)
         for name, value in self._variables.items():
             current = os.environ.get(name)
             # A `monkeypatch` may have brought back the URL of a role that has ended.
             if value in (current, current and plain_url(current)):
-                _set(name, self._previous[name])
+                set_variable(name, self._previous[name])
 
 
 @contextlib.contextmanager
@@ -191,7 +219,8 @@ def isolated_default_session() -> Iterator[None]:
             vars(boto3)["DEFAULT_SESSION"] = session
 
 
-def _set(name: str, value: str | None) -> None:
+def set_variable(name: str, value: str | None) -> None:
+    """Set an environment variable, or unset it if the value is None."""
     if value is None:
         os.environ.pop(name, None)
     else:

@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import time
 import uuid
+import weakref
 from collections.abc import Sequence
 from pathlib import Path
 from typing import cast
@@ -24,6 +25,18 @@ POLL_INTERVAL = 0.005
 
 # How long a process may take to shut down gracefully, in seconds.
 STOP_TIMEOUT = 10
+
+_clusters: weakref.WeakSet[subprocess.Popen[bytes]] = weakref.WeakSet()
+
+
+def _close_inherited_pipes() -> None:
+    """Keep a forked child, such as an orphaned worker of a pool, from holding its parent's clusters open."""
+    for process in _clusters:
+        if process.stdin:
+            process.stdin.close()
+
+
+os.register_at_fork(after_in_child=_close_inherited_pipes)
 
 
 def read_ready_file(path: Path) -> Facts:
@@ -56,10 +69,16 @@ class DevProcess:
         storage = [] if _flags.extract(flags, "--data")[0] else ["--ephemeral"]
         # An unlinked temporary file, so that nothing is left behind if this process is killed.
         self._output = tempfile.TemporaryFile()  # noqa: SIM115
-        # Keyrum stops when its standard input closes, which happens when this process exits.
+        # Keyrum stops when its standard input closes, which happens when this process exits. Its own session hides it
+        # from the terminal's Ctrl-C, after which a teardown still needs it.
         self._process = subprocess.Popen(
-            [*command, *storage, *flags], stdin=subprocess.PIPE, stdout=self._output, stderr=self._output
+            [*command, *storage, *flags],
+            stdin=subprocess.PIPE,
+            stdout=self._output,
+            stderr=self._output,
+            start_new_session=True,
         )
+        _clusters.add(self._process)
 
     @property
     def is_running(self) -> bool:

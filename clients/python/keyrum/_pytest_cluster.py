@@ -18,13 +18,14 @@ import pytest
 from ._attach import explorer_facts
 from ._credentials import ClusterCredentials
 from ._environment import (
+    DEAD_ENDPOINT,
     DefaultIdentity,
-    Override,
-    client_variables,
     configured_endpoints,
     has_iam_endpoint,
     isolated_default_session,
+    keyrum_iam_endpoint,
 )
+from ._fixture_environment import FixtureEnvironment
 from ._flags import ENFORCE_IAM
 from ._moto import ServiceUse, is_moto_active, warn_about_forwarding
 from ._program import KeyrumError
@@ -38,7 +39,7 @@ from ._pytest_settings import (
     uses_cluster,
     xdist_worker,
 )
-from ._redirect import default_region, is_aws, prefer_selected_identity, redirect_clients
+from ._redirect import complete_child_environments, default_region, is_aws, prefer_selected_identity, redirect_clients
 from ._roles import Selection
 from ._types import Snapshot
 from .cluster import Cluster
@@ -75,17 +76,29 @@ class ClusterPlugin:
         self._is_redirecting = False
         self._is_prepared = False
         self._has_environment = False
+        # The variables of the running test and its function-scoped fixtures.
+        self._test_environment: FixtureEnvironment | None = None
+        # The endpoints of the user's configuration, whose KMS and STS clients are redirected.
+        self._configured: set[str] = set()
+        # Why the cluster has failed to start for the running test.
+        self.start_failure: Exception | None = None
         self._has_warned_about_forwarding = False
         self._after_test = contextlib.ExitStack()
 
     def use(self, *, isolated: bool = False) -> Cluster:
         """Prepare the cluster for the running test or fixture, and point all clients at it until the test ends."""
+        # This reports an invalid marker.
+        item_settings(self._item)
         self._redirect_test()
-        cluster = self._prepare(isolated=isolated)
-        if item_settings(self._item).environment:
-            self._set_environment(self._after_test)
-        self._has_environment = self._is_prepared
-        return cluster
+        if isolated and not self._has_environment and "keyrum_cluster" not in self._item.fixturenames:
+            # `_precede_fixture` could not foresee this `getfixturevalue`, and has not reset the cluster.
+            self._is_prepared = False
+
+        try:
+            return self._prepare(isolated=isolated)
+        finally:
+            self._set_environment()
+            self._has_environment = self._is_prepared
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """Read the default identity before any fixture can change it."""
@@ -98,10 +111,10 @@ class ClusterPlugin:
         self._item = item
         self.services.has_test_called_sts = False
         self._is_redirecting = self._is_prepared = self._has_environment = False
-        # The fixtures report an invalid marker.
-        with contextlib.suppress(pytest.fail.Exception):
-            if uses_cluster(item):
-                self._redirect_test()
+        self._test_environment = self.start_failure = None
+        self._configured = set()
+        if uses_cluster(item):
+            self._redirect_test()
         yield
 
     @pytest.hookimpl(tryfirst=True)
@@ -114,7 +127,7 @@ class ClusterPlugin:
     def pytest_runtest_teardown(self) -> Generator[None, object, None]:
         """Restore the environment after all fixtures, which may still call KMS or undo their own changes to it."""
         # The test has now had its chance to set the variable that the warning names.
-        if self._has_environment and self._cluster._forwards and item_settings(self._item).environment:
+        if self._has_environment and self._cluster._forwards and self._sets_environment:
             self._has_warned_about_forwarding = self._has_warned_about_forwarding or warn_about_forwarding()
 
         yield
@@ -123,7 +136,7 @@ class ClusterPlugin:
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, object, None]:
-        """Save a snapshot after the set-up of a shared fixture."""
+        """Point a fixture at the cluster, and save a snapshot after the set-up of a shared fixture."""
         fixture = None if fixturedef.scope == "function" else SharedFixture(fixturedef, request)
         outer, self._running = self._running, fixture or self._running
         teardown = contextlib.ExitStack()
@@ -131,19 +144,29 @@ class ClusterPlugin:
             # Finalizers run in reverse order, so this one follows the fixture's own.
             request.addfinalizer(teardown.close)
         earlier_roles = self._own_roles()
+        # A function-scoped fixture can call `getfixturevalue` for a wider one, which the test's variables are not for.
+        suspended = self._test_environment if fixture and not self._has_environment else None
+        if suspended:
+            suspended.withdraw()
+
         if any(shared.definition.argname in fixturedef.argnames for shared in self._shared):
             # If this fails, `pytest_runtest_call` tries again and reports the error.
             with contextlib.suppress(KeyrumError):
                 self.use()
+        elif not fixture and fixturedef.argname != "keyrum_cluster":
+            self._precede_fixture()
         yield
+
         self._running = outer
+        if suspended:
+            self._set_environment()
         if fixture:
             roles = [role for role in self._own_roles() if role not in earlier_roles]
             self._shared_roles += roles
             teardown.callback(self._end_roles, roles)
         if fixture and fixture in self._shared:
             self._save(fixture)
-            environment = item_settings(self._item).environment
+            environment = self._sets_environment
             request.addfinalizer(lambda: self._begin_teardown(fixture, teardown, environment=environment))
 
     def pytest_unconfigure(self) -> None:
@@ -163,6 +186,23 @@ class ClusterPlugin:
         # The explorer makes up access keys for every command but a rerun.
         has_explorer_keys = bool(explorer_facts()) and not self._config.getoption("keyrum_rerun")
         return DefaultIdentity(prefers_role=ENFORCE_IAM in dev_flags(self._config) or has_explorer_keys)
+
+    @property
+    def _sets_environment(self) -> bool:
+        """Whether the running test wants its clients pointed at the cluster. An invalid marker does not opt out."""
+        try:
+            return item_settings(self._item).environment
+        except pytest.fail.Exception:
+            return True
+
+    def _precede_fixture(self) -> None:
+        """Give the cluster and its variables to a function-scoped fixture that runs before Keyrum's."""
+        if self._is_redirecting and not self._has_environment and self._sets_environment:
+            if not self.start_failure:
+                # Keyrum's fixture tries again and reports the error, unless this fixture skips the test.
+                with contextlib.suppress(Exception, pytest.fail.Exception):
+                    self._prepare()
+            self._set_environment()
 
     def _own_roles(self) -> list[Selection]:
         """Return the roles that the running test or fixture has selected. The first selection is that of the flags."""
@@ -223,25 +263,35 @@ class ClusterPlugin:
             if xdist_worker(self._config):
                 pytest.fail("pytest-xdist workers cannot share the explorer's cluster: pass -n 0", pytrace=False)
             # The explorer's cluster is already in use, so the first test needs a reset too.
-            cluster.start()
+            self._start()
         is_new = not cluster.is_running
-        cluster.start()
-        self._endpoint()
+        self._start()
         if fixture and isinstance(fixture.saved, str):
             cluster.restore(fixture.saved)
         elif not is_new:
             cluster.reset()
         self._loaded = fixture
 
+    def _start(self) -> None:
+        self.start_failure = None
+        try:
+            self._cluster.start()
+        except Exception as error:
+            self.start_failure = error
+            raise
+        finally:
+            self._endpoint()
+
     def _begin_teardown(self, fixture: SharedFixture, teardown: contextlib.ExitStack, *, environment: bool) -> None:
         """Give a fixture's teardown its keys and the cluster, even if the last test did not use Keyrum."""
         teardown.callback(self._end_teardown, fixture, self._running)
         self._running = fixture
-        if environment:
-            self._redirect(teardown)
-            self._set_environment(teardown)
+        # This restarts a cluster that a test has stopped, on another port.
         with contextlib.suppress(KeyrumError):
             self._load(fixture)
+        if environment:
+            self._redirect(teardown)
+            self._point_at_cluster(self._open_environment(teardown))
 
     def _end_teardown(self, fixture: SharedFixture, outer: SharedFixture | None) -> None:
         self._running = outer
@@ -253,14 +303,15 @@ class ClusterPlugin:
 
     def _redirect_test(self) -> None:
         if not self._is_redirecting:
-            if item_settings(self._item).environment:
+            if self._sets_environment:
                 self._redirect(self._after_test)
             self._is_redirecting = True
 
     def _redirect(self, stack: contextlib.ExitStack) -> None:
         if not importlib.util.find_spec("botocore"):
             return
-        configured, keeps_iam = configured_endpoints(), has_iam_endpoint()
+        self._configured |= configured_endpoints()
+        keeps_iam, outer_iam = has_iam_endpoint(), keyrum_iam_endpoint()
 
         def endpoint() -> str:
             self._prepare()
@@ -269,28 +320,50 @@ class ClusterPlugin:
         def is_replaced(service: str, url: str) -> bool:
             self.services.record(service, is_aws=is_aws(url))
             if service == "iam":
-                return url in self._endpoints or (is_aws(url) and not keeps_iam and not is_moto_active())
-            return url in self._endpoints or is_aws(url) or url in configured
+                is_keyrum = url in self._endpoints or url == outer_iam
+                return is_keyrum or (is_aws(url) and not keeps_iam and not is_moto_active())
+            return url in self._endpoints or is_aws(url) or url in self._configured
 
         keeps_identity = keeps_client_identity(self._config)
         credentials = ClusterCredentials(self._cluster, self._default_identity, keeps_identity=keeps_identity)
         stack.enter_context(default_region(first_region(self._config)))
         stack.enter_context(redirect_clients(endpoint, is_replaced, credentials))
 
-    def _set_environment(self, stack: contextlib.ExitStack) -> None:
-        if self._cluster.is_running:
-            roles = self._cluster._roles
-            # The role's variables go on top of the others.
-            roles.withdraw()
-            variables = client_variables(self._endpoint(), self._cluster.regions[0], forwards=self._cluster._forwards)
-            stack.callback(Override(variables).undo)
-            roles.export()
-            stack.callback(roles.withdraw)
-            stack.enter_context(prefer_selected_identity(self._default_identity))
-            stack.enter_context(isolated_default_session())
+    def _set_environment(self) -> None:
+        """Set the variables for the running test or shared fixture, until the test ends."""
+        if not self._sets_environment:
+            return
+
+        if self._running:
+            self._point_at_cluster(self._open_environment(self._after_test))
+        else:
+            self._test_environment = self._test_environment or self._open_environment(self._after_test)
+            self._point_at_cluster(self._test_environment)
+
+    def _open_environment(self, stack: contextlib.ExitStack) -> FixtureEnvironment:
+        # A wider fixture may have configured an endpoint since the test began.
+        self._configured |= configured_endpoints()
+        environment = FixtureEnvironment(self._cluster._roles)
+        stack.callback(environment.close)
+        stack.enter_context(complete_child_environments(self._default_identity, environment.missing_endpoints))
+        stack.enter_context(prefer_selected_identity(self._default_identity))
+        stack.enter_context(isolated_default_session())
+        return environment
+
+    def _point_at_cluster(self, environment: FixtureEnvironment) -> None:
+        cluster = self._cluster
+        region = cluster.regions[0] if cluster.is_running else first_region(self._config)
+        environment.point_at(self._endpoint(), region, forwards=cluster._forwards)
 
     def _endpoint(self) -> str:
-        """Return the cluster's endpoint, or its last endpoint if a test has stopped it."""
-        if self._cluster.is_running and self._endpoints[-1:] != [self._cluster.endpoint]:
-            self._endpoints.append(self._cluster.endpoint)
-        return self._endpoints[-1]
+        """Return the cluster's endpoint, its last one if a test has stopped it, or a dead one after a failed start."""
+        if self._cluster.is_running:
+            endpoint = self._cluster.endpoint
+        elif self._endpoints and not self.start_failure:
+            endpoint = self._endpoints[-1]
+        else:
+            endpoint = DEAD_ENDPOINT
+
+        if self._endpoints[-1:] != [endpoint]:
+            self._endpoints.append(endpoint)
+        return endpoint

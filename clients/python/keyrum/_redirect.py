@@ -18,11 +18,12 @@ import re
 import subprocess
 import sys
 import urllib.parse
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Callable
 
 from ._credentials import ClusterCredentials, ConfiguredUrl
-from ._environment import ROOT_KEYS, DefaultIdentity, Override
+from ._environment import DEAD_ENDPOINT, ROOT_KEYS, DefaultIdentity, Override, child_proxy_variables
+from ._program import KeyrumError
 from ._role_url import plain_url
 from ._roles import SERVICES, child_variables
 
@@ -59,9 +60,30 @@ def _patched(owner: object, name: str, value: object) -> Iterator[None]:
             setattr(owner, name, original)
 
 
-def _async_class(module: str, name: str) -> Any:
-    """Return a class of aiobotocore, or None if that library is not loaded. Importing it would slow every run."""
-    return getattr(sys.modules.get(f"aiobotocore.{module}"), name, None)
+@contextlib.contextmanager
+def _patched_async(module: str, owner: str, name: str, wrap: Callable[[Any], object]) -> Iterator[None]:
+    """Wrap a method of aiobotocore for the duration of a `with` block, in which that library may first be imported.
+
+    Importing it here would slow every run. So the patch waits for a session, with which every use begins.
+    """
+    from botocore.session import Session
+
+    initialize, is_patched = Session.__init__, False
+
+    def patch_if_loaded() -> None:
+        nonlocal is_patched
+        loaded = getattr(sys.modules.get(f"aiobotocore.{module}"), owner, None)
+        if loaded and not is_patched:
+            is_patched = True
+            patches.enter_context(_patched(loaded, name, wrap(getattr(loaded, name))))
+
+    def initialize_session(session: Any, *arguments: Any, **keywords: Any) -> None:
+        initialize(session, *arguments, **keywords)
+        patch_if_loaded()
+
+    with _patched(Session, "__init__", initialize_session), contextlib.ExitStack() as patches:
+        patch_if_loaded()
+        yield
 
 
 @contextlib.contextmanager
@@ -74,17 +96,19 @@ def redirect_clients(
     from botocore.httpsession import ProxyConfiguration
 
     convert, proxy_url_for = BaseClient._convert_to_request_dict, ProxyConfiguration.proxy_url_for
-    initialize = ClientMeta.__init__
     choose_url: Any = vars(ClientArgsCreator).get(CHOOSE_URL)
     targets: set[str] = set()
-    patched_async: set[type] = set()
 
     def is_redirected(meta: Any) -> bool:
         service = meta.service_model.service_name
         return service in SERVICES and is_replaced(service, plain_url(meta._endpoint_url).rstrip("/"))
 
     def endpoint_url(meta: Any) -> Any:
-        return endpoint() if is_redirected(meta) else meta._endpoint_url
+        try:
+            return endpoint() if is_redirected(meta) else meta._endpoint_url
+        except KeyrumError:
+            # A request raises this error instead, which names the cause.
+            return DEAD_ENDPOINT
 
     def redirect(client: Any, request: Any) -> Any:
         if is_redirected(client.meta):
@@ -105,58 +129,65 @@ def redirect_clients(
         url = choose_url(creator, client_config, endpoint_url)
         return ConfiguredUrl(url) if url and endpoint_url is None else url
 
-    def patch_async_clients() -> None:
-        async_client = _async_class("client", "AioBaseClient")
-        if async_client is None or async_client in patched_async:
-            return
-        patched_async.add(async_client)
-        convert_async = async_client._convert_to_request_dict
-
+    def wrap_async(convert_async: Any) -> Any:
         async def convert_async_request(client: Any, *arguments: Any, **keywords: Any) -> Any:
             return redirect(client, await convert_async(client, *arguments, **keywords))
 
-        patches.enter_context(_patched(async_client, "_convert_to_request_dict", convert_async_request))
-
-    def initialize_meta(meta: Any, *arguments: Any, **keywords: Any) -> None:
-        # The test may be the first to import aiobotocore.
-        patch_async_clients()
-        initialize(meta, *arguments, **keywords)
+        return convert_async_request
 
     with contextlib.ExitStack() as patches:
-        patches.enter_context(_patched(ClientMeta, "__init__", initialize_meta))
         patches.enter_context(_patched(ClientMeta, "endpoint_url", property(endpoint_url)))
         patches.enter_context(_patched(BaseClient, "_convert_to_request_dict", convert_request))
         patches.enter_context(_patched(ProxyConfiguration, "proxy_url_for", proxy_url))
         # An older botocore reads no endpoint from the environment.
         if choose_url:
             patches.enter_context(_patched(ClientArgsCreator, CHOOSE_URL, mark_configured_url))
-        patch_async_clients()
+        patches.enter_context(_patched_async("client", "AioBaseClient", "_convert_to_request_dict", wrap_async))
         yield
 
 
 @contextlib.contextmanager
-def prefer_selected_identity(default: DefaultIdentity) -> Iterator[None]:
-    """Let a profile or role that a test selects take precedence over the default keys, also in child processes."""
-    is_overridden = default.hides_selection
+def complete_child_environments(
+    default: DefaultIdentity, missing_endpoints: Callable[[Mapping[str, str]], Mapping[str, str]]
+) -> Iterator[None]:
+    """Give each child process the cluster and the selected identity, even if the test has edited its environment."""
 
-    def with_selected_identity(start: Callable[..., Any]) -> Callable[..., Any]:
+    def changes(environment: Mapping[str, str]) -> dict[str, str | None]:
+        endpoints = missing_endpoints(environment)
+        pointed = {**environment, **endpoints}
+        changed = {**endpoints, **child_variables(pointed), **child_proxy_variables(pointed)}
+        is_hidden = default.hides_selection(_changed(environment, changed))
+        return {**changed, **dict.fromkeys(ROOT_KEYS if is_hidden else ())}
+
+    def with_changes(start: Callable[..., Any]) -> Callable[..., Any]:
         def start_child(*arguments: Any, **keywords: Any) -> Any:
-            if given := keywords.get("env"):
-                merged = {**given, **child_variables(given)}
-                keywords["env"] = {name: value for name, value in merged.items() if value is not None}
-            if (given := keywords.get("env")) and is_overridden(given):
-                keywords["env"] = {name: value for name, value in given.items() if name not in ROOT_KEYS}
+            if (given := keywords.get("env")) is not None:
+                keywords["env"] = _changed(given, changes(given))
 
-            with contextlib.ExitStack() as overrides:
-                overrides.callback(Override(child_variables(os.environ)).undo)
-                overrides.callback(Override(dict.fromkeys(ROOT_KEYS) if is_overridden() else {}).undo)
+            override = Override(changes(os.environ))
+            try:
                 return start(*arguments, **keywords)
+            finally:
+                override.undo()
 
         return functools.wraps(start)(start_child)
 
     with contextlib.ExitStack() as patches:
         for owner, name in PROCESS_STARTERS:
-            patches.enter_context(_patched(owner, name, with_selected_identity(vars(owner)[name])))
+            patches.enter_context(_patched(owner, name, with_changes(vars(owner)[name])))
+        yield
+
+
+def _changed(environment: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    return {name: value for name, value in {**environment, **changes}.items() if value is not None}
+
+
+@contextlib.contextmanager
+def prefer_selected_identity(default: DefaultIdentity) -> Iterator[None]:
+    """Let a profile or role that a test selects take precedence over the default keys."""
+    is_overridden = default.hides_selection
+
+    with contextlib.ExitStack() as patches:
         if importlib.util.find_spec("botocore"):
             patches.enter_context(_ignore_key_variables(is_overridden))
         if importlib.util.find_spec("boto3"):
@@ -191,15 +222,16 @@ def _ignore_key_variables(is_overridden: Callable[[], bool]) -> Iterator[None]:
     def load_unless_overridden(provider: Any) -> Any:
         return None if is_overridden() else load(provider)
 
-    async def load_async_unless_overridden(provider: Any) -> Any:
-        return None if is_overridden() else await load_async(provider)
+    def wrap_async(load_async: Any) -> Any:
+        async def load_async_unless_overridden(provider: Any) -> Any:
+            return None if is_overridden() else await load_async(provider)
 
+        return load_async_unless_overridden
+
+    load = EnvProvider.load
     with contextlib.ExitStack() as patches:
-        load = EnvProvider.load
         patches.enter_context(_patched(EnvProvider, "load", load_unless_overridden))
-        if async_provider := _async_class("credentials", "AioEnvProvider"):
-            load_async = async_provider.load
-            patches.enter_context(_patched(async_provider, "load", load_async_unless_overridden))
+        patches.enter_context(_patched_async("credentials", "AioEnvProvider", "load", wrap_async))
         yield
 
 
@@ -226,17 +258,18 @@ def default_region(region: str) -> Iterator[None]:
             return create(session, service_name, region_name, *more, **keywords)
         return restrict(create(session, service_name, region, *more, **keywords))
 
-    async def create_async_client(
-        session: Any, service_name: str, region_name: Any = None, *more: Any, **keywords: Any
-    ) -> Any:
-        with unless_kms(service_name):
-            return await create_async(session, service_name, region_name, *more, **keywords)
-        return restrict(await create_async(session, service_name, region, *more, **keywords))
+    def wrap_async(create_async: Any) -> Any:
+        async def create_async_client(
+            session: Any, service_name: str, region_name: Any = None, *more: Any, **keywords: Any
+        ) -> Any:
+            with unless_kms(service_name):
+                return await create_async(session, service_name, region_name, *more, **keywords)
+            return restrict(await create_async(session, service_name, region, *more, **keywords))
 
+        return create_async_client
+
+    create = Session.create_client
     with contextlib.ExitStack() as patches:
-        create = Session.create_client
         patches.enter_context(_patched(Session, "create_client", create_client))
-        if async_session := _async_class("session", "AioSession"):
-            create_async = async_session._create_client
-            patches.enter_context(_patched(async_session, "_create_client", create_async_client))
+        patches.enter_context(_patched_async("session", "AioSession", "_create_client", wrap_async))
         yield

@@ -22,6 +22,7 @@ from ._faults import InjectedFaults
 from ._moto import explain_missing_role
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
+from ._proxy import bypass_proxy
 from ._roles import Roles, Selection
 from ._scope import FaultScope, Scope
 from ._types import ActiveFault, Call, Credentials, Facts, Node, Nodes, Snapshot, Step
@@ -36,6 +37,8 @@ T = TypeVar("T")
 
 class Cluster:
     """A Keyrum cluster in a child process. It stops when the `with` block ends or this process exits or is killed.
+
+    Ctrl-C does not stop the cluster, so clean-up code can still call it.
 
     Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
 
@@ -121,6 +124,7 @@ class Cluster:
             if self._facts is None:
                 self._process = DevProcess(find_program(self._program), self._flags)
                 self._facts = self._process.wait_until_ready(self._start_limit)
+            bypass_proxy(self.endpoint)
             self._expire_sessions()
             self._roles.session()
         except BaseException:
@@ -171,6 +175,7 @@ class Cluster:
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
             **self._roles.variables(endpoints),
+            "KEYRUM_ENDPOINT": self.endpoint,
             # A node's directory is DATA/REGION/node-ID.
             "KEYRUM_DATA": str(Path(node["data"]).parent.parent),
         }
@@ -232,6 +237,8 @@ class Cluster:
                 raise KeyrumError("Cluster.client() requires boto3: run `pip install boto3`") from error
             # The default session would use the environment's credentials. Reuse ours, since loading models is slow.
             self._session = boto3.session.Session(aws_access_key_id="test", aws_secret_access_key="test")  # noqa: S106
+        # The proxy may have been set after the start.
+        bypass_proxy(self.endpoint)
         region_name = region_name or self.regions[0]
         settings = {"region_name": region_name, "endpoint_url": self.endpoint}
         if role is not None:

@@ -112,8 +112,11 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     outcome = yield
     report = outcome.get_result()
     cluster = vars(item).get(USED)
+    error = call.excinfo.value if call.excinfo else None
+    # A fixture that precedes Keyrum's can fail at the dead endpoint before the cause is raised.
+    if report.failed and (failure := _plugin(item.config).start_failure) and failure is not error:
+        report.sections.append(("keyrum failed to start", str(failure)))
     if report.failed and cluster:
-        error = call.excinfo.value if call.excinfo else None
         if hint := _moto.explain_failure(error, _plugin(item.config).services, cluster):
             report.sections.append(("keyrum and moto", hint))
         report.sections += _diagnostics.sections(cluster, error)

@@ -1,0 +1,59 @@
+"""The variables that point a pytest test or fixture at the cluster, while other fixtures change the environment too."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+from ._environment import ROOT_KEYS, Override, client_variables, set_variable
+from ._roles import Roles
+
+
+class FixtureEnvironment:
+    """The variables of a cluster and of its selected role, from `point_at` until `close`."""
+
+    def __init__(self, roles: Roles) -> None:
+        roles.withdraw()
+        self._roles = roles
+        self._original = dict(os.environ)
+        self._override = Override({})
+        self._endpoints: dict[str, str] = {}
+        # Every name and value that `point_at` has set. A value of None is a variable that it has unset.
+        self._supplied: set[tuple[str, str | None]] = set()
+
+    def point_at(self, endpoint: str, region: str, *, forwards: bool) -> None:
+        """Set the variables. A further call replaces them, and so respects what a fixture has configured since."""
+        self._roles.withdraw()
+        keys = {name: os.environ.get(name, "") for name in ROOT_KEYS}
+        self.withdraw()
+        # A fixture's own access key may have the default secret, which must not be withdrawn as ours.
+        if keys != ROOT_KEYS and all(keys.values()):
+            os.environ.update(keys)
+        before = dict(os.environ)
+
+        variables = client_variables(endpoint, region, forwards=forwards)
+        self._endpoints = {name: endpoint for name in variables if name.startswith("AWS_ENDPOINT_URL_")}
+        self._override = Override(variables)
+        # The role's variables go on top of the others.
+        self._roles.export()
+
+        self._supplied |= {(name, os.environ.get(name)) for name, _ in before.items() ^ os.environ.items()}
+
+    def missing_endpoints(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return the variables of KMS, STS and IAM without which a child with this environment would call AWS."""
+        if environment.get("AWS_ENDPOINT_URL"):
+            return {}
+        return {name: url for name, url in self._endpoints.items() if not environment.get(name)}
+
+    def withdraw(self) -> None:
+        """Remove the variables until the next `point_at`."""
+        self._roles.withdraw()
+        self._override.undo()
+        self._override, self._endpoints = Override({}), {}
+
+    def close(self) -> None:
+        """Restore the environment, in which a `monkeypatch` may have brought back the value of an earlier call."""
+        supplied = [name for name, value in self._supplied if os.environ.get(name) == value]
+        self.withdraw()
+        for name in supplied:
+            set_variable(name, self._original.get(name))
