@@ -1,11 +1,13 @@
 /**
- * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
+ * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed. Ctrl-C
+ * does not reach it, so clean-up code can still call it.
  *
  * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
  *
  * `answer`, `cut`, `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback
  * has finished, and returns the callback's result. Without a callback, it returns a handle for `await using` or
- * `clear()`. A fault whose handle is ignored lasts until `heal`, `reset` or `restore`.
+ * `clear()`. A fault whose handle is ignored lasts until `heal`, `reset` or `restore`. `kill` and `pause` take a
+ * callback too.
  *
  * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process. It
  * fails to start if it requires IAM enforcement and that cluster has none.
@@ -109,7 +111,17 @@ export class Cluster {
      */
     advance(by: string | number): Promise<void>;
     /**
+     * Kills a node, runs a callback, and then restarts the node.
+     * @template T
+     * @overload
+     * @param {string} node
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    kill<T>(node: string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
      * Kills a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes.
+     * @overload
      * @param {string} node
      * @returns {Promise<string>} The name of the killed node, such as `us-east-1/2` for `us-east-1/leader`.
      */
@@ -120,8 +132,19 @@ export class Cluster {
      */
     restart(node: string): Promise<void>;
     /**
-     * Pauses a node. Its connections stay open, but it stops responding.
+     * Pauses a node, runs a callback, and then resumes the node.
+     * @template T
+     * @overload
      * @param {string} node
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    pause<T>(node: string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Pauses a node. Its connections stay open, but it stops responding.
+     * @overload
+     * @param {string} node
+     * @returns {Promise<void>}
      */
     pause(node: string): Promise<void>;
     /**
@@ -212,6 +235,18 @@ export class Cluster {
      * @returns {Promise<T>}
      */
     answer<T>(how: string, operation: string, calls: Calls | string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Injects an error, a delay or a broken response into matching requests.
+     * @template T
+     * @overload
+     * @param {string} how
+     * @param {string} operation
+     * @param {string} otherOperation
+     * @param {Calls | string} calls
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    answer<T>(how: string, operation: string, otherOperation: string, calls: Calls | string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
     /**
      * Injects an error, a delay or a broken response into matching requests. For example,
      * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
@@ -422,9 +457,9 @@ export class Cluster {
      * @template T
      * @param {() => T | Promise<T>} condition
      * @param {number} [within] The timeout in milliseconds (default: 10,000).
-     * @returns {Promise<T>}
+     * @returns {Promise<Exclude<T, false | 0 | '' | null | undefined>>}
      */
-    waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<T>;
+    waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<Exclude<T, false | 0 | "" | null | undefined>>;
     /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
     output(): string;
     /**
@@ -433,6 +468,8 @@ export class Cluster {
      * @returns {Promise<string>}
      */
     report(): Promise<string>;
+    /** Stops the cluster at the end of an `await using` block. */
+    [Symbol.asyncDispose](): Promise<void>;
     #private;
 }
 /**

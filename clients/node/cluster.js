@@ -17,7 +17,7 @@ const { report } = require('./report.js');
 const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
 const { RunningTests } = require('./running-tests.js');
-const { createScope, runScope } = require('./scope.js');
+const { ASYNC_DISPOSE, createScope, extractCallback, rejectCallbacks, runScope } = require('./scope.js');
 const { addHeaders, patchSdk, preloadSdk } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
 const { PendingWarnings } = require('./warnings.js');
@@ -37,13 +37,15 @@ const OPTIONS = ['regions', 'nodes', 'seedFiles', 'seedParameters', 'enforceIam'
 const fixtureParts = new WeakMap();
 
 /**
- * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
+ * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed. Ctrl-C
+ * does not reach it, so clean-up code can still call it.
  *
  * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
  *
  * `answer`, `cut`, `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback
  * has finished, and returns the callback's result. Without a callback, it returns a handle for `await using` or
- * `clear()`. A fault whose handle is ignored lasts until `heal`, `reset` or `restore`.
+ * `clear()`. A fault whose handle is ignored lasts until `heal`, `reset` or `restore`. `kill` and `pause` take a
+ * callback too.
  *
  * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process. It
  * fails to start if it requires IAM enforcement and that cluster has none.
@@ -142,7 +144,7 @@ class Cluster {
   }
 
   /** Stops the cluster at the end of an `await using` block. */
-  async [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
+  async [ASYNC_DISPOSE]() {
     await this.stop();
   }
 
@@ -385,11 +387,26 @@ class Cluster {
   }
 
   /**
+   * Kills a node, runs a callback, and then restarts the node.
+   * @template T
+   * @overload
+   * @param {string} node
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
    * Kills a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes.
+   * @overload
    * @param {string} node
    * @returns {Promise<string>} The name of the killed node, such as `us-east-1/2` for `us-east-1/leader`.
    */
-  async kill(node) {
+  /**
+   * @param {string} node
+   * @param {...unknown} more
+   */
+  async kill(node, ...more) {
+    const [callback] = extractCallback(more);
+    if (callback) return this.fault(`kill ${node}`, callback);
     const printed = await this.#controlCommand('cluster', 'kill', node);
     return /[\w-]+\/\d+/.exec(printed)?.[0] ?? node;
   }
@@ -403,10 +420,26 @@ class Cluster {
   }
 
   /**
-   * Pauses a node. Its connections stay open, but it stops responding.
+   * Pauses a node, runs a callback, and then resumes the node.
+   * @template T
+   * @overload
    * @param {string} node
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
    */
-  async pause(node) {
+  /**
+   * Pauses a node. Its connections stay open, but it stops responding.
+   * @overload
+   * @param {string} node
+   * @returns {Promise<void>}
+   */
+  /**
+   * @param {string} node
+   * @param {...unknown} more
+   */
+  async pause(node, ...more) {
+    const [callback] = extractCallback(more);
+    if (callback) return this.fault(`pause ${node}`, callback);
     await this.#controlCommand('cluster', 'pause', node);
   }
 
@@ -485,11 +518,10 @@ class Cluster {
    */
   /**
    * @param {string} party
-   * @param {string | ((scope: FaultScope) => unknown)} [other]
-   * @param {(scope: FaultScope) => unknown} [callback]
+   * @param {...unknown} more
    */
-  async cut(party, other, callback) {
-    if (typeof other === 'function') [other, callback] = [undefined, other];
+  async cut(party, ...more) {
+    const [callback, other] = extractCallback(more);
     return this.#injectByCommand('cut', other == null ? [party] : [party, other], false, callback);
   }
 
@@ -521,6 +553,17 @@ class Cluster {
    * @returns {Promise<T>}
    */
   /**
+   * Injects an error, a delay or a broken response into matching requests.
+   * @template T
+   * @overload
+   * @param {string} how
+   * @param {string} operation
+   * @param {string} otherOperation
+   * @param {Calls | string} calls
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
    * Injects an error, a delay or a broken response into matching requests. For example,
    * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
    * The operations can also be separate arguments, as in `answer('ThrottlingException', 'Decrypt', { times: 3 })`.
@@ -542,13 +585,13 @@ class Cluster {
    */
   /**
    * @param {string} how
-   * @param {...any} more
+   * @param {...unknown} more
    */
   async answer(how, ...more) {
-    const callback = typeof more.at(-1) === 'function' ? more.pop() : undefined;
-    const names = more.filter((argument) => typeof argument === 'string');
+    const [callback, ...calls] = extractCallback(more);
+    const names = calls.filter((argument) => typeof argument === 'string');
     /** @type {Calls} */
-    const options = Object.assign({}, ...more.filter((argument) => typeof argument !== 'string'));
+    const options = Object.assign({}, ...calls.filter((argument) => typeof argument !== 'string'));
     const { operations: listed = [], afterChange = false, ...only } = options;
     const operations = names.concat(listed);
     const given = Object.entries(only).filter(([, value]) => value != null);
@@ -586,13 +629,11 @@ class Cluster {
    */
   /**
    * @param {string} region
-   * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean, allServices?: boolean }
-   *   | ((scope: FaultScope) => unknown)} [mode]
-   * @param {(scope: FaultScope) => unknown} [callback]
+   * @param {...unknown} more
    */
-  async outage(region, mode, callback) {
-    if (typeof mode === 'function') [mode, callback] = [undefined, mode];
-    const { kmsOnly, allServices, ...settings } = named('mode', mode);
+  async outage(region, ...more) {
+    const [callback, mode, options] = extractCallback(more);
+    const { kmsOnly, allServices, ...settings } = { ...named('mode', mode), ...named('mode', options) };
     // An older `keyrum` binary rejects `all_services`, even if it is false.
     const services = { kms_only: kmsOnly, all_services: allServices || undefined };
     const fault = { mode: 'unavailable', ...services, ...settings, fault: 'outage', region };
@@ -621,11 +662,10 @@ class Cluster {
    * @returns {Promise<T>}
    */
   /**
-   * @param {string | { region?: string } | ((scope: FaultScope) => unknown)} [region]
-   * @param {(scope: FaultScope) => unknown} [callback]
+   * @param {...unknown} more
    */
-  async lag(region, callback) {
-    if (typeof region === 'function') [region, callback] = [undefined, region];
+  async lag(...more) {
+    const [callback, region] = extractCallback(more);
     const only = named('region', region);
     return this.#inject({ ...only, fault: 'lag' }, `lag in ${only.region ?? 'all Regions'}`, callback);
   }
@@ -652,11 +692,10 @@ class Cluster {
    * @returns {Promise<T>}
    */
   /**
-   * @param {string | { key?: string } | ((scope: FaultScope) => unknown)} [key]
-   * @param {(scope: FaultScope) => unknown} [callback]
+   * @param {...unknown} more
    */
-  async hold(key, callback) {
-    if (typeof key === 'function') [key, callback] = [undefined, key];
+  async hold(...more) {
+    const [callback, key] = extractCallback(more);
     const only = named('key', key);
     return this.#inject({ ...only, fault: 'hold' }, only.key ? `hold of ${only.key}` : 'hold', callback);
   }
@@ -922,7 +961,7 @@ class Cluster {
    * @template T
    * @param {() => T | Promise<T>} condition
    * @param {number} [within] The timeout in milliseconds (default: 10,000).
-   * @returns {Promise<T>}
+   * @returns {Promise<Exclude<T, false | 0 | '' | null | undefined>>}
    */
   async waitFor(condition, within = 10_000) {
     // Unlike `Date`, this clock keeps running under a test framework's fake timers.
@@ -931,7 +970,7 @@ class Cluster {
       let failed;
       try {
         const value = await condition();
-        if (value) return value;
+        if (value) return /** @type {any} */ (value);
       } catch (error) {
         // The AWS SDK adds `$metadata` to every request error.
         if (!(error instanceof Error && '$metadata' in error)) throw error;
@@ -959,6 +998,8 @@ class Cluster {
     return report(this.endpoint, this.#endedFaults, this.output());
   }
 }
+
+rejectCallbacks(Cluster.prototype, ['advance', 'heal', 'reset', 'restart', 'restore', 'resume', 'settle', 'snapshot', 'step']);
 
 /**
  * Returns an optional argument by name. A caller can pass its value, or an object in place of Python's keywords.

@@ -277,6 +277,23 @@ export type Decision = {
     destinationKeyArn: string | null;
     readMode: string | null;
     /**
+     * Present if a session policy has limited the caller.
+     */
+    hasSessionPolicy?: boolean | undefined;
+    /**
+     * The key that was Creating or Updating, if the call failed
+     * because of that, or described the key.
+     */
+    transientKey?: {
+        id: string;
+        state: string;
+    } | undefined;
+    /**
+     * Under `--require-waits`, the position, from 1, of the material that the call
+     * encrypted with or began to rotate away.
+     */
+    materialVersion?: number | undefined;
+    /**
      * Whether the call saw the old state of a lag.
      */
     lag: boolean;

@@ -140,6 +140,11 @@ const { findProgram } = require('./program.js');
  * @property {string | null} keyArn The key behind the request's ID, alias or ciphertext.
  * @property {string | null} destinationKeyArn The destination key of ReEncrypt.
  * @property {string | null} readMode
+ * @property {boolean} [hasSessionPolicy] Present if a session policy has limited the caller.
+ * @property {{ id: string, state: string }} [transientKey] The key that was Creating or Updating, if the call failed
+ *   because of that, or described the key.
+ * @property {number} [materialVersion] Under `--require-waits`, the position, from 1, of the material that the call
+ *   encrypted with or began to rotate away.
  * @property {boolean} lag Whether the call saw the old state of a lag.
  * @property {boolean} [roleFromUrl] Present if the URL of a selected role has replaced the root user.
  * @property {Denial | null} denial

@@ -1,9 +1,26 @@
 /**
+ * The key that `await using` calls. Node.js has `Symbol.asyncDispose` since version 18.18.
+ * @type {typeof Symbol.asyncDispose}
+ */
+export const ASYNC_DISPOSE: typeof Symbol.asyncDispose;
+/**
  * Returns a handle that calls `end` when it is cleared or disposed. After `end` has succeeded, clearing does nothing.
  * @param {() => Promise<void>} end
  * @returns {import('./index.js').Scope}
  */
 export function createScope(end: () => Promise<void>): import("./index.js").Scope;
+/**
+ * Returns the callback among a method's arguments, wherever it is, followed by the other arguments.
+ * @param {unknown[]} args
+ * @returns {[((scope: any) => unknown) | undefined, ...any[]]}
+ */
+export function extractCallback(args: unknown[]): [((scope: any) => unknown) | undefined, ...any[]];
+/**
+ * Makes asynchronous methods fail if they get a callback, which they would otherwise skip with all its assertions.
+ * @param {any} prototype
+ * @param {string[]} names
+ */
+export function rejectCallbacks(prototype: any, names: string[]): void;
 /**
  * Runs `callback`, clears the scope, and returns the callback's result. Without a callback, returns the scope.
  * @template {import('./index.js').Scope} S

@@ -1,7 +1,10 @@
 /** Scopes, which last for a callback or until their handle is cleared. */
 'use strict';
 
-/** The key that `await using` calls. Node.js has `Symbol.asyncDispose` since version 18.18. */
+/**
+ * The key that `await using` calls. Node.js has `Symbol.asyncDispose` since version 18.18.
+ * @type {typeof Symbol.asyncDispose}
+ */
 const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose');
 
 /**
@@ -41,4 +44,38 @@ async function runScope(scope, callback) {
   return result;
 }
 
-module.exports = { createScope, runScope };
+/**
+ * Returns the callback among a method's arguments, wherever it is, followed by the other arguments.
+ * @param {unknown[]} args
+ * @returns {[((scope: any) => unknown) | undefined, ...any[]]}
+ */
+function extractCallback(args) {
+  const callbacks = /** @type {((scope: any) => unknown)[]} */ (args.filter(isCallback));
+  if (callbacks.length > 1) throw new TypeError(`a scope takes one callback, but got ${callbacks.length}: combine them`);
+  return [callbacks[0], ...args.filter((argument) => !isCallback(argument))];
+}
+
+/**
+ * Makes asynchronous methods fail if they get a callback, which they would otherwise skip with all its assertions.
+ * @param {any} prototype
+ * @param {string[]} names
+ */
+function rejectCallbacks(prototype, names) {
+  for (const name of names) {
+    const method = prototype[name];
+    prototype[name] = async function (/** @type {unknown[]} */ ...args) {
+      if (args.some(isCallback)) throw new TypeError(`${name} takes no callback: await it, and then run that code`);
+      return method.apply(this, args);
+    };
+  }
+}
+
+/**
+ * A method that serves as a hook of Vitest receives the test's context, which is a function too.
+ * @param {unknown} argument
+ */
+function isCallback(argument) {
+  return typeof argument === 'function' && !('task' in argument);
+}
+
+module.exports = { ASYNC_DISPOSE, createScope, extractCallback, rejectCallbacks, runScope };

@@ -51,7 +51,8 @@ class DevServer {
     this.#output = output;
     // Keyrum stops when its standard input closes, which happens when this process exits.
     // Under Jest, `process.env` is a copy, and the default for `env` is the original.
-    const child = spawn(found, args, { env: process.env, stdio: ['pipe', output, output] });
+    // Its own process group hides it from the terminal's Ctrl-C, after which a teardown still needs it.
+    const child = spawn(found, args, { env: process.env, detached: true, stdio: ['pipe', output, output] });
     this.#child = child;
     /** @type {Error | undefined} */
     let failed;

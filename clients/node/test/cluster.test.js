@@ -169,6 +169,17 @@ test('a missing program is named', () => {
   assert.throws(run, /KEYRUM_BIN/);
 });
 
+// Catches a cluster in the terminal's process group, which Ctrl-C stops before the teardown.
+test('Ctrl-C does not reach the cluster', async () => {
+  const script = `require('./index.js').Cluster.start().then((cluster) => {
+    const alive = setInterval(() => 0, 1000);
+    process.on('SIGINT', () => cluster.command('fault', 'status').then(() => cluster.reset()).finally(() => clearInterval(alive)));
+    process.kill(0, 'SIGINT');
+  })`;
+  const user = spawn(process.execPath, ['-e', script], { cwd: path.dirname(__dirname), detached: true, stdio: 'inherit' });
+  assert.deepEqual(await once(user, 'exit'), [0, null]);
+});
+
 test('no cluster outlives its process, and none keeps it from ending', async () => {
   const print = 'console.log(cluster.facts.regions["us-east-1"].nodes[0].pid)';
   const script = `require('./index.js').Cluster.start().then((cluster) => { ${print}; if (process.argv[1]) setInterval(() => 0, 1000) })`;

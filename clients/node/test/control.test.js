@@ -37,11 +37,21 @@ async function createKey(MultiRegion = false) {
 
 test('fault takes the words of the command line, and lasts for its callback', async () => {
   await cluster.fault("answer reset 'kms:*'", () => assert.rejects(listKeys(), { code: 'ECONNRESET' }));
-  for (const words of ['kill us-east-1/leader', 'pause us-east-1/1']) {
-    await cluster.fault(words, async () => assert.match(await cluster.command('fault', 'status'), /us-east-1\/1/));
-    await listKeys();
-  }
+  // With a callback, these two methods call `fault`.
+  const status = () => cluster.command('fault', 'status');
+  assert.match(await cluster.kill('us-east-1/leader', status), /us-east-1\/1.*killed/);
+  await listKeys();
+  assert.match(await cluster.pause('us-east-1/1', status), /us-east-1\/1.*paused/);
+  await listKeys();
   await assert.rejects(cluster.fault('clock-off us-east-1/1 --by 1s'), { message: /keyrum lab sim/ });
+});
+
+// Catches a callback that is skipped, together with its assertions.
+test('a method runs its callback wherever it is, or rejects it', async () => {
+  const untyped = /** @type {any} */ (cluster);
+  await untyped.outage('us-east-1', () => assert.rejects(listKeys(), { code: 'ECONNRESET' }), { mode: 'refused' });
+  assert.ok(await untyped.answer('reset', () => listKeys().catch(() => listKeys()), { times: 1 }));
+  await assert.rejects(untyped.restart('us-east-1/1', listKeys), /restart takes no callback/);
 });
 
 test('an outage affects one Region, and lasts for its callback', async () => {
