@@ -26,7 +26,10 @@ export class Cluster {
      * @returns {Promise<this>}
      */
     start(): Promise<this>;
-    /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
+    /**
+     * Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`.
+     * Outside `useCluster`, it then prints the cluster's notices, or fails with them if the cluster is `strict`.
+     */
     stop(): Promise<void>;
     /** Whether the cluster's process is running. */
     get isRunning(): boolean;
@@ -463,8 +466,8 @@ export class Cluster {
     /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
     output(): string;
     /**
-     * Returns the text that `useCluster` prints after a failed test: the recent KMS calls, the active faults, the faults
-     * of scopes that have ended, and the end of the cluster's output.
+     * Returns the text that `useCluster` prints after a failed test: the causes that Keyrum knows, the recent KMS calls,
+     * the active faults, the faults of scopes that have ended, and the end of the cluster's output.
      * @returns {Promise<string>}
      */
     report(): Promise<string>;
@@ -474,11 +477,17 @@ export class Cluster {
 }
 /**
  * The private parts of each cluster that its fixture drives.
- * @type {WeakMap<Cluster, { roles: Roles, tests: RunningTests }>}
+ * @type {WeakMap<Cluster, {
+ *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
+ *   report: (causes: string[] | Promise<string[]>) => Promise<string>
+ * }>}
  */
 export const fixtureParts: WeakMap<Cluster, {
     roles: Roles;
     tests: RunningTests;
+    review: Review;
+    diagnose: (errors: any[]) => Promise<string[]>;
+    report: (causes: string[] | Promise<string[]>) => Promise<string>;
 }>;
 import type { Facts } from './index.js';
 import type { Scope } from './index.js';
@@ -494,3 +503,4 @@ import type { ActiveFault } from './index.js';
 import type { Options } from './index.js';
 import { Roles } from "./roles.js";
 import { RunningTests } from "./running-tests.js";
+import { Review } from "./review.js";

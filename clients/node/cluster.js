@@ -12,27 +12,29 @@ const { endpointVariables } = require('./environment.js');
 const { KeyrumError, forwardWarnings, warn } = require('./errors.js');
 const { assertFailover } = require('./failover.js');
 const { auditDirectory, extractRole, hasUpstream } = require('./flags.js');
+const { InjectedFaults } = require('./injected-faults.js');
 const { findProgram } = require('./program.js');
-const { report } = require('./report.js');
+const { diagnose, report } = require('./report.js');
+const { Review } = require('./review.js');
 const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
 const { RunningTests } = require('./running-tests.js');
 const { ASYNC_DISPOSE, createScope, extractCallback, rejectCallbacks, runScope } = require('./scope.js');
-const { addHeaders, patchSdk, preloadSdk } = require('./sdk.js');
+const { addHeaders, patchSdk } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
-const { PendingWarnings } = require('./warnings.js');
+const { isOn } = require('./variables.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
 /** @import { FailoverOptions, Session, Workload } from './index.js' */
 
-/** How many ended fault scopes a report shows. */
-const ENDED_FAULTS_SHOWN = 10;
-
-const OPTIONS = ['regions', 'nodes', 'seedFiles', 'seedParameters', 'enforceIam', 'flags', 'program', 'startLimit'];
+const OPTIONS = ['regions', 'nodes', 'seedFiles', 'seedParameters', 'enforceIam', 'flags', 'program', 'startLimit', 'strict'];
 
 /**
  * The private parts of each cluster that its fixture drives.
- * @type {WeakMap<Cluster, { roles: Roles, tests: RunningTests }>}
+ * @type {WeakMap<Cluster, {
+ *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
+ *   report: (causes: string[] | Promise<string[]>) => Promise<string>
+ * }>}
  */
 const fixtureParts = new WeakMap();
 
@@ -61,25 +63,16 @@ class Cluster {
   #facts;
   /** @type {{ destroy(): void }[]} */
   #clients = [];
-  /**
-   * Descriptions of the fault scopes that have ended since the last reset or restore.
-   * @type {string[]}
-   */
-  #endedFaults = [];
-  /**
-   * The latest scope of each fault number.
-   * @type {Map<number, Scope>}
-   */
-  #faultScopes = new Map();
+  #injected = new InjectedFaults(this, () => this.#server);
   /** The number of open set-up scopes. */
   #setupDepth = 0;
-  #warnings = new PendingWarnings(() => this.faults());
   #tests = new RunningTests(
     () => (this.#isAttached ? this.#facts?.endpoint : undefined),
     (callback) => this.setup(callback),
   );
   /** @type {Roles} */
   #roles;
+  #review;
 
   /** @param {Options} [options] */
   constructor(options = {}) {
@@ -88,7 +81,14 @@ class Cluster {
     this.#options = options;
     const { role, sourceArn } = extractRole(options.flags ?? []);
     this.#roles = new Roles((name, arn) => this.#issue(name, arn, ['--survive-reset']), { role, sourceArn });
-    fixtureParts.set(this, { roles: this.#roles, tests: this.#tests });
+    this.#review = new Review(options.strict ?? isOn('KEYRUM_STRICT'));
+    fixtureParts.set(this, {
+      roles: this.#roles,
+      tests: this.#tests,
+      review: this.#review,
+      diagnose: (errors) => this.#diagnose(errors),
+      report: (causes) => this.#report(causes),
+    });
   }
 
   /**
@@ -110,7 +110,7 @@ class Cluster {
 
   async #start() {
     if (this.isRunning) return this;
-    await this.stop();
+    await this.#shutDown();
     const readyFile = process.env.KEYRUM_EXPLORE_READY_FILE;
     this.#server = readyFile ? new ExplorerServer(readyFile) : new DevServer();
     this.#facts = await this.#server.start(this.#options);
@@ -118,26 +118,35 @@ class Cluster {
     try {
       await this.#roles.session();
     } catch (error) {
-      await this.stop();
+      await this.#shutDown();
       throw error;
     }
+    if (!readyFile) this.#review.open(this.endpoint);
     return this;
   }
 
   /** Drops the sessions and faults of the state that a start, a reset or a restore has replaced. */
   async #forgetState() {
     expireSessions();
-    this.#endedFaults = [];
+    this.#injected.forget();
     await this.#roles.expire(this.endpoint);
   }
 
-  /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
+  /**
+   * Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`.
+   * Outside `useCluster`, it then prints the cluster's notices, or fails with them if the cluster is `strict`.
+   */
   async stop() {
-    const ending = [this.#warnings.endAll(), this.#roles.expire(undefined)];
+    await this.#shutDown();
+    if (!this.#review.hasFixture) this.#review.conclude(this.#review.take());
+  }
+
+  async #shutDown() {
+    const ending = [this.#injected.warnings.endAll(), this.#review.close(), this.#roles.expire(undefined)];
     const server = this.#server;
     this.#server = undefined;
     this.#facts = undefined;
-    this.#endedFaults = [];
+    this.#injected.forget();
     this.#clients.splice(0).forEach((client) => client.destroy());
     await Promise.all(ending);
     await server?.stop();
@@ -200,6 +209,7 @@ class Cluster {
       AWS_ACCESS_KEY_ID: 'test',
       AWS_SECRET_ACCESS_KEY: 'test',
       ...this.#roles.variables(endpoints),
+      KEYRUM_ENDPOINT: this.endpoint,
       KEYRUM_DATA: data,
     };
   }
@@ -237,8 +247,6 @@ class Cluster {
     const end = async () => {
       await this.#roles.remove((other) => other === selection);
       expireSessions();
-      // A copy of the SDK that was loaded in the scope has read the role's URL.
-      patchSdk();
     };
     return runScope(createScope(end), callback);
   }
@@ -260,7 +268,7 @@ class Cluster {
    * @returns {Promise<{ session: Session, path: string | undefined }>}
    */
   async #createSession(role, sourceArn, otherFlags) {
-    // The test may have been the first to load the SDK.
+    // A client whose endpoint is in its options never reads the role's URL.
     patchSdk();
     const flags = sourceArn === undefined ? otherFlags : [...otherFlags, `--source-arn=${sourceArn}`];
     const printed = await this.command('identity', 'create-session', '--json', ...flags, '--', role);
@@ -290,8 +298,6 @@ class Cluster {
     }
 
     issuedPaths.add(rolePath);
-    // A client whose endpoint is in its options never reads the role's URL.
-    preloadSdk();
     return { session, path: rolePath };
   }
 
@@ -329,7 +335,6 @@ class Cluster {
       useDualstackEndpoint: false,
       ...own,
     };
-    if (this.#roles.isActive) patchSdk();
     const client = new Client(/** @type {S} */ (/** @type {unknown} */ (settings)));
     addHeaders(client, {
       'x-keyrum-via-service': viaService,
@@ -474,7 +479,7 @@ class Cluster {
   async fault(words, callback) {
     const injected = JSON.parse(await this.#controlCommand('fault', words, '--json'));
     const own = (await this.faults()).find(({ number }) => number === injected.number);
-    if (own) return runScope(this.#reusableScope(injected, own.fault, false), callback);
+    if (own) return this.#injected.runReusable(injected, own.fault, false, callback);
     const server = this.#server;
     const scope = createScope(async () => {
       if (this.#server !== server || !this.isRunning) return;
@@ -707,7 +712,7 @@ class Cluster {
    * @param {((scope: FaultScope) => unknown) | undefined} callback
    */
   async #inject(fault, description, callback) {
-    return runScope(this.#faultScope(await this.#request('POST', 'faults', fault), async () => description), callback);
+    return this.#injected.run(await this.#request('POST', 'faults', fault), async () => description, callback);
   }
 
   /**
@@ -719,50 +724,7 @@ class Cluster {
    */
   async #injectByCommand(kind, args, mustMatch, callback) {
     const injected = JSON.parse(await this.#controlCommand('fault', kind, '--json', ...args));
-    return runScope(this.#reusableScope(injected, kind, mustMatch), callback);
-  }
-
-  /**
-   * Returns the scope of a fault whose number may be reused.
-   * @param {{ number: number, warning?: string }} injected The response to the injection.
-   * @param {string} kind
-   * @param {boolean} mustMatch
-   */
-  #reusableScope(injected, kind, mustMatch) {
-    const describe = async () => {
-      // Once such a fault has ended, the cluster gives its number to the next fault.
-      const own = (await this.faults()).find(({ number, fault }) => number === injected.number && fault === kind);
-      if (mustMatch && own) await this.#warnings.end(own.number, 'check its filters');
-      return own?.description;
-    };
-    return this.#faultScope(injected, describe);
-  }
-
-  /**
-   * Returns the scope of a fault. It clears the fault's number only if no later scope has that number.
-   * @param {{ number: number, warning?: string }} injected The response to the injection.
-   * @param {() => Promise<string | undefined>} describe Returns the fault's name in a report, unless it has ended.
-   * @returns {FaultScope}
-   */
-  #faultScope({ number, warning }, describe) {
-    const server = this.#server;
-    const scope = createScope(async () => {
-      if (this.#server !== server || !this.isRunning || this.#faultScopes.get(number) !== scope) return;
-      const description = await describe();
-      if (description === undefined) return;
-      await this.#warnings.end(number);
-      try {
-        await this.#request('DELETE', `faults/${number}`);
-      } catch (error) {
-        // `heal`, `reset` or `restore` has already cleared the fault.
-        if (hasStatus(error, 404)) return;
-        throw error;
-      }
-      this.#endedFaults = [...this.#endedFaults, `fault ${number}: ${description}`].slice(-ENDED_FAULTS_SHOWN);
-    });
-    this.#faultScopes.set(number, scope);
-    this.#warnings.set(number, warning);
-    return Object.assign(scope, { number });
+    return this.#injected.runReusable(injected, kind, mustMatch, callback);
   }
 
   /**
@@ -876,13 +838,11 @@ class Cluster {
         warn(`no call can match the Region ${filters.region}: use one of the cluster's, ${running.join(', ')}`);
       }
     }
-    return calls.map(({ encryption_context: encryptionContext, access_key: accessKey, undeclared_role, ...call }) => ({
-      ...call,
-      encryptionContext,
-      accessKey,
-      undeclaredRole: undeclared_role ?? null,
-      decision: call.decision ? camelCase(call.decision) : null,
-    }));
+    const defaults = { undeclaredRole: null, message: null, clientKeptWaiting: false };
+    return calls.map((call) => {
+      const decision = call.decision ? camelCase(call.decision) : null;
+      return /** @type {Call} */ ({ ...defaults, ...camelCase(call), decision });
+    });
   }
 
   /**
@@ -916,8 +876,8 @@ class Cluster {
    * @param {string} snapshot
    */
   async restore(snapshot) {
-    await this.#warnings.endAll();
-    await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`);
+    await this.#injected.warnings.endAll();
+    this.#review.add(await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`));
     await this.#forgetState();
   }
 
@@ -931,17 +891,17 @@ class Cluster {
 
   /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
   async heal() {
-    await this.#warnings.endAll();
+    await this.#injected.warnings.endAll();
     await this.#controlCommand('fault', 'heal');
   }
 
   /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
   async reset() {
-    await this.#warnings.endAll();
+    await this.#injected.warnings.endAll();
     const deadline = performance.now() + (this.#options.startLimit ?? START_LIMIT);
     for (;;) {
       try {
-        await this.#request('POST', 'reset');
+        this.#review.add(await this.#request('POST', 'reset'));
         break;
       } catch (cause) {
         // Retry while another reset is in progress.
@@ -989,13 +949,25 @@ class Cluster {
   }
 
   /**
-   * Returns the text that `useCluster` prints after a failed test: the recent KMS calls, the active faults, the faults
-   * of scopes that have ended, and the end of the cluster's output.
+   * Returns the text that `useCluster` prints after a failed test: the causes that Keyrum knows, the recent KMS calls,
+   * the active faults, the faults of scopes that have ended, and the end of the cluster's output.
    * @returns {Promise<string>}
    */
   async report() {
+    return this.#report(this.#diagnose());
+  }
+
+  /** @param {string[] | Promise<string[]>} causes */
+  async #report(causes) {
     if (!this.#facts) return 'The cluster is not running.\n';
-    return report(this.endpoint, this.#endedFaults, this.output());
+    // The explorer takes new output for the application's own.
+    const isDetailed = !this.#isAttached;
+    return report(this.endpoint, { causes, endedFaults: this.#injected.ended, output: this.output(), isDetailed });
+  }
+
+  /** @param {any[]} [errors] The errors of a failed test. */
+  async #diagnose(errors) {
+    return this.#facts && !this.#isAttached ? diagnose(this.endpoint, this.#injected.interruptedBy(errors)) : [];
   }
 }
 

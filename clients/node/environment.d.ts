@@ -1,6 +1,13 @@
+export type Environment = Record<string, string | undefined>;
+/**
+ * Points AWS clients at a dead address in place of a cluster that has not started, so that they cannot call AWS.
+ * @param {import('./index.js').Cluster} cluster
+ * @param {boolean} forwards
+ */
+export function blockEnvironment(cluster: import("./index.js").Cluster, forwards: boolean): void;
 /**
  * Returns the variables that point KMS, STS and IAM at `endpoint`, and all services if the cluster `forwards`. Only KMS
- * and STS lose an endpoint of the user's.
+ * and STS lose an endpoint of the user's. The endpoint of another Keyrum cluster is not one.
  * @param {string} endpoint
  * @param {boolean} [forwards]
  * @returns {Record<string, string>}
@@ -11,6 +18,12 @@ export function endpointVariables(endpoint: string, forwards?: boolean): Record<
  * @param {import('./index.js').Cluster} cluster
  */
 export function restoreEnvironment(cluster: import("./index.js").Cluster): void;
+/**
+ * Returns the environment for `keyrum dev`, which would otherwise take another cluster for the user's emulator, and send
+ * the IAM requests of its init scripts there.
+ * @returns {Environment}
+ */
+export function serverEnvironment(): Environment;
 /**
  * Points AWS clients at a running cluster, and supplies a Region and credentials if none are configured.
  * @param {import('./index.js').Cluster} cluster

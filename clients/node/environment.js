@@ -3,9 +3,12 @@
 
 const { configuredEndpoints, missingSettings, profileSettings } = require('./aws-config.js');
 const { followSelectedIdentity } = require('./identity.js');
-const { plainUrl } = require('./role-url.js');
-const { redirectClients } = require('./sdk.js');
+const { noProxyVariables } = require('./proxy.js');
+const { ENDPOINT_VARIABLES, kmsEndpoint, plainUrl, withPath } = require('./role-url.js');
+const { DEAD_ENDPOINT, redirectClients, unlessAws } = require('./sdk.js');
 const { Override } = require('./variables.js');
+
+/** @typedef {Record<string, string | undefined>} Environment */
 
 /** Settings with which an SDK ignores or rejects an endpoint URL. */
 const CONFLICTING_SETTINGS = ['ignore_configured_endpoint_urls', 'use_dualstack_endpoint', 'use_fips_endpoint'];
@@ -46,16 +49,34 @@ const ownEndpoints = new Set();
  * @param {boolean} forwards Whether the cluster forwards other services.
  */
 function setEnvironment(cluster, forwards) {
-  if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(plainUrl(url)));
-  stopFollowingIdentity ??= followSelectedIdentity();
   replacedEndpoints.add(cluster.endpoint);
+  pointAt(cluster, cluster.endpoint, forwards);
+  override.set(missingSettings(process.env, cluster.regions[0]));
+}
+
+/**
+ * Points AWS clients at a dead address in place of a cluster that has not started, so that they cannot call AWS.
+ * @param {import('./index.js').Cluster} cluster
+ * @param {boolean} forwards
+ */
+function blockEnvironment(cluster, forwards) {
+  pointAt(cluster, DEAD_ENDPOINT, forwards);
+}
+
+/**
+ * @param {import('./index.js').Cluster} cluster
+ * @param {string} endpoint
+ * @param {boolean} forwards
+ */
+function pointAt(cluster, endpoint, forwards) {
+  if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(plainUrl(url)));
+  stopFollowingIdentity ??= followSelectedIdentity(childEndpoints);
   endpoints.delete(cluster);
-  endpoints.set(cluster, cluster.endpoint);
+  endpoints.set(cluster, endpoint);
   if (forwards) forwarding.add(cluster);
 
-  redirectTo(cluster.endpoint);
-  override.set(endpointSettings(cluster.endpoint, forwards));
-  override.set(missingSettings(process.env, cluster.regions[0]));
+  redirectTo(endpoint);
+  override.set(endpointSettings(endpoint, forwards));
 }
 
 /**
@@ -63,9 +84,11 @@ function setEnvironment(cluster, forwards) {
  * @param {import('./index.js').Cluster} cluster
  */
 function restoreEnvironment(cluster) {
+  if (!endpoints.has(cluster)) return;
   if (forwarding.delete(cluster) && !hasGlobalEndpoint()) {
     const successor = [...forwarding].at(-1);
-    override.set({ AWS_ENDPOINT_URL: successor && endpoints.get(successor) });
+    if (successor) override.set({ AWS_ENDPOINT_URL: endpoints.get(successor) });
+    else override.undo(['AWS_ENDPOINT_URL']);
   }
 
   endpoints.delete(cluster);
@@ -86,24 +109,85 @@ function restoreEnvironment(cluster) {
  */
 function redirectTo(endpoint) {
   const variables = endpointVariables(endpoint);
-  redirectClients((service, url, isExplicit) => {
-    // A client from `cluster.client` stays with its own cluster.
-    if (url && isExplicit && [...endpoints.values()].includes(url)) return url;
-    if (!variables[`AWS_ENDPOINT_URL_${service}`]) return undefined;
-    return !url || replacedEndpoints.has(url) ? endpoint : undefined;
-  });
+  redirectClients((service, url, isExplicit) =>
+    variables[`AWS_ENDPOINT_URL_${service}`] ? destination(endpoint, url, isExplicit) : undefined,
+  );
+}
+
+/**
+ * Returns the endpoint for a client whose own is `url`, or undefined if the fixture has nothing to do with the client.
+ * @param {string} endpoint
+ * @param {string | undefined} url Undefined for an endpoint of AWS.
+ * @param {boolean} isExplicit
+ */
+function destination(endpoint, url, isExplicit) {
+  // A client from `cluster.client` stays with its own cluster.
+  if (url && isExplicit && url !== DEAD_ENDPOINT && [...endpoints.values()].includes(url)) return url;
+  return !url || replacedEndpoints.has(url) ? endpoint : undefined;
+}
+
+/**
+ * Returns the changes that keep a child on the cluster, if its environment is empty or was copied before the fixture.
+ * @param {Environment} env
+ * @returns {Environment}
+ */
+function childEndpoints(env) {
+  const endpoint = [...endpoints.values()].at(-1) ?? DEAD_ENDPOINT;
+  const strays = (/** @type {string} */ name) => {
+    try {
+      const own = unlessAws(env[name] || env.AWS_ENDPOINT_URL);
+      return own !== endpoint && destination(endpoint, own, true) === endpoint;
+    } catch {
+      // The child reports an invalid URL.
+      return false;
+    }
+  };
+
+  const settings = Object.entries(endpointSettings(endpoint));
+  const urls = settings.filter(([name]) => ENDPOINT_VARIABLES.includes(name) && strays(name));
+  const conflicts = urls.length > 0 ? settings.filter(([, value]) => value === 'false') : [];
+  const changes = Object.fromEntries([...urls, ...conflicts]);
+
+  // The test may have given the child a proxy.
+  const reached = plainUrl(kmsEndpoint({ ...env, ...changes }));
+  return { ...changes, ...(ownEndpoints.has(reached) && noProxyVariables(reached, env)) };
+}
+
+/**
+ * Returns the environment for `keyrum dev`, which would otherwise take another cluster for the user's emulator, and send
+ * the IAM requests of its init scripts there.
+ * @returns {Environment}
+ */
+function serverEnvironment() {
+  const endpoint = [...endpoints.values()].at(-1);
+  if (!endpoint) return process.env;
+  const names = [...ENDPOINT_VARIABLES.filter(namesCluster), 'KEYRUM_ENDPOINT'];
+  return { ...process.env, ...Object.fromEntries(names.map((name) => [name, endpoint])) };
+}
+
+/**
+ * Returns whether a variable has the URL of one of this process's clusters, or that of `keyrum env` or `keyrum dev --`.
+ * @param {string} name
+ */
+function namesCluster(name) {
+  const { [name]: url, KEYRUM_ENDPOINT: outer = '' } = process.env;
+  if (!url) return false;
+  // The user may have chosen the same address, to keep a service unreachable.
+  if (url === DEAD_ENDPOINT) return override.has(name);
+  const origin = (/** @type {string} */ text) => withPath(text, '').replace(/\/$/, '');
+  return ownEndpoints.has(plainUrl(url)) || origin(url) === origin(outer);
 }
 
 /** Returns whether the user has configured an endpoint that a new value of AWS_ENDPOINT_URL would override. */
 function hasGlobalEndpoint() {
-  const url = process.env.AWS_ENDPOINT_URL;
+  if (process.env.AWS_ENDPOINT_URL) return !namesCluster('AWS_ENDPOINT_URL');
   const profile = profileSettings(process.env);
-  return url ? !ownEndpoints.has(plainUrl(url)) : profile.has('endpoint_url') || profile.has('services');
+  return profile.has('endpoint_url') || profile.has('services');
 }
 
 /**
  * Returns the variables that point KMS, STS and IAM at `endpoint`, and all services if the cluster `forwards`. Only KMS
- * and STS lose an endpoint of the user's.
+ * and STS lose an endpoint of the user's. The endpoint of another Keyrum cluster is not one.
  * @param {string} endpoint
  * @param {boolean} [forwards]
  * @returns {Record<string, string>}
@@ -111,8 +195,7 @@ function hasGlobalEndpoint() {
 function endpointVariables(endpoint, forwards = false) {
   ownEndpoints.add(endpoint);
   const profile = profileSettings(process.env);
-  const iam = process.env.AWS_ENDPOINT_URL_IAM;
-  const isElsewhere = iam ? !ownEndpoints.has(plainUrl(iam)) : hasGlobalEndpoint();
+  const isElsewhere = process.env.AWS_ENDPOINT_URL_IAM ? !namesCluster('AWS_ENDPOINT_URL_IAM') : hasGlobalEndpoint();
   const services = isElsewhere ? ['KMS', 'STS'] : ['KMS', 'STS', 'IAM'];
   // Unlike an unset variable, `false` also overrides the setting in a profile.
   const variable = (/** @type {string} */ setting) => `AWS_${setting.toUpperCase()}`;
@@ -121,6 +204,7 @@ function endpointVariables(endpoint, forwards = false) {
     ...(forwards && !hasGlobalEndpoint() ? [['AWS_ENDPOINT_URL', endpoint]] : []),
     ...services.map((service) => [`AWS_ENDPOINT_URL_${service}`, endpoint]),
     ...conflicts.map((setting) => [variable(setting), 'false']),
+    ...Object.entries(noProxyVariables(endpoint, process.env)),
   ]);
 }
 
@@ -136,4 +220,4 @@ function endpointSettings(endpoint, forwards = false) {
   };
 }
 
-module.exports = { endpointVariables, restoreEnvironment, setEnvironment };
+module.exports = { blockEnvironment, endpointVariables, restoreEnvironment, serverEnvironment, setEnvironment };

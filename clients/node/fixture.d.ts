@@ -1,17 +1,46 @@
+export type Hook = (context?: any) => Promise<void>;
+/**
+ * A framework's functions that register a hook, with a timeout in milliseconds.
+ *
+ * `afterAll` must run its hook after the block's other hooks. `first` registers a hook ahead of those of its kind that
+ * precede the fixture's, and does nothing if there are none.
+ */
+export type Hooks = Record<"beforeAll" | "beforeEach" | "afterAll", (hook: Hook, timeout: number) => void> & {
+    first?: (kind: "beforeAll" | "beforeEach", hook: Hook, timeout: number) => void;
+};
+/**
+ * The steps after a test. Each takes the argument of the test's `beforeEach` hook.
+ */
+export type Fixture = {
+    cluster: Cluster;
+    /**
+     * The timeout for a hook that waits for the cluster, in milliseconds.
+     */
+    timeout: number;
+    /**
+     * Call it before other hooks clean up. Further calls do nothing.
+     */
+    endTest: Hook;
+    /**
+     * Call it after a failed test.
+     */
+    printReport: Hook;
+    /**
+     * Call it after other hooks have cleaned up.
+     * It fails in strict mode if the test has a notice.
+     */
+    reviewTest: (context: any, outcome: Outcome) => Promise<void>;
+};
 /**
  * Uses a test framework's hooks to start one cluster per test file and reset it before each test.
  * @param {import('./index.js').FixtureOptions | undefined} options
- * @param {Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: (context?: any) => Promise<void>) => void>} hooks
+ * @param {Hooks} hooks
  * @param {(context?: any) => 'alone' | 'concurrent' | 'subtest' | 'concurrent-subtest'} [classify] Returns how
  *   a test relates to the running tests. It receives the hook's argument before each test, and no argument before all tests.
- * @param {(context?: any) => import('./running-tests.js').TestInfo} [describe] Receives the same argument.
- * @returns {{ cluster: Cluster, endTest: (context?: any) => Promise<void>, printReport: () => Promise<void> }} Call
- *   `endTest` with that argument after each test, before other hooks clean up. Further calls do nothing. Call
- *   `printReport` after a failed test.
+ * @param {(context?: any) => TestInfo} [describe] Receives the same argument.
+ * @returns {Fixture}
  */
-export function fixture(options: import("./index.js").FixtureOptions | undefined, hooks: Record<"beforeAll" | "beforeEach" | "afterAll", (hook: (context?: any) => Promise<void>) => void>, classify?: (context?: any) => "alone" | "concurrent" | "subtest" | "concurrent-subtest", describe?: (context?: any) => import("./running-tests.js").TestInfo): {
-    cluster: Cluster;
-    endTest: (context?: any) => Promise<void>;
-    printReport: () => Promise<void>;
-};
+export function fixture(options: import("./index.js").FixtureOptions | undefined, hooks: Hooks, classify?: (context?: any) => "alone" | "concurrent" | "subtest" | "concurrent-subtest", describe?: (context?: any) => TestInfo): Fixture;
 import { Cluster } from "./cluster.js";
+import type { Outcome } from './summary.js';
+import type { TestInfo } from './running-tests.js';

@@ -3,112 +3,218 @@
 
 const { Cluster, fixtureParts } = require('./cluster.js');
 const { keepClientIdentity } = require('./credentials.js');
-const { restoreEnvironment, setEnvironment } = require('./environment.js');
+const { blockEnvironment, restoreEnvironment, setEnvironment } = require('./environment.js');
 const { KeyrumError } = require('./errors.js');
 const { hasUpstream, startsWithUnseededKeys, withOwnAuditDirectory } = require('./flags.js');
-const { preloadSdk } = require('./sdk.js');
+const { holdRequests, patchSdk } = require('./sdk.js');
+const { START_LIMIT } = require('./server.js');
+const { Summary } = require('./summary.js');
+const { isOn } = require('./variables.js');
+
+/** @import { TestInfo } from './running-tests.js' */
+/** @import { Outcome } from './summary.js' */
+
+/** @typedef {(context?: any) => Promise<void>} Hook */
+
+/**
+ * A framework's functions that register a hook, with a timeout in milliseconds.
+ *
+ * `afterAll` must run its hook after the block's other hooks. `first` registers a hook ahead of those of its kind that
+ * precede the fixture's, and does nothing if there are none.
+ * @typedef {Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: Hook, timeout: number) => void>
+ *   & { first?: (kind: 'beforeAll' | 'beforeEach', hook: Hook, timeout: number) => void }} Hooks
+ */
+
+/**
+ * The steps after a test. Each takes the argument of the test's `beforeEach` hook.
+ * @typedef {object} Fixture
+ * @property {Cluster} cluster
+ * @property {number} timeout The timeout for a hook that waits for the cluster, in milliseconds.
+ * @property {Hook} endTest Call it before other hooks clean up. Further calls do nothing.
+ * @property {Hook} printReport Call it after a failed test.
+ * @property {(context: any, outcome: Outcome) => Promise<void>} reviewTest Call it after other hooks have cleaned up.
+ *   It fails in strict mode if the test has a notice.
+ */
 
 const RESET_MODES = ['initial', 'snapshot', 'never'];
+
+/** How much longer than `startLimit` a hook may take, in milliseconds, because it also stops or resets the cluster. */
+const HOOK_MARGIN = 60_000;
+
+/** A timer with a longer delay fires at once. */
+const TIMEOUT_MAX = 2 ** 31 - 1;
 
 const CONCURRENT =
   'concurrent tests cannot share a Keyrum cluster that is reset before each test, because a reset deletes the keys ' +
   "and faults of the running tests: run the tests one at a time, or call useCluster({ reset: 'never' }) and give " +
   'each test its own keys';
 
-/**
- * Uses a test framework's hooks to start one cluster per test file and reset it before each test.
- * @param {import('./index.js').FixtureOptions | undefined} options
- * @param {Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: (context?: any) => Promise<void>) => void>} hooks
- * @param {(context?: any) => 'alone' | 'concurrent' | 'subtest' | 'concurrent-subtest'} [classify] Returns how
- *   a test relates to the running tests. It receives the hook's argument before each test, and no argument before all tests.
- * @param {(context?: any) => import('./running-tests.js').TestInfo} [describe] Receives the same argument.
- * @returns {{ cluster: Cluster, endTest: (context?: any) => Promise<void>, printReport: () => Promise<void> }} Call
- *   `endTest` with that argument after each test, before other hooks clean up. Further calls do nothing. Call
- *   `printReport` after a failed test.
- */
-function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '' })) {
-  const { beforeAll, beforeEach, afterAll } = hooks;
-  const {
-    environment = true,
-    reset = 'initial',
-    resetSubtests = isOn('KEYRUM_RESET_SUBTESTS'),
-    keepClientIdentity: keepsIdentity = isOn('KEYRUM_KEEP_CLIENT_IDENTITY'),
-    ...others
-  } = options ?? {};
-  const { flags = [] } = others;
-  if (!RESET_MODES.includes(reset)) {
-    throw new KeyrumError(`the reset option is ${reset}, but must be one of: ${RESET_MODES.join(', ')}`);
+/** A cluster that is started for a block of tests, and prepared for each of them. */
+class TestCluster {
+  #environment;
+  #keepsIdentity;
+  #forwards;
+  #needsFirstReset;
+  #skipsReset;
+  /** @type {string | undefined} */
+  #snapshot;
+
+  /** @param {import('./index.js').FixtureOptions} options */
+  constructor(options) {
+    const {
+      environment = true,
+      reset = 'initial',
+      resetSubtests = isOn('KEYRUM_RESET_SUBTESTS'),
+      keepClientIdentity: keepsIdentity = isOn('KEYRUM_KEEP_CLIENT_IDENTITY'),
+      ...others
+    } = options;
+    if (!RESET_MODES.includes(reset)) {
+      throw new KeyrumError(`the reset option is ${reset}, but must be one of: ${RESET_MODES.join(', ')}`);
+    }
+    this.reset = reset;
+    this.resetSubtests = resetSubtests;
+    this.#environment = environment;
+    this.#keepsIdentity = keepsIdentity;
+
+    const { flags = [] } = others;
+    const isExplored = Boolean(process.env.KEYRUM_EXPLORE_READY_FILE);
+    this.#forwards = hasUpstream(flags);
+    // The explorer's cluster is already in use. Other modes than `initial` reset it only once.
+    this.#needsFirstReset = reset !== 'initial' && isExplored;
+    this.#skipsReset = startsWithUnseededKeys(flags) && !isExplored;
+
+    this.cluster = new Cluster({ ...others, flags: withOwnAuditDirectory(flags) });
+    this.parts = /** @type {NonNullable<ReturnType<typeof fixtureParts.get>>} */ (fixtureParts.get(this.cluster));
   }
-  const rejectConcurrency = (/** @type {string} */ relation) => {
-    if (reset !== 'never' && relation.startsWith('concurrent')) throw new KeyrumError(CONCURRENT);
-  };
-  const cluster = new Cluster({ ...others, flags: withOwnAuditDirectory(flags) });
-  const { roles, tests } = /** @type {NonNullable<ReturnType<typeof fixtureParts.get>>} */ (fixtureParts.get(cluster));
-  // The explorer's cluster is already in use. Other modes than `initial` reset it only here.
-  const needsFirstReset = reset !== 'initial' && process.env.KEYRUM_EXPLORE_READY_FILE;
-  const start = async () => {
+
+  /** Starts the cluster unless it is running, and points clients at it. Until then, they point at a dead address. */
+  async start() {
+    const { cluster } = this;
+    const { roles } = this.parts;
+    // node:test runs a top-level hook at once, and the rest of the test file must still see its own environment.
+    if (this.#environment && !cluster.isRunning) Promise.resolve().then(() => blockEnvironment(cluster, this.#forwards));
     await cluster.start();
+
     // The role's variables go on top of the others.
     roles.withdraw();
-    if (environment) setEnvironment(cluster, hasUpstream(flags));
-    keepClientIdentity(keepsIdentity);
-    if (process.env.KEYRUM_EXPLORE_READY_FILE) preloadSdk();
+    if (this.#environment) setEnvironment(cluster, this.#forwards);
+    keepClientIdentity(this.#keepsIdentity);
+    if (process.env.KEYRUM_EXPLORE_READY_FILE) patchSdk();
     roles.export();
-  };
-  // Starting this early keeps the clients in the test file's own `beforeAll` hooks away from AWS.
-  beforeAll(async () => {
-    await start();
-    if (needsFirstReset) await cluster.reset();
-    rejectConcurrency(classify());
-  });
-  let skipReset = startsWithUnseededKeys(flags) && !process.env.KEYRUM_EXPLORE_READY_FILE;
-  /** @type {string | undefined} */
-  let snapshot;
-  const prepare = async (/** @type {string} */ relation) => {
-    rejectConcurrency(relation);
+  }
+
+  async setUp() {
+    const ready = this.start().then(async () => {
+      if (this.#needsFirstReset) await this.cluster.reset();
+      this.#needsFirstReset = false;
+    });
+    if (this.#environment) holdRequests(ready);
+    await ready;
+  }
+
+  /** Gives the cluster the state in which a test starts. */
+  async prepare() {
+    const { cluster } = this;
     // A test may have stopped the cluster or changed the environment.
-    await start();
-    if (reset === 'snapshot') await cluster.restore((snapshot ??= await cluster.snapshot()));
-    else if (reset === 'initial' && !skipReset) await cluster.reset();
-    skipReset = false;
-  };
-  /** @type {Map<unknown, () => Promise<void>>} */
-  const endings = new Map();
-  beforeEach(async (context) => {
-    const relation = classify(context);
-    // By default, a subtest is a part of its parent, whose keys, faults and environment must stay.
-    if (resetSubtests || !relation.endsWith('subtest')) await prepare(relation);
-    const earlierRoles = roles.selections;
-    const isConcurrent = relation.startsWith('concurrent');
-    const end = await tests.begin(describe(context), isConcurrent);
-    endings.set(context, () => end().finally(() => roles.remove((role) => !earlierRoles.includes(role))));
-  });
-  const endTest = async (/** @type {unknown} */ context) => {
-    const end = endings.get(context);
-    endings.delete(context);
-    await end?.();
-  };
-  afterAll(async () => {
-    await tests.reportLateErrors();
-    roles.withdraw();
-    restoreEnvironment(cluster);
-    await cluster.stop();
-  });
-  const printReport = async () => {
-    process.stderr.write(await cluster.report());
-  };
-  return { cluster, endTest, printReport };
+    await this.start();
+    if (this.reset === 'snapshot') await cluster.restore((this.#snapshot ??= await cluster.snapshot()));
+    else if (this.reset === 'initial' && !this.#skipsReset) await cluster.reset();
+    this.#skipsReset = false;
+  }
+
+  async tearDown() {
+    await this.parts.tests.reportLateErrors();
+    this.parts.roles.withdraw();
+    restoreEnvironment(this.cluster);
+    await this.cluster.stop();
+  }
+
+  /** @param {string} relation */
+  rejectConcurrency(relation) {
+    if (this.reset !== 'never' && relation.startsWith('concurrent')) throw new KeyrumError(CONCURRENT);
+  }
 }
 
 /**
- * Returns the value of an on/off variable.
- * @param {string} variable
+ * Uses a test framework's hooks to start one cluster per test file and reset it before each test.
+ * @param {import('./index.js').FixtureOptions | undefined} options
+ * @param {Hooks} hooks
+ * @param {(context?: any) => 'alone' | 'concurrent' | 'subtest' | 'concurrent-subtest'} [classify] Returns how
+ *   a test relates to the running tests. It receives the hook's argument before each test, and no argument before all tests.
+ * @param {(context?: any) => TestInfo} [describe] Receives the same argument.
+ * @returns {Fixture}
  */
-function isOn(variable) {
-  const value = process.env[variable] ?? '';
-  if (['1', 'true', 'yes', 'on'].includes(value)) return true;
-  if (['', '0', 'false', 'no', 'off'].includes(value)) return false;
-  throw new KeyrumError(`${variable} is ${value}: set it to 1 or 0`);
+function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '' })) {
+  const own = new TestCluster(options ?? {});
+  const { roles, tests, review, diagnose, report } = own.parts;
+  const summary = new Summary(review, own.reset === 'never');
+  const timeout = Math.min((options?.startLimit ?? START_LIMIT) + HOOK_MARGIN, TIMEOUT_MAX);
+
+  hooks.beforeAll(async () => {
+    await own.setUp();
+    own.rejectConcurrency(classify());
+  }, timeout);
+  // An earlier hook may create what the cluster needs, such as a seed file, so only the second attempt can fail.
+  hooks.first?.('beforeAll', () => own.setUp().catch(() => {}), timeout);
+
+  /** @type {Map<unknown, TestInfo & { isPrepared: boolean, end?: () => Promise<void>, causes?: string[] }>} */
+  const begun = new Map();
+  /** @type {Hook} */
+  const beginTest = async (context) => {
+    begun.delete(context);
+    const relation = classify(context);
+    // By default, a subtest is a part of its parent, whose keys, faults and environment must stay.
+    const isPrepared = own.resetSubtests || !relation.endsWith('subtest');
+    const isConcurrent = relation.startsWith('concurrent');
+    const info = describe(context);
+    if (isPrepared) {
+      own.rejectConcurrency(relation);
+      await own.prepare();
+      summary.begin(context, info.name, isConcurrent);
+    }
+
+    const earlierRoles = roles.selections;
+    const end = await tests.begin(info, isConcurrent);
+    const endRoles = () => roles.remove((role) => !earlierRoles.includes(role));
+    begun.set(context, { ...info, isPrepared, end: () => end().finally(endRoles) });
+  };
+
+  const begunFirst = new Set();
+  hooks.beforeEach(async (context) => {
+    if (!begunFirst.delete(context)) await beginTest(context);
+    // The hooks in between may have replaced the environment.
+    else if (begun.get(context)?.isPrepared) await own.start();
+  }, timeout);
+  /** @type {Hook} */
+  const beginFirst = (context) => {
+    begunFirst.add(context);
+    return beginTest(context);
+  };
+  hooks.first?.('beforeEach', beginFirst, timeout);
+
+  hooks.afterAll(async () => {
+    await own.tearDown();
+    summary.print();
+  }, timeout);
+
+  /** @type {Hook} */
+  const endTest = async (context) => {
+    const test = begun.get(context);
+    const end = test?.end;
+    if (!end) return;
+    test.end = undefined;
+
+    // A clean-up would change the calls, keys and faults that explain the failure.
+    const errors = test.errors?.() ?? [];
+    if (errors.length > 0) test.causes = await diagnose(errors);
+    await end();
+  };
+  /** @type {Hook} */
+  const printReport = async (context) => {
+    process.stderr.write(await report(begun.get(context)?.causes ?? diagnose([])));
+  };
+  const reviewTest = summary.end.bind(summary);
+  return { cluster: own.cluster, timeout, endTest, printReport, reviewTest };
 }
 
 module.exports = { fixture };

@@ -1,6 +1,9 @@
 export type Environment = Record<string, string | undefined>;
-/** Takes the current identity as the default, and adjusts child processes until the returned function is called. */
-export function followSelectedIdentity(): () => void;
+/**
+ * Takes the current identity as the default, and adjusts child processes until the returned function is called.
+ * @param {(env: Environment) => Environment} endpointsOf Returns the changes that point a child at the cluster.
+ */
+export function followSelectedIdentity(endpointsOf: (env: Environment) => Environment): () => void;
 /** Returns a text that changes with the identity in `process.env`. */
 export function selectedIdentity(): string;
 /**

@@ -71,8 +71,9 @@ function selectedProvider(config) {
 /**
  * Returns a child's variables, each as `NAME=VALUE`, with the selected identity.
  * @param {string[]} pairs
+ * @param {(env: Environment) => Environment} endpointsOf
  */
-function childVariables(pairs) {
+function childVariables(pairs, endpointsOf) {
   /** @type {Environment} */
   const env = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
   // Under Jest, a child would not inherit the test's changes.
@@ -81,15 +82,19 @@ function childVariables(pairs) {
       if (env[name] === realProcess.env[name]) env[name] = process.env[name];
     }
   }
+  Object.assign(env, endpointsOf(env));
   Object.assign(env, Roles.at(kmsEndpoint(env))?.childVariables(env) ?? Roles.suspendedUrls(env));
   const entries = Object.entries(preferSelected(env));
   return entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
 }
 
-/** Takes the current identity as the default, and adjusts child processes until the returned function is called. */
-function followSelectedIdentity() {
+/**
+ * Takes the current identity as the default, and adjusts child processes until the returned function is called.
+ * @param {(env: Environment) => Environment} endpointsOf Returns the changes that point a child at the cluster.
+ */
+function followSelectedIdentity(endpointsOf) {
   initial = { ...process.env };
-  return interceptChildren(childVariables);
+  return interceptChildren((pairs) => childVariables(pairs, endpointsOf));
 }
 
 module.exports = { followSelectedIdentity, selectedIdentity, selectedProvider };

@@ -69,6 +69,11 @@ export type Options = {
      * The startup timeout in milliseconds (default: 60,000).
      */
     startLimit?: number | undefined;
+    /**
+     * Fail for a notice, such as that of a fault that affected nothing, instead of printing
+     * it (default: KEYRUM_STRICT, or false).
+     */
+    strict?: boolean | undefined;
 };
 /**
  * Makes a client call as a deployed workload would.
@@ -238,6 +243,14 @@ export type Call = {
      * The error name, such as `NotFoundException`.
      */
     error: string | null;
+    /**
+     * The error's message.
+     */
+    message?: string | null | undefined;
+    /**
+     * Whether the client never gave up on a response that a fault withheld.
+     */
+    clientKeptWaiting?: boolean | undefined;
     /**
      * The number of the injected fault that affected the request.
      */

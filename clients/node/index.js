@@ -38,6 +38,8 @@ const { findProgram } = require('./program.js');
  *   the effect of `Cluster.asRole`.
  * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
  * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
+ * @property {boolean} [strict] Fail for a notice, such as that of a fault that affected nothing, instead of printing
+ *   it (default: KEYRUM_STRICT, or false).
  */
 
 /**
@@ -123,6 +125,8 @@ const { findProgram } = require('./program.js');
  * @property {string | null} accessKey The caller's access key ID.
  * @property {number | null} status The HTTP status code. Null while in flight, or if no response was sent.
  * @property {string | null} error The error name, such as `NotFoundException`.
+ * @property {string | null} [message] The error's message.
+ * @property {boolean} [clientKeptWaiting] Whether the client never gave up on a response that a fault withheld.
  * @property {number | null} fault The number of the injected fault that affected the request.
  * @property {string | null} undeclaredRole The ARN of the caller's role if that role does not exist, in which case the
  *   call had the rights of the root user.

@@ -2,6 +2,9 @@
 'use strict';
 
 const { fixture } = require('./fixture.js');
+const { moveToEnd, moveToStart } = require('./hook-order.js');
+
+/** @import { Hook, Hooks } from './fixture.js' */
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -9,26 +12,72 @@ const { fixture } = require('./fixture.js');
  * @returns {import('./index.js').Cluster}
  */
 function useCluster(options) {
-  // Jest provides its hooks as globals in each test file.
-  const { afterAll, afterEach, beforeAll, beforeEach } = /** @type {any} */ (globalThis);
-  // Jest would pass a `done` callback to a hook that has a parameter.
-  const hooks = { beforeAll, afterAll, beforeEach: (/** @type {() => unknown} */ hook) => beforeEach(() => hook()) };
-  // Jest runs no `beforeEach` hooks for concurrent tests, so search the enclosing block for them.
   const block = circusState()?.currentDescribeBlock;
+  // Jest runs no `beforeEach` hooks for concurrent tests, so search the enclosing block for them.
   const classify = () => (hasConcurrentTest(circusState()?.currentlyRunningTest ?? block) ? 'concurrent' : 'alone');
-  const { cluster, endTest, printReport } = fixture(options, hooks, classify, describeTest);
-  afterEach(() => endTest());
+  const hooks = surroundingHooks(block);
+  const { cluster, timeout, endTest, printReport, reviewTest } = fixture(options, hooks, classify, describeTest);
+
   // Invariants must run before any hook cleans up, but Jest starts with the hooks of the innermost block.
-  const hook = block?.hooks.at(-1);
+  const ending = register('afterEach', endTest);
   const runFirst = (/** @type {any} */ entry) => {
-    entry?.hooks?.unshift(hook);
+    entry?.hooks?.unshift(ending);
     entry?.children?.forEach(runFirst);
   };
-  beforeAll(() => runFirst(block));
-  afterEach(async () => {
-    if (circusState()?.currentlyRunningTest?.errors.length) await printReport();
-  });
+  register('beforeAll', async () => runFirst(block));
+
+  const hasFailed = () => circusState()?.currentlyRunningTest?.errors.length > 0;
+  register('afterEach', async () => (hasFailed() ? printReport() : undefined), timeout);
+  keepLast(block, register('afterEach', () => reviewTest(undefined, hasFailed() ? 'failed' : 'passed'), timeout));
   return cluster;
+}
+
+/**
+ * @param {any} block
+ * @returns {Hooks}
+ */
+function surroundingHooks(block) {
+  /** @type {string[]} */
+  const earlierKinds = block?.hooks.map((/** @type {{ type: string }} */ { type }) => type) ?? [];
+  return {
+    beforeAll: (hook, timeout) => register('beforeAll', hook, timeout),
+    beforeEach: (hook, timeout) => register('beforeEach', hook, timeout),
+    afterAll: (hook, timeout) => keepLast(block, register('afterAll', hook, timeout)),
+    first(kind, hook, timeout) {
+      if (earlierKinds.includes(kind)) moveToStart(block.hooks, register(kind, hook, timeout));
+    },
+  };
+}
+
+/**
+ * Registers a hook in the current block, and returns jest-circus's entry for it.
+ * @param {string} kind
+ * @param {Hook} hook
+ * @param {number} [timeout] Applies unless the configured timeout is longer.
+ */
+function register(kind, hook, timeout = 0) {
+  const state = circusState();
+  // Jest would pass a `done` callback to a hook that has a parameter.
+  const run = () => hook();
+  // Jest provides its hooks as globals in each test file.
+  /** @type {any} */ (globalThis)[kind](run, timeout > (state?.testTimeout ?? 0) ? timeout : undefined);
+  return state?.currentDescribeBlock.hooks.find((/** @type {{ fn: unknown }} */ { fn }) => fn === run);
+}
+
+/**
+ * Keeps a hook behind those that its block gets later. Jest reads the list before it runs any hook.
+ * @param {any} block
+ * @param {unknown} entry
+ */
+function keepLast(block, entry) {
+  if (!block) return;
+  const { hooks } = block;
+  const { push } = hooks;
+  hooks.push = (/** @type {unknown[]} */ ...added) => {
+    const length = push.apply(hooks, added);
+    moveToEnd(hooks, entry);
+    return length;
+  };
 }
 
 /** Describes the running test. jest-circus stores an error alone, or paired with the place of the test. */

@@ -1,9 +1,17 @@
 /** The Keyrum fixture for the Node.js test runner. */
 'use strict';
 
+const asyncHooks = require('node:async_hooks');
 const { after, afterEach, before, beforeEach } = require('node:test');
 
 const { fixture } = require('./fixture.js');
+const { moveToEnd, moveToStart } = require('./hook-order.js');
+const { patchSdk } = require('./sdk.js');
+
+/** @import { Hook, Hooks } from './fixture.js' */
+
+// The runner starts a top-level `before` hook at once, even one that precedes `useCluster`.
+patchSdk();
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -13,6 +21,7 @@ const { fixture } = require('./fixture.js');
 function useCluster(options) {
   /** @type {Set<{ fullName?: string }>} */
   const running = new Set();
+  const ranAfterEach = new WeakSet();
   // A subtest inherits the `beforeEach` hooks of its parent.
   const classify = (/** @type {any} */ test) => {
     if (!test) return 'alone';
@@ -23,15 +32,118 @@ function useCluster(options) {
     test.after(() => running.delete(test));
     // A test that skips itself runs no `afterEach` hooks.
     test.after(() => endTest(test));
+    test.after(() => (ranAfterEach.has(test) ? undefined : reviewTest(test, test.error ? 'failed' : 'skipped')));
     if (parents.length > 0) return isConcurrent ? 'concurrent-subtest' : 'subtest';
     return isConcurrent ? 'concurrent' : 'alone';
   };
-  const hooks = { beforeAll: before, beforeEach, afterAll: after };
-  const { cluster, endTest, printReport } = fixture(options, hooks, classify, describeTest);
-  afterEach(async (context) => {
-    await endTest(context).finally(() => ('error' in context && context.error ? printReport() : undefined));
+  const { cluster, endTest, printReport, reviewTest } = fixture(options, surroundingHooks(), classify, describeTest);
+
+  const { block, entry } = register(afterEach, async (test) => {
+    ranAfterEach.add(test);
+    // An error skips the remaining hooks, so this one follows those of the test.
+    test.after(() => reviewTest(test, test.error ? 'failed' : 'passed'));
+    await endTest(test).finally(() => (test.error ? printReport(test) : undefined));
   });
+  if (block) moveToStart(block.hooks.afterEach, entry);
   return cluster;
+}
+
+/**
+ * Returns the runner's hooks. They have no timeout.
+ * @returns {Hooks}
+ */
+function surroundingHooks() {
+  /** @type {Record<string, ReturnType<typeof register>>} */
+  const own = {};
+  return {
+    beforeAll(hook) {
+      /** @type {Promise<void> | undefined} */
+      let ready;
+      own.beforeAll = register(before, () => (ready = hook()));
+      const { block } = own.beforeAll;
+      if (block?.startTime) delayBeforeHooks(block, async () => ready?.catch(() => {}));
+    },
+
+    beforeEach(hook) {
+      own.beforeEach = register(beforeEach, hook);
+    },
+
+    afterAll(hook) {
+      const { block, entry } = register(after, hook);
+      if (block) runLast(block, entry, hook);
+    },
+
+    first(kind, hook) {
+      const { block, entry } = own[kind];
+      // A block that has started has also started its `before` hooks.
+      if (!block || (kind === 'beforeAll' && block.startTime)) return;
+      const list = kind === 'beforeAll' ? block.hooks.before : block.hooks.beforeEach;
+      if (list[0] !== entry) moveToStart(list, register(kind === 'beforeAll' ? before : beforeEach, hook).entry);
+    },
+  };
+}
+
+/**
+ * Registers a hook, and returns the runner's objects for it and for its block, which only `async_hooks` exposes.
+ * @param {(hook: Hook) => void} add
+ * @param {Hook} hook
+ * @returns {{ entry: any, block: any }}
+ */
+function register(add, hook) {
+  /** @type {any} */
+  let entry;
+  const init = (/** @type {number} */ _, /** @type {string} */ type, /** @type {number} */ __, /** @type {object} */ resource) => {
+    if (type === 'Test') entry = resource;
+  };
+  const watcher = asyncHooks.createHook({ init }).enable();
+  try {
+    add(hook);
+  } finally {
+    watcher.disable();
+  }
+
+  const block = entry?.parentTest;
+  return { entry, block: block?.hooks && block.createHook && block.runHook ? block : undefined };
+}
+
+/**
+ * Makes a block's further `before` hooks wait. The runner would start each at once, while the cluster is starting.
+ * @param {any} block
+ * @param {() => Promise<void>} wait
+ */
+function delayBeforeHooks(block, wait) {
+  const { createHook } = block;
+  block.createHook = (/** @type {string} */ kind, /** @type {Function} */ hook, /** @type {unknown} */ options) => {
+    if (kind !== 'before' || typeof hook !== 'function') return createHook.call(block, kind, hook, options);
+
+    const delayed = async (/** @type {unknown} */ context) => {
+      await wait();
+      if (hook.length < 2) return hook.call(context, context);
+      return new Promise((resolve, reject) => {
+        hook.call(context, context, (/** @type {unknown} */ error) => (error ? reject(error) : resolve(undefined)));
+      });
+    };
+    return createHook.call(block, kind, delayed, options);
+  };
+}
+
+/**
+ * Runs an `after` hook after all others of its block, even if one of them fails.
+ * @param {any} block
+ * @param {any} entry
+ * @param {Hook} hook
+ */
+function runLast(block, entry, hook) {
+  const { runHook } = block;
+  block.runHook = (/** @type {string} */ kind, /** @type {unknown} */ args) => {
+    if (kind !== 'after') return runHook.call(block, kind, args);
+
+    moveToEnd(block.hooks.after, entry);
+    return runHook.call(block, kind, args).catch(async (/** @type {unknown} */ error) => {
+      await hook().catch(() => {});
+      throw error;
+    });
+  };
 }
 
 /** @param {any} test */

@@ -1,7 +1,23 @@
 /**
- * Returns the cluster's recent calls, its faults and the end of its output. A failed query is reported in the text.
+ * Returns what the cluster knows about the cause of a failed test. An older binary and a dead cluster know nothing.
  * @param {string} endpoint
- * @param {string[]} endedFaults Descriptions of the faults whose scopes have ended.
- * @param {string} output
+ * @param {number[]} faults The numbers of the faults that were active when the test failed, but have ended since.
+ * @returns {Promise<string[]>}
  */
-export function report(endpoint: string, endedFaults: string[], output: string): Promise<string>;
+export function diagnose(endpoint: string, faults: number[]): Promise<string[]>;
+/**
+ * Returns the causes, the cluster's recent calls, its faults and the end of its output. A failed query is reported in
+ * the text.
+ * @param {string} endpoint
+ * @param {object} parts
+ * @param {string[] | Promise<string[]>} parts.causes
+ * @param {string[]} parts.endedFaults Descriptions of the faults whose scopes have ended.
+ * @param {string} parts.output
+ * @param {boolean} parts.isDetailed Whether to show the messages of failed calls, and collapse repeated calls.
+ */
+export function report(endpoint: string, { causes: diagnosis, endedFaults, output, isDetailed }: {
+    causes: string[] | Promise<string[]>;
+    endedFaults: string[];
+    output: string;
+    isDetailed: boolean;
+}): Promise<string>;

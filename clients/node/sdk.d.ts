@@ -3,18 +3,28 @@
  * `isExplicit` is true if the client has an `endpoint` option.
  */
 export type Redirect = (service: string, url: string | undefined, isExplicit: boolean) => string | undefined;
+/** The endpoint of a cluster that has not started. Nothing listens on this port. */
+export const DEAD_ENDPOINT: "http://127.0.0.1:1";
 /**
  * Makes a client send those of the headers that have a value.
  * @param {any} client
  * @param {Record<string, string | undefined>} headers
  */
 export function addHeaders(client: any, headers: Record<string, string | undefined>): void;
-/** Patches the copies of the SDK that have been loaded since the last call. */
+/**
+ * Makes requests wait until a cluster has started, or has failed to.
+ * @param {Promise<unknown>} start
+ */
+export function holdRequests(start: Promise<unknown>): void;
+/** Patches every copy of the SDK, also one that is loaded later, before its first request. */
 export function patchSdk(): void;
-/** Patches the SDK before a test can import it, so that the test's first calls are adjusted and recorded too. */
-export function preloadSdk(): void;
 /**
  * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.
  * @param {Redirect} [choose]
  */
 export function redirectClients(choose?: Redirect): void;
+/**
+ * Returns a client's own endpoint in the form that `Redirect` takes.
+ * @param {string | undefined} endpoint
+ */
+export function unlessAws(endpoint: string | undefined): string | undefined;

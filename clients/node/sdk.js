@@ -8,11 +8,15 @@
 'use strict';
 
 const { adjustCredentials } = require('./credentials.js');
+const { KeyrumError } = require('./errors.js');
 const { recordFailure } = require('./failed-calls.js');
 const { plainUrl, withPath } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 
 const SERVICES = ['KMS', 'STS', 'IAM'];
+
+/** The endpoint of a cluster that has not started. Nothing listens on this port. */
+const DEAD_ENDPOINT = 'http://127.0.0.1:1';
 
 /** The domains of AWS's endpoints in all partitions, which include the FIPS, dual-stack and VPC endpoints. */
 const AWS_HOST = /\.((amazonaws|amazonwebservices)\.(com|com\.cn|eu)|aws|aws\.scloud|ic\.gov|sgov\.gov|adc-e\.uk)\.?$/;
@@ -30,6 +34,14 @@ let redirect;
 const adjusted = new WeakSet();
 
 /**
+ * The starts of clusters that requests wait for.
+ * @type {Set<Promise<unknown>>}
+ */
+const starts = new Set();
+
+let isWatching = false;
+
+/**
  * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.
  * @param {Redirect} [choose]
  */
@@ -38,21 +50,36 @@ function redirectClients(choose) {
   patchSdk();
 }
 
-/** Patches the SDK before a test can import it, so that the test's first calls are adjusted and recorded too. */
-function preloadSdk() {
-  try {
-    require('@aws-sdk/client-kms');
-  } catch {
-    // The application uses another client.
-  }
-  patchSdk();
+/**
+ * Makes requests wait until a cluster has started, or has failed to.
+ * @param {Promise<unknown>} start
+ */
+function holdRequests(start) {
+  const release = () => starts.delete(start);
+  start.then(release, release);
+  starts.add(start);
 }
 
-/** Patches the copies of the SDK that have been loaded since the last call. */
+/** Patches every copy of the SDK, also one that is loaded later, before its first request. */
 function patchSdk() {
+  patchLoadedCopies();
+  if (isWatching) return;
+  isWatching = true;
+
+  // Jest has its own module loader, which offers no hook. But the constructor of every client checks `process.version`.
+  const { get, value } = Object.getOwnPropertyDescriptor(process, 'version') ?? {};
+  const watch = () => {
+    patchLoadedCopies();
+    return get ? get.call(process) : value;
+  };
+  Reflect.defineProperty(process, 'version', { get: watch });
+}
+
+function patchLoadedCopies() {
   for (const file of Object.keys(require.cache)) {
+    const loaded = /@aws-sdk\/client-/.test(file) ? require.cache[file] : undefined;
     // Every client package exports its base class under this name.
-    const base = /@aws-sdk\/client-/.test(file) && require.cache[file]?.exports?.__Client?.prototype;
+    const base = loaded?.loaded !== false && loaded?.exports?.__Client?.prototype;
     if (!base || adjusted.has(base)) continue;
     adjusted.add(base);
     const { send } = base;
@@ -79,24 +106,62 @@ function unlessAws(endpoint) {
 function adjust(client) {
   adjusted.add(client);
   const { config } = client;
+
+  /** The host of AWS in the client's own endpoint, by the context of each request that goes to the cluster instead. */
+  const replacedHosts = new WeakMap();
   const { endpointProvider } = config;
-  config.endpointProvider = (/** @type {any} */ parameters, /** @type {unknown} */ context) => {
+  config.endpointProvider = (/** @type {any} */ parameters, /** @type {object | undefined} */ context) => {
     const own = unlessAws(parameters.Endpoint);
     const target = redirect?.(config.serviceId, own, config.isCustomEndpoint);
+    if (target && parameters.Endpoint && !own && context) replacedHosts.set(context, new URL(parameters.Endpoint).hostname);
+
     const url = target ? withPath(target, rolePath(parameters.Endpoint ?? '')) : own && parameters.Endpoint;
     const Endpoint = url && Roles.currentUrl(url);
     // The SDK rejects an endpoint URL together with either setting.
     const settings = target && { UseFIPS: false, UseDualStack: false };
     return endpointProvider({ ...parameters, ...settings, ...(Endpoint && { Endpoint }) }, context);
   };
-  const rolePath = adjustCredentials(config, async () => {
-    const own = config.isCustomEndpoint && (await config.endpoint());
-    const url = unlessAws(own && (own.url ?? `${own.protocol}//${own.hostname}:${own.port ?? ''}${own.path ?? ''}`));
-    const target = redirect?.(config.serviceId, url, config.isCustomEndpoint);
-    const configured = process.env[`AWS_ENDPOINT_URL_${config.serviceId}`] || process.env.AWS_ENDPOINT_URL;
-    const endpoint = target ?? (own ? url : configured);
-    return { endpoint, isRedirected: Boolean(target), hasFixture: Boolean(redirect) };
-  });
+
+  // The cluster reports a host whose Region differs from the signature's, which AWS would reject.
+  const nameReplacedHost = (/** @type {any} */ next, /** @type {object} */ context) => (/** @type {any} */ args) => {
+    if (replacedHosts.has(context)) args.request.headers['x-keyrum-replaced-host'] = replacedHosts.get(context);
+    return next(args);
+  };
+  client.middlewareStack.add(nameReplacedHost, { step: 'build' });
+
+  const rolePath = adjustCredentials(config, () => destinationOf(config));
+  client.middlewareStack.add(waitForCluster(config), { step: 'initialize' });
+}
+
+/**
+ * Returns where a client's next request goes.
+ * @param {any} config
+ */
+async function destinationOf(config) {
+  const own = config.isCustomEndpoint && (await config.endpoint());
+  const url = unlessAws(own && (own.url ?? `${own.protocol}//${own.hostname}:${own.port ?? ''}${own.path ?? ''}`));
+  const target = redirect?.(config.serviceId, url, config.isCustomEndpoint);
+  const configured = process.env[`AWS_ENDPOINT_URL_${config.serviceId}`] || process.env.AWS_ENDPOINT_URL;
+  const endpoint = target ?? (own ? url : configured);
+  return { endpoint, isRedirected: Boolean(target), hasFixture: Boolean(redirect) };
+}
+
+/**
+ * Returns a middleware that holds a request while a cluster starts, and fails it if the start has failed.
+ * @param {any} config
+ */
+function waitForCluster(config) {
+  return (/** @type {any} */ next) => async (/** @type {unknown} */ args) => {
+    // A top-level hook of node:test can send a request just before its file calls `useCluster`.
+    await undefined;
+    while (starts.size > 0) await Promise.allSettled(starts);
+
+    const { endpoint, isRedirected } = await destinationOf(config);
+    if (isRedirected && endpoint === DEAD_ENDPOINT) {
+      throw new KeyrumError(`this ${config.serviceId} request was not sent, because the Keyrum cluster failed to start`);
+    }
+    return next(args);
+  };
 }
 
 /**
@@ -113,4 +178,4 @@ function addHeaders(client, headers) {
   if (given.length > 0) client.middlewareStack.add(middleware, { step: 'build' });
 }
 
-module.exports = { addHeaders, patchSdk, preloadSdk, redirectClients };
+module.exports = { DEAD_ENDPOINT, addHeaders, holdRequests, patchSdk, redirectClients, unlessAws };

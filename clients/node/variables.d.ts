@@ -2,10 +2,23 @@
 export class Override {
     /** @param {Record<string, string | undefined>} settings `undefined` unsets a variable. */
     set(settings: Record<string, string | undefined>): void;
-    /** Restores the original values. */
-    undo(): void;
+    /**
+     * Returns whether a variable has been set since the last `undo`.
+     * @param {string} name
+     */
+    has(name: string): boolean;
+    /**
+     * Restores the original values.
+     * @param {string[]} [names] The variables to restore (default: all).
+     */
+    undo(names?: string[]): void;
     #private;
 }
+/**
+ * Returns the value of an on/off variable.
+ * @param {string} variable
+ */
+export function isOn(variable: string): boolean;
 /**
  * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
  * inherits the environment of the original.

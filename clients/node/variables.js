@@ -3,6 +3,8 @@
 
 const vm = require('node:vm');
 
+const { KeyrumError } = require('./errors.js');
+
 /**
  * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
  * inherits the environment of the original.
@@ -25,11 +27,24 @@ class Override {
     }
   }
 
-  /** Restores the original values. */
-  undo() {
+  /**
+   * Returns whether a variable has been set since the last `undo`.
+   * @param {string} name
+   */
+  has(name) {
+    return Boolean(this.#originals.get(process)?.has(name));
+  }
+
+  /**
+   * Restores the original values.
+   * @param {string[]} [names] The variables to restore (default: all).
+   */
+  undo(names) {
     for (const [owner, values] of this.#originals) {
-      values.forEach((value, name) => assign(owner, name, value));
-      values.clear();
+      for (const name of names ?? [...values.keys()]) {
+        if (values.has(name)) assign(owner, name, values.get(name));
+        values.delete(name);
+      }
     }
   }
 }
@@ -44,4 +59,15 @@ function assign({ env }, name, value) {
   else env[name] = value;
 }
 
-module.exports = { Override, realProcess };
+/**
+ * Returns the value of an on/off variable.
+ * @param {string} variable
+ */
+function isOn(variable) {
+  const value = process.env[variable] ?? '';
+  if (['1', 'true', 'yes', 'on'].includes(value)) return true;
+  if (['', '0', 'false', 'no', 'off'].includes(value)) return false;
+  throw new KeyrumError(`${variable} is ${value}: set it to 1 or 0`);
+}
+
+module.exports = { Override, isOn, realProcess };

@@ -3,7 +3,16 @@ import * as vitest from 'vitest';
 
 import { fixture } from './fixture.js';
 
-const { afterAll, beforeAll, beforeEach } = vitest;
+/** @import { Hook, Hooks } from './fixture.js' */
+
+/** @typedef {Record<'beforeAll' | 'afterAll' | 'beforeEach' | 'afterEach', Function[]>} SuiteHooks */
+
+// Vitest 4.1 has moved these functions. A literal would fail the import analysis in a version without this module.
+const FORMER_MODULE = 'vitest/suite';
+const runner = Reflect.get(vitest, 'TestRunner') ?? (await import(FORMER_MODULE));
+
+/** @type {(suite: unknown) => SuiteHooks} */
+const hooksOf = runner.getSuiteHooks ?? runner.getHooks;
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -20,35 +29,158 @@ export function useCluster(options) {
     previous = task;
     return 'alone';
   };
-  // With `test.extend`, Vitest requires a hook to destructure its argument.
-  const beforeTask = (/** @type {(task: unknown) => Promise<void>} */ hook) => beforeEach(({ task }) => hook(task));
-  const hooks = { beforeAll, beforeEach: beforeTask, afterAll };
-  const { cluster, endTest, printReport } = fixture(options, hooks, classify, describeTest);
-  const endTask = (/** @type {{ task: unknown }} */ { task }) => endTest(task);
-  beforeEach(async ({ task, onTestFailed, onTestFinished }) => {
-    onTestFailed(printReport);
-    // Invariants must run before any hook cleans up. Vitest starts with the innermost suite, at either end of its list.
-    const { afterEach } = await hooksOf(task.suite ?? task.file);
-    if (!afterEach.includes(endTask)) afterEach.splice(0, Infinity, endTask, ...afterEach, endTask);
-    // A test that skips itself may run no `afterEach` hooks.
-    onTestFinished(() => endTest(task));
+
+  const endTask = (/** @type {{ task: unknown }} */ { task }) => steps.endTest(task);
+  const watched = new WeakSet();
+  /** @type {(hook: Hook) => (context: import('vitest').TestContext) => Promise<void>} */
+  const forTask = (hook) => {
+    // With `test.extend`, Vitest requires a hook to destructure its argument.
+    return async ({ task, onTestFailed, onTestFinished }) => {
+      await hook(task);
+      if (watched.has(task)) return;
+      watched.add(task);
+
+      // Invariants must run before any hook cleans up. Vitest starts with the innermost suite, at either end of its list.
+      const { afterEach } = hooksOf(task.suite ?? task.file);
+      if (!afterEach.includes(endTask)) afterEach.splice(0, Infinity, endTask, ...afterEach, endTask);
+
+      // These run in reverse order. A test that skips itself may run no `afterEach` hooks.
+      onTestFailed(() => steps.printReport(task), steps.timeout);
+      onTestFinished(() => void watched.delete(task));
+      onTestFinished(() => steps.reviewTest(task, outcomeOf(task)), steps.timeout);
+      onTestFinished(() => steps.endTest(task));
+    };
+  };
+
+  const steps = fixture(options, surroundingHooks(forTask), classify, describeTest);
+  return steps.cluster;
+}
+
+/**
+ * @param {(hook: Hook) => Function} forTask Adapts a `beforeEach` hook.
+ * @returns {Hooks}
+ */
+function surroundingHooks(forTask) {
+  const collector = runner.getCurrentSuite();
+  /** @type {(kind: keyof SuiteHooks, hook: Hook, timeout: number) => Function} */
+  const create = (kind, hook, timeout) =>
+    createEntry(collector, kind, kind === 'beforeEach' ? forTask(hook) : () => hook(), timeout);
+
+  const own = new Set();
+  /** @type {(kind: keyof SuiteHooks, hook: Hook, timeout: number) => void} */
+  const register = (kind, hook, timeout) => {
+    const entry = create(kind, hook, timeout);
+    collector.on(kind, entry);
+    own.add(entry);
+  };
+
+  return {
+    beforeAll: (hook, timeout) => register('beforeAll', hook, timeout),
+    beforeEach: (hook, timeout) => register('beforeEach', hook, timeout),
+
+    afterAll(hook, timeout) {
+      let isDeferred = false;
+      register('afterAll', async () => (isDeferred ? undefined : hook()), timeout);
+      const defer = (/** @type {import('vitest').RunnerTestSuite} */ suite) => {
+        isDeferred = true;
+        return runAfterTeardown(suite, hook);
+      };
+      // The entry of a `beforeAll` hook has the timeout of its clean-up function.
+      Object.assign(defer, create('beforeAll', hook, timeout));
+      withHooks(collector, ({ beforeAll }) => beforeAll.unshift(defer));
+    },
+
+    first(kind, hook, timeout) {
+      const entry = create(kind, hook, timeout);
+      withHooks(collector, (hooks) => own.has(hooks[kind][0]) || hooks[kind].unshift(entry));
+    },
+  };
+}
+
+/**
+ * Returns Vitest's entry for a hook, without adding it to the suite.
+ * @param {any} collector
+ * @param {keyof SuiteHooks} kind
+ * @param {any} hook
+ * @param {number} timeout
+ * @returns {Function}
+ */
+function createEntry(collector, kind, hook, timeout) {
+  const { on } = collector;
+  let entry = hook;
+  collector.on = (/** @type {string} */ _, /** @type {Function} */ created) => (entry = created);
+  try {
+    vitest[kind](hook, timeout);
+  } finally {
+    collector.on = on;
+  }
+  return entry;
+}
+
+/**
+ * Edits the hooks of a suite before it runs. Those of a file are available only once the file has been collected.
+ * @param {any} collector
+ * @param {(hooks: SuiteHooks) => unknown} edit
+ */
+function withHooks(collector, edit) {
+  if (collector.suite) return void edit(hooksOf(collector.suite));
+
+  const { collect } = collector;
+  collector.collect = async (/** @type {unknown} */ file) => {
+    // The next file may have the same collector.
+    collector.collect = collect;
+    const suite = await collect(file);
+    edit(hooksOf(suite));
+    return suite;
+  };
+}
+
+/**
+ * Runs a hook after a suite's teardown: its `afterAll` hooks, and the clean-up functions that its `beforeAll` hooks
+ * return. Call this function from the first `beforeAll` hook, and return its result.
+ * @param {import('vitest').RunnerTestSuite} suite
+ * @param {Hook} hook
+ */
+function runAfterTeardown(suite, hook) {
+  const remaining = { afterAll: 0, cleanUp: 0 };
+  /** @type {(kind: keyof typeof remaining, step: Function) => (...args: unknown[]) => Promise<void>} */
+  const count = (kind, step) => {
+    remaining[kind] += 1;
+    return async (...args) => {
+      try {
+        await step(...args);
+      } catch (error) {
+        // Vitest skips the remaining steps.
+        await hook().catch(() => {});
+        throw error;
+      }
+
+      remaining[kind] -= 1;
+      // Vitest drops the clean-up functions if a `beforeAll` hook has failed.
+      if (remaining.afterAll === 0 && (remaining.cleanUp === 0 || suite.result?.state === 'fail')) await hook();
+    };
+  };
+
+  const { afterAll, beforeAll } = hooksOf(suite);
+  afterAll.forEach((entry, index) => (afterAll[index] = count('afterAll', entry)));
+  beforeAll.forEach((entry, index) => {
+    const setUp = async (/** @type {unknown[]} */ ...args) => {
+      const result = await entry(...args);
+      return typeof result === 'function' ? count('cleanUp', result) : result;
+    };
+    beforeAll[index] = Object.assign(setUp, entry);
   });
-  return cluster;
+  return count('cleanUp', () => {});
+}
+
+/** @param {import('vitest').RunnerTestCase} task */
+function outcomeOf({ result }) {
+  if (result?.state === 'skip' || Reflect.get(result ?? {}, 'pending')) return 'skipped';
+  return result?.state === 'fail' ? 'failed' : 'passed';
 }
 
 /** @param {import('vitest').RunnerTestCase} task */
 function describeTest(task) {
   const name = vitest.expect.getState().currentTestName ?? task.name;
   return { name, errors: () => task.result?.errors ?? [] };
-}
-
-/**
- * Returns the hooks of a suite. Vitest 4.1 has moved the function for that.
- * @param {import('vitest').RunnerTestSuite} suite
- * @returns {Promise<{ afterEach: unknown[] }>}
- */
-async function hooksOf(suite) {
-  // A literal would fail the import analysis in a version without this module.
-  const formerModule = 'vitest/suite';
-  return (Reflect.get(vitest, 'TestRunner')?.getSuiteHooks ?? (await import(formerModule)).getHooks)(suite);
 }

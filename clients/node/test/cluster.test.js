@@ -21,6 +21,7 @@ const {
 
 const { Cluster, KeyrumError, findProgram } = require('../index.js');
 const { temporaryDirectory } = require('./isolation.js');
+const { run } = require('./runners.js');
 
 /** @param {number} pid */
 function isThere(pid) {
@@ -163,10 +164,27 @@ test('what cannot be done is said', async () => {
   await cluster.stop();
 });
 
+// Catches a notice that a program without a test framework never sees, and a dead cluster that fails its stop.
+test('a cluster reports its notices when it stops, or when its process ends', async () => {
+  const strict = await Cluster.start({ regions: ['us-east-1'], strict: true });
+  await strict.answer('reset', () => {});
+  await assert.rejects(strict.stop(), /affected nothing.*\nKeyrum is strict/);
+
+  await strict.start();
+  await strict.answer('reset');
+  process.kill(strict.facts.regions['us-east-1'].nodes[0].pid, 'SIGKILL');
+  await strict.stop();
+
+  const script = "require('./index.js').Cluster.start().then((cluster) => cluster.answer('reset'))";
+  const { status, output } = await run(process.execPath, ['-e', script], { KEYRUM_STRICT: 'off' });
+  assert.equal(status, 0, output);
+  assert.match(output, /^keyrum: fault \d+ .* affected nothing/);
+});
+
 test('a missing program is named', () => {
   const script = "require('./index.js').findProgram()";
-  const run = () => execFileSync(process.execPath, ['-e', script], { cwd: path.dirname(__dirname), env: {}, stdio: 'pipe' });
-  assert.throws(run, /KEYRUM_BIN/);
+  const find = () => execFileSync(process.execPath, ['-e', script], { cwd: path.dirname(__dirname), env: {}, stdio: 'pipe' });
+  assert.throws(find, /KEYRUM_BIN/);
 });
 
 // Catches a cluster in the terminal's process group, which Ctrl-C stops before the teardown.

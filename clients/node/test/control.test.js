@@ -208,6 +208,16 @@ test('kill returns the name of the node, and the report lists it', async () => {
   assert.match(await cluster.report(), /Active faults:\n {2}eu-west-1\/1: killed/);
 });
 
+// Catches a report that buries its cause, or loses the outage that an error has ended before a clean-up.
+test('a report starts with the causes, shows messages and collapses repeated calls', async () => {
+  await assert.rejects(cluster.outage('us-east-1', () => listKeys().catch(() => listKeys())));
+  await createKey();
+  const report = await cluster.report();
+  assert.match(report, /^Likely causes:\n(.+\n)* {2}The outage of us-east-1 failed 2 requests/);
+  assert.match(report, /ListKeys: 503 .* \(2 times, until call 2\)\n {7}\S.*\n {2}3\. us-east-1 CreateKey: 200/);
+  assert.ok((await cluster.calls())[0].message);
+});
+
 test('an incomplete call log is an error', async (context) => {
   const mock = http.createServer((_, response) => response.end('{"calls":[],"dropped":7}')).listen(0, '127.0.0.1');
   context.after(() => mock.close());

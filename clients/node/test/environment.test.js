@@ -2,6 +2,7 @@
 'use strict';
 
 const assert = require('node:assert/strict');
+const { execFileSync } = require('node:child_process');
 const { once } = require('node:events');
 const fs = require('node:fs');
 const http = require('node:http');
@@ -99,7 +100,8 @@ test('a fixture with --forward serves all services, and can take them down', asy
   const status = async () => (await fetch(`${process.env.AWS_ENDPOINT_URL}/cards`, { headers: { authorization } })).status;
   assert.equal(await cluster.outage('eu-west-1', status), 200);
   assert.equal(await cluster.outage('eu-west-1', { allServices: true }, status), 503);
-  assert.match(await cluster.report(), /other services:\n {2}s3 GET in eu-west-1 failed with ServiceUnavailable/);
+  assert.match(await cluster.report(), /^ {2}s3 GET in eu-west-1 failed with ServiceUnavailable/m);
+  assert.equal((await cluster.report()).match(/s3 GET in eu-west-1 failed/g)?.length, 1);
 
   process.env.AWS_ENDPOINT_URL = url;
   assert.equal(cluster.environment.AWS_ENDPOINT_URL, undefined);
@@ -114,6 +116,34 @@ test('IAM keeps the endpoint of another emulator', (context) => {
   const other = 'http://127.0.0.1:5000';
   process.env = { ...original, AWS_ENDPOINT_URL_KMS: other, AWS_ENDPOINT_URL_IAM: other };
   assert.equal(endpointVariables('http://127.0.0.1:4599').AWS_ENDPOINT_URL_IAM, undefined);
+});
+
+// Catches IAM requests that go to the cluster of `keyrum env`, a proxy that gets the cluster's requests, and a child or an
+// init script that misses its cluster.
+test('an outer cluster and a proxy get no requests, even from a child with its own environment', async (context) => {
+  const original = process.env;
+  context.after(() => (process.env = original));
+  const names = ['KEYRUM_ENDPOINT', 'AWS_ENDPOINT_URL', 'AWS_ENDPOINT_URL_KMS', 'AWS_ENDPOINT_URL_IAM'];
+  const outer = Object.fromEntries(names.map((name) => [name, 'http://127.0.0.1:2']));
+  const copied = { ...original, ...outer, HTTP_PROXY: 'http://127.0.0.1:3', NO_PROXY: 'intranet', no_proxy: '' };
+  process.env = { ...copied };
+
+  const directory = temporaryDirectory(context);
+  const script = `#!/bin/sh\n[ "$AWS_ENDPOINT_URL_IAM" = "$KEYRUM_ENDPOINT" ]\n`;
+  fs.writeFileSync(path.join(directory, 'check.sh'), script, { mode: 0o755 });
+  const { cluster, beforeAll, afterAll } = manualFixture({ flags: ['--init', directory] });
+  await beforeAll();
+
+  const printenv = (/** @type {NodeJS.ProcessEnv} */ env, /** @type {string} */ name) =>
+    String(execFileSync('printenv', [name], { env })).trim();
+  assert.equal(process.env.AWS_ENDPOINT_URL_IAM, cluster.endpoint);
+  assert.equal(cluster.environment.no_proxy, 'intranet,127.0.0.1');
+  assert.equal(printenv(copied, 'NO_PROXY'), 'intranet,127.0.0.1');
+  for (const env of [copied, {}]) assert.equal(printenv(env, 'AWS_ENDPOINT_URL_IAM'), cluster.endpoint);
+  assert.equal(printenv({ AWS_ENDPOINT_URL_KMS: 'http://127.0.0.1:4' }, 'AWS_ENDPOINT_URL_KMS'), 'http://127.0.0.1:4');
+
+  await afterAll();
+  assert.deepEqual(process.env, copied);
 });
 
 test('a fixture can leave the environment unchanged, and its first test sees the keys in --data', async (context) => {

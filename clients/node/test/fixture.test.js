@@ -32,6 +32,7 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     assert.match(failed.output, /the requested failure/);
     assert.match(failed.output, /the invariant returned false/);
     assert.match(failed.output, /KMS calls:\n.* eu-west-1 ListKeys: 503.*\(fault \d+\)/);
+    assert.match(failed.output, /Likely causes:\n.*The outage of eu-west-1 failed 1 request/);
     assert.match(failed.output, /Active faults:\n.*lag/);
     assert.match(failed.output, /Faults of scopes that have ended:\n.*outage/);
     assert.match(failed.output, /The cluster's output ends with/);
@@ -45,6 +46,34 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
       const { status, output } = await run(process.execPath, args, variables);
       assert.equal(status, 0, output);
     }
+  });
+
+  // Catches a hook that calls AWS because of its position, a failed start, or the moment at which it loads the SDK.
+  test(`${name} hooks reach the cluster, or nothing`, async () => {
+    const started = await run(process.execPath, args, { HOOKS: '1' });
+    assert.equal(started.status, 0, started.output);
+    assert.doesNotMatch(started.output, /reached (?!the cluster)/);
+    for (const hook of ['beforeAll', 'beforeEach', 'afterEach', 'afterAll']) {
+      assert.match(started.output, new RegExp(`earlier ${hook} reached the cluster`));
+      assert.match(started.output, new RegExp(`later ${hook} reached the cluster`));
+    }
+
+    const failed = await run(process.execPath, args, { HOOKS: '1', KEYRUM_REGIONS: 'nowhere' });
+    assert.equal(failed.status, 1, failed.output);
+    assert.match(failed.output, /later afterAll reached nothing/);
+    assert.doesNotMatch(failed.output, /reached (?!nothing)/);
+  });
+
+  // Catches a notice that is lost in a reset, has the wrong test's name, or fails a test that is not strict.
+  test(`${name} tests get their notices in a summary, or fail for them`, async () => {
+    const { status, output } = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '' });
+    assert.equal(status, 0, output);
+    const named = [...output.matchAll(/keyrum: (.*?): (fault|a client)/g)].map((match) => match[1]);
+    assert.deepEqual(named, ['idle', 'reset', 'misaddressed'], output);
+
+    const strict = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '1' });
+    assert.match(strict.output, /\b3 failed|fail 3\b/);
+    assert.match(strict.output, /affected nothing.*\s+Keyrum is strict/);
   });
 
   test(`${name} tests can keep the keys of beforeAll, and run concurrently only without resets`, async () => {

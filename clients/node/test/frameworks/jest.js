@@ -1,6 +1,8 @@
 'use strict';
 
 const { useCluster } = require('../../jest.js');
+const { hooks } = require('./hooks.js');
+const { notices } = require('./notices.js');
 const { roles } = require('./roles.js');
 const { clients, modes, suite } = require('./suite.js');
 const { verdicts } = require('./verdicts.js');
@@ -9,5 +11,7 @@ const framework = { describe, concurrently: describe, beforeAll, test, concurren
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
+else if (process.env.NOTICES) notices(useCluster, test);
+else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll, beforeEach, afterEach, afterAll, forgetModules: jest.resetModules });
 else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

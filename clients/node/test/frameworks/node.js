@@ -1,8 +1,10 @@
 'use strict';
 
-const { afterEach, before, describe, test } = require('node:test');
+const { after, afterEach, before, beforeEach, describe, test } = require('node:test');
 
 const { useCluster } = require('../../node-test.js');
+const { hooks } = require('./hooks.js');
+const { notices } = require('./notices.js');
 const { roles } = require('./roles.js');
 const { clients, modes, suite } = require('./suite.js');
 const { verdicts } = require('./verdicts.js');
@@ -12,5 +14,7 @@ const framework = { describe, concurrently, beforeAll: before, test, concurrentT
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
+else if (process.env.NOTICES) notices(useCluster, test);
+else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll: before, beforeEach, afterEach, afterAll: after });
 else if (process.env.VERDICTS) verdicts(useCluster(), { test });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

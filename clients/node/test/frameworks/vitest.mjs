@@ -1,6 +1,8 @@
-import { afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 
 import { useCluster } from '../../vitest.mjs';
+import { hooks } from './hooks.js';
+import { notices } from './notices.js';
 import { roles } from './roles.js';
 import { clients, modes, suite } from './suite.js';
 import { verdicts } from './verdicts.js';
@@ -9,5 +11,7 @@ const framework = { describe, concurrently: describe, beforeAll, test, concurren
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
+else if (process.env.NOTICES) notices(useCluster, test);
+else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll, beforeEach, afterEach, afterAll, hasCleanUps: true });
 else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect });
 else suite(useCluster({ regions: ['eu-west-1'] }), test.extend({ unused: 0 }));

@@ -1,0 +1,47 @@
+/**
+ * The response to an injection.
+ */
+export type Injected = {
+    number: number;
+    warning?: string;
+};
+export type Callback = ((scope: FaultScope) => unknown) | undefined;
+export class InjectedFaults {
+    /**
+     * @param {Cluster} cluster
+     * @param {() => unknown} currentServer Returns a value that changes when the cluster is stopped or started.
+     */
+    constructor(cluster: Cluster, currentServer: () => unknown);
+    /**
+     * Descriptions of the fault scopes that have ended since the last reset or restore.
+     * @type {string[]}
+     */
+    ended: string[];
+    warnings: PendingWarnings;
+    /** Forgets the faults that have ended. */
+    forget(): void;
+    /**
+     * Returns the numbers of the faults whose callbacks these errors have left.
+     * @param {any[]} [errors] By default, the latest such error.
+     */
+    interruptedBy(errors?: any[]): number[];
+    /**
+     * Runs the scope of a fault whose number may be reused.
+     * @param {Injected} injected
+     * @param {string} kind
+     * @param {boolean} mustMatch Whether to warn if the fault has had no effect when the scope ends.
+     * @param {Callback} callback
+     */
+    runReusable(injected: Injected, kind: string, mustMatch: boolean, callback: Callback): Promise<any>;
+    /**
+     * Runs the scope of a fault. It clears the fault's number only if no later scope has that number.
+     * @param {Injected} injected
+     * @param {() => Promise<string | undefined>} describe Returns the fault's name in a report, unless it has ended.
+     * @param {Callback} callback
+     */
+    run({ number, warning }: Injected, describe: () => Promise<string | undefined>, callback: Callback): Promise<any>;
+    #private;
+}
+import type { FaultScope } from './index.js';
+import { PendingWarnings } from "./warnings.js";
+import type { Cluster } from './index.js';

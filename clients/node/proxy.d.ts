@@ -1,0 +1,7 @@
+/**
+ * Returns both spellings of NO_PROXY, each extended by the host of `endpoint`, if the environment names a proxy.
+ * @param {string} endpoint
+ * @param {Record<string, string | undefined>} env
+ * @returns {Record<string, string>}
+ */
+export function noProxyVariables(endpoint: string, env: Record<string, string | undefined>): Record<string, string>;
