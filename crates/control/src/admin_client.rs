@@ -13,7 +13,7 @@ use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, MembershipId, 
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{FileId, MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{CertRequest, CertResponse};
-use keyrum_peers::faults::{ActiveNodeFault, NodeFaultRequest};
+use keyrum_peers::faults::{ActiveNodeFault, FaultCount, NodeFaultRequest};
 use keyrum_peers::{OperatorConnector, TlsStatus};
 use keyrum_runtime::World;
 use keyrum_server::admin::DIRECTORY_HEADER;
@@ -293,6 +293,11 @@ impl AdminClient {
     pub async fn faults(&self) -> Result<Vec<ActiveNodeFault>, AdminError> {
         let FaultsResponse { faults } = self.get("/faults", LOCAL_TIMEOUT).await?;
         Ok(faults)
+    }
+
+    /// Returns the counts of the node's active faults, and of those that have ended since the last call.
+    pub(crate) async fn take_fault_counts(&self) -> Result<Vec<FaultCount>, AdminError> {
+        self.request_json(Method::POST, "/faults/counts", None, LOCAL_TIMEOUT).await
     }
 
     /// Injects a fault into the node.

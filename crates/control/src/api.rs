@@ -13,22 +13,27 @@ use keyrum_endpoint::api_faults::CallFilter;
 use keyrum_node::topology::{Credentials, Topology};
 use keyrum_runtime::BoxFuture;
 use keyrum_server::protocol::form::form_pairs;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::ControlError;
 use crate::controller::{Controller, LocalCluster};
+use crate::diagnosis::diagnose;
 use crate::discovery::run_file::RUN_ID;
 use crate::discovery::run_file::RunFile;
 use crate::faults::FaultRequest;
 use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
+use crate::review::{ReviewRequest, review};
 
 const OPENAPI: &str = include_str!("../openapi.json");
 
 /// The list of operations that the error message for an unknown operation shows.
 const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET consistency, POST probe, \
                      GET, POST and DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, \
-                     POST settle, POST step, GET calls, GET log, POST resolve, POST failover/check, POST snapshots, \
-                     POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
+                     POST settle, POST step, GET calls, POST review, POST diagnosis, GET log, POST resolve, \
+                     POST failover/check, POST snapshots, POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and \
+                     POST reset";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
@@ -151,26 +156,49 @@ impl ControlServer {
                 report_response(&controller.step().await?, None)
             }
             ("GET", "calls") => report_response(&controller.calls(parse_call_filter(query)?).await?, None),
+            ("POST", "review") => {
+                let notices = review(&self.cluster, parse_optional_body(body)?).await?;
+                report_response(&json!({ "notices": notices }), None)
+            }
+            ("POST", "diagnosis") => {
+                let causes = diagnose(&self.cluster, parse_optional_body(body)?).await?;
+                report_response(&json!({ "causes": causes }), None)
+            }
             ("GET", "log") => {
                 report_response(&controller.history_from_parameters(form_pairs(query).collect::<Vec<_>>()).await?, None)
             }
             ("POST", "resolve") => report_response(&controller.resolve(&parse_body(body)?).await?, None),
             ("POST", "failover/check") => {
-                let request = parse_body(if body.is_empty() { b"{}" } else { body })?;
-                report_response(&controller.check_failover(request).await?, None)
+                report_response(&controller.check_failover(parse_optional_body(body)?).await?, None)
             }
             ("POST", "snapshots") => report_response(&controller.snapshot().await?, None),
             ("POST", _) if let Some(handle) = snapshot_path.and_then(|rest| rest.strip_suffix("/restore")) => {
-                ok(controller.restore(handle).await?)
+                self.review_before(controller.restore(handle)).await?
             }
             ("DELETE", _) if let Some(handle) = snapshot_path => ok(controller.discard(handle).await?),
-            ("POST", "reset") => ok(controller.reset().await?),
+            ("POST", "reset") => self.review_before(controller.reset()).await?,
             _ => {
                 let message =
                     format!("the control API has no such operation; the operations under /_keyrum/ are {PATHS}");
                 return Err(HttpError(404, message));
             }
         })
+    }
+
+    /// Runs a reset or a restore, and returns the lines of the review that it makes impossible.
+    async fn review_before(
+        &self,
+        replace_data: impl Future<Output = Result<(), ControlError>>,
+    ) -> Result<HookResponse, HttpError> {
+        // A reset must work whatever state the cluster is in.
+        let notices = review(&self.cluster, ReviewRequest::default()).await.unwrap_or_default();
+        replace_data.await?;
+
+        let mut body = json!({ "status": "ok" });
+        if !notices.is_empty() {
+            body["notices"] = json!(notices);
+        }
+        Ok(report_response(&body, None))
     }
 }
 
@@ -185,6 +213,11 @@ impl keyrum_endpoint::ControlApi for ControlServer {
             executed.unwrap_or_else(|error| respond(Err(error)))
         })
     }
+}
+
+/// Parses a body whose members are all optional, so that it may be empty.
+fn parse_optional_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+    parse_body(if body.is_empty() { b"{}" } else { body })
 }
 
 /// Parses the query of `GET /_keyrum/calls`.

@@ -28,6 +28,7 @@ use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
 use crate::failover;
 use crate::fault_tolerance::{self, ProbeReport};
+use crate::faults::ledger::LedgerEntry;
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, InjectionResult};
 use crate::history::{self, HistoryPage, HistoryQuery, IndexProgress};
 use crate::logical_ids::{Lookup, Resolved};
@@ -35,7 +36,9 @@ use crate::propagation::{self, StepResponse};
 use crate::recovery::consistency;
 use crate::recovery::consistency::ConsistencyReport;
 use crate::status::{self, NodeReport};
-use crate::supervisor::protocol::{ApiFaultRequest, HealReport, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler};
+use crate::supervisor::protocol::{
+    ApiFaultRequest, HealReport, LedgerRequest, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler,
+};
 
 /// A cluster's data directory, and its supervisor if the supervisor runs in this process.
 #[derive(Clone)]
@@ -125,6 +128,25 @@ impl LocalCluster {
         }
     }
 
+    /// Returns the ledger's entries, and the lines about misaddressed clients.
+    pub(crate) async fn ledger(&self, request: LedgerRequest) -> Result<(Vec<LedgerEntry>, Vec<String>), ControlError> {
+        match self.request(Request::Ledger { request }).await? {
+            Reply::Ledger { entries, misaddressed } => Ok((entries, misaddressed)),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    pub(crate) async fn all_calls(&self) -> Result<CallList, ControlError> {
+        self.calls(CallFilter::default()).await
+    }
+
+    async fn calls(&self, filter: CallFilter) -> Result<CallList, ControlError> {
+        match self.request(Request::ApiFaults { request: ApiFaultRequest::Calls(filter) }).await? {
+            Reply::Calls(calls) => Ok(calls),
+            other => Err(unexpected(other)),
+        }
+    }
+
     /// Sends a request to the supervisor, and returns its message.
     async fn execute(&self, request: Request) -> Result<String, ControlError> {
         let reply = self.request(request).await?;
@@ -136,9 +158,14 @@ impl LocalCluster {
         reply.into_message().map_err(to_error)
     }
 
-    async fn injector(&self) -> Result<FaultInjector, ControlError> {
+    pub(crate) async fn injector(&self) -> Result<FaultInjector, ControlError> {
         Ok(FaultInjector::new(self.find().await?)?)
     }
+}
+
+/// Returns the error for a reply that does not have the requested result.
+fn unexpected(reply: Reply) -> ControlError {
+    ControlError::Conflict(reply.into_message().unwrap_or_else(|cause| cause))
 }
 
 /// An action on a node's process.
@@ -355,11 +382,7 @@ impl Controller {
                     warning = Some(error.cause());
                 }
 
-                let request = ApiFaultRequest::Calls(filter);
-                match local.request(Request::ApiFaults { request }).await? {
-                    Reply::Calls(calls) => Ok(CallList { warning, ..calls }),
-                    other => Err(ControlError::Conflict(other.into_message().unwrap_or_else(|cause| cause))),
-                }
+                Ok(CallList { warning, ..local.calls(filter).await? })
             }
             Self::Remote(url) => {
                 let operation = filter.operation.map(|name| format!("operation={name}"));

@@ -28,6 +28,16 @@ use crate::{ControlError, Failure};
 
 /// Returns what breaks if a Region is lost. Changes nothing, and starts no Region.
 pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<Report, ControlError> {
+    let cluster = read_cluster(running).await;
+    let report = World::real().blocking.run(move || keyrum_failover::check(&cluster, &request)).await;
+    report.map_err(|error| match error {
+        CheckError::Invalid(message) => ControlError::Invalid(message),
+        CheckError::NoKeys(message) => ControlError::NotFound(message),
+    })
+}
+
+/// Returns what the check needs to know about a cluster.
+pub(crate) async fn read_cluster(running: &RunningCluster) -> Cluster {
     let world = World::real();
     let mut cluster = Cluster {
         regions: running.order.clone(),
@@ -45,11 +55,7 @@ pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<
         }
         cluster.states.extend(state.ok());
     }
-    let report = world.blocking.run(move || keyrum_failover::check(&cluster, &request)).await;
-    report.map_err(|error| match error {
-        CheckError::Invalid(message) => ControlError::Invalid(message),
-        CheckError::NoKeys(message) => ControlError::NotFound(message),
-    })
+    cluster
 }
 
 /// Returns the gaps of what has gone to the emulator behind `--forward`.

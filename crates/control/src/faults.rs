@@ -13,8 +13,8 @@
 //!
 //! A fault can have *parts* on several holders, which share one fault number. If any node rejects its part, the fault
 //! is rolled back on all nodes. Each holder counts how often the fault took effect, so a count of 0 means that the
-//! fault did nothing. The timer of a time-limited fault runs in the holder, so the command that injected the fault can
-//! exit immediately.
+//! fault did nothing. The supervisor keeps these counts in its [`ledger`] until the next reset. The timer of a
+//! time-limited fault runs in the holder, so the command that injected the fault can exit immediately.
 
 mod describe;
 mod error;
@@ -22,19 +22,21 @@ pub mod grammar;
 mod inject;
 mod injector;
 mod key_stores;
+pub mod ledger;
 mod names;
+mod no_effect;
 pub(crate) mod outage_default;
 mod plan;
 mod report;
 mod request;
 mod unknown_caller;
-mod unknown_key;
+pub(crate) mod unknown_key;
 
 pub use error::FaultError;
 pub use inject::{InjectionResult, inject};
 pub use injector::{FaultInjector, FaultsByNode};
 pub use key_stores::{MockStore, MockStores, StoreFault};
 pub use plan::node_faults;
-pub use report::{ActiveFault, FaultReport, FaultSummary, NodeFaults, effect_count, heal, list};
+pub use report::{ActiveFault, FaultReport, FaultSummary, NodeFaults, heal, list};
 pub use request::{FaultRequest, FaultSpec, OutageMode};
 pub use unknown_caller::check_caller;

@@ -12,6 +12,7 @@
 mod copy;
 mod directory;
 pub(crate) mod error;
+mod fault_ledger;
 mod fault_rules;
 mod file_faults;
 mod full_disk;
@@ -46,6 +47,7 @@ use tokio::sync::{Notify, RwLock, watch};
 
 use crate::admin_client::AdminClient;
 use crate::discovery::run_file::ClusterAddresses;
+use crate::faults::ledger::Ledger;
 use crate::host::{NodeHost, ProcessState};
 use crate::provision::Provision;
 
@@ -119,6 +121,8 @@ pub struct Supervisor {
     resume_lock: tokio::sync::Mutex<()>,
     /// Notified just before a fault is injected.
     fault_announced: Notify,
+    /// The faults since the last reset. It stays locked while their counts are collected.
+    ledger: tokio::sync::Mutex<Ledger>,
     /// Keeps a Region's first use, which takes no command lock, apart from other changes of Regions and from a copy.
     region_change_lock: tokio::sync::Mutex<()>,
     /// A reset holds this lock exclusively. Other changes to nodes hold it shared.
@@ -157,6 +161,7 @@ impl Supervisor {
             unfinished_reset: Mutex::default(),
             resume_lock: tokio::sync::Mutex::new(()),
             fault_announced: Notify::new(),
+            ledger: tokio::sync::Mutex::default(),
             region_change_lock: tokio::sync::Mutex::new(()),
             reset_lock: RwLock::new(()),
             lab_socket: Mutex::default(),

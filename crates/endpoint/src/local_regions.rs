@@ -206,6 +206,15 @@ impl RegionNodes {
         if let [only] = &self.nodes[..] {
             return Ok(self.to_chosen(only, any_node));
         }
+        for node in &self.nodes {
+            if let Some(faults) = &node.client_faults
+                && faults.cuts_clients()
+                && (any_node || node.backend.is_leader())
+            {
+                faults.count_diverted_request();
+            }
+        }
+
         // If no node is live, use a stopped one, because its error states why it stopped.
         let node = self.best(any_node).or(self.nodes.first());
         node.map(|node| self.to_chosen(node, any_node))

@@ -56,6 +56,7 @@ mod selection;
 mod side;
 mod site;
 mod table;
+mod test_report;
 mod text;
 mod unexercised;
 mod unseen_callers;
@@ -72,6 +73,7 @@ pub use probe::Probe;
 pub use recorded::RecordedCalls;
 pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Status, Unreachable};
 pub use selection::{CheckError, Request};
+pub use test_report::{Explanation, FailedCall, compare_members, explain_outage};
 
 use footnotes::Footnotes;
 use gaps::Gaps;

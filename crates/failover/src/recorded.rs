@@ -45,25 +45,11 @@ impl RecordedCalls {
         context: BTreeMap<String, String>,
         decision: &CallDecision,
     ) {
-        // Only the source half of a ReEncrypt can be repeated, because the record lacks the destination's encryption
-        // context.
-        let action = if operation == "ReEncrypt" { "ReEncryptFrom" } else { operation };
-        let operation = GrantOperation::from_name(action).filter(|action| Operations::key_uses().has(*action));
+        let operation = action_of(operation).filter(|action| Operations::key_uses().has(*action));
         let (Some(operation), Some(key_arn)) = (operation, &decision.key_arn) else {
             return;
         };
-
-        // The key may be an alias ARN, and the service has a name such as `s3.us-east-1.amazonaws.com`.
-        let alias = key.and_then(|key| key.find("alias/").map(|start| &key[start..]));
-        let service = decision.via_service.as_deref().and_then(|name| name.split_once('.'));
-        let probe = Probe {
-            alias: alias.map(str::to_owned),
-            via_service: service.map(|(service, _)| service.to_owned()),
-            source_arn: decision.source_arn.clone(),
-            encryption_context: context,
-            // The record lacks parameters such as the algorithm. `compare` fills them in.
-            conditions: BTreeMap::new(),
-        };
+        let probe = probe_of(key, context, decision);
 
         // Remember a caller that is not a declared user or role. Only the ARNs of users and roles have a slash.
         let caller = decision.undeclared_role.as_ref().unwrap_or(&decision.principal);
@@ -94,6 +80,31 @@ impl RecordedCalls {
     pub(crate) fn other_callers(&self, key_arn: &str) -> impl Iterator<Item = String> {
         self.other_callers_by_key.get(key_arn).into_iter().flatten().cloned()
     }
+}
+
+/// Returns the policy action of a recorded call. Only the source half of a ReEncrypt can be repeated, because the record
+/// lacks the destination's encryption context.
+pub(crate) fn action_of(operation: &str) -> Option<GrantOperation> {
+    GrantOperation::from_name(if operation == "ReEncrypt" { "ReEncryptFrom" } else { operation })
+}
+
+/// Returns the request of a recorded call. `key` is the key as the request names it.
+pub(crate) fn probe_of(key: Option<&str>, context: BTreeMap<String, String>, decision: &CallDecision) -> Probe {
+    // The service has a name such as `s3.us-east-1.amazonaws.com`.
+    let service = decision.via_service.as_deref().and_then(|name| name.split_once('.'));
+    Probe {
+        alias: key.and_then(alias_in).map(str::to_owned),
+        via_service: service.map(|(service, _)| service.to_owned()),
+        source_arn: decision.source_arn.clone(),
+        encryption_context: context,
+        // The record lacks parameters such as the algorithm. `compare` fills them in.
+        conditions: BTreeMap::new(),
+    }
+}
+
+/// Returns the alias in a key's name, which may be an alias ARN.
+pub(crate) fn alias_in(name: &str) -> Option<&str> {
+    name.find("alias/").map(|start| &name[start..])
 }
 
 /// Returns a principal's name without a path or a session, such as `111122223333:role/orders`.

@@ -47,8 +47,8 @@ use condition::{Condition, EffectCounters, RemoteEnd};
 pub(crate) use gate::Gate;
 use gate::GatedStream;
 pub use kinds::{
-    ActiveNodeFault, DELAY_MAX, Direction, Effects, Fault, FaultScope, HeldKey, InjectFaultError, InvalidNodeOrRegion,
-    NodeFaultRequest, NodeOrRegion,
+    ActiveNodeFault, DELAY_MAX, Direction, Effects, Fault, FaultCount, FaultScope, HeldKey, InjectFaultError,
+    InvalidNodeOrRegion, NodeFaultRequest, NodeOrRegion,
 };
 pub use partition_shape::PartitionShape;
 
@@ -75,6 +75,8 @@ struct FaultEntry {
 #[derive(Default)]
 struct FaultTable {
     entries: Vec<FaultEntry>,
+    /// The effects of the faults that have ended since [`Faults::take_counts`], by fault number.
+    ended: BTreeMap<u64, u64>,
     next_id: u64,
     /// A Region whose connections no fault affects.
     exempt_region: Option<Region>,
@@ -219,8 +221,10 @@ impl Faults {
         let entries = std::mem::take(&mut table.entries);
         let (cleared, remaining): (Vec<_>, Vec<_>) = entries.into_iter().partition(should_clear);
         table.entries = remaining;
+        let reports = Vec::from_iter(cleared.iter().map(|entry| self.report(entry)));
+        table.ended.extend(reports.iter().map(|report| (report.number, report.effects.total())));
         drop(table);
-        let reports = cleared.iter().map(|entry| self.report(entry)).collect();
+
         for entry in &cleared {
             self.disk.clear(entry.id);
         }
@@ -244,6 +248,19 @@ impl Faults {
         let mut reports: Vec<_> = table.entries.iter().map(|e| self.report(e)).collect();
         reports.sort_by_key(|fault| fault.number);
         reports
+    }
+
+    /// Returns the counts of the active faults, and of those that have ended since the last call.
+    pub fn take_counts(&self) -> Vec<FaultCount> {
+        let mut table = lock(&self.table);
+        let ended = std::mem::take(&mut table.ended).into_iter();
+        let ended = ended.map(|(number, effects)| FaultCount { number, effects, is_active: false });
+        let active = table.entries.iter().map(|entry| FaultCount {
+            number: entry.number,
+            effects: self.report(entry).effects.total(),
+            is_active: true,
+        });
+        ended.chain(active).collect()
     }
 
     fn report(&self, entry: &FaultEntry) -> ActiveNodeFault {

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_control::faults::{self, FaultInjector, FaultsByNode, effect_count};
+use keyrum_control::faults::{self, FaultInjector, FaultsByNode};
 use keyrum_control::supervisor::protocol::{PowerLoss, Request};
 use keyrum_control::{Failure, clock, fault_tolerance, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
@@ -420,7 +420,7 @@ async fn clear_node_faults(injector: &FaultInjector, fault_numbers: &[u64]) -> u
 /// Returns the total effect count of the faults with these numbers.
 fn total_effects(faults_by_node: &FaultsByNode, fault_numbers: &[u64]) -> u64 {
     let faults = faults_by_node.values().flatten().flatten();
-    faults.filter(|fault| fault_numbers.contains(&fault.number)).map(|fault| effect_count(&fault.effects)).sum()
+    faults.filter(|fault| fault_numbers.contains(&fault.number)).map(|fault| fault.effects.total()).sum()
 }
 
 /// Returns the name for a new node of a Region, whose ID follows the highest current ID.

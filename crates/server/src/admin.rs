@@ -32,6 +32,7 @@
 //! | `POST /domain-key` `{"do": WHAT, ...}` | Manages the domain key; see [`domain_key`] |
 //! | `GET /faults` | Returns the active faults and their effects so far; test clusters only |
 //! | `POST /faults` | Injects a fault; the body is a `NodeFaultRequest` of `keyrum_peers::faults` |
+//! | `POST /faults/counts` | Returns the counts of the active faults, and of those that have ended since the last such request |
 //! | `POST /faults/rules` | Injects the missing faults of the rules in the data directory |
 //! | `DELETE /faults?number=N` | Clears one fault, or all faults if there is no query |
 //! | `POST /propagation` | Reports the messages that wait for other Regions, and releases held ones; the body is a `PropagationQuery` |
@@ -257,6 +258,7 @@ impl Admin {
             }
             (&Method::GET, "/faults") => faults::list(self.faults.as_ref()),
             (&Method::POST, "/faults") => faults::inject(&self.service, self.faults.as_ref(), body).await,
+            (&Method::POST, "/faults/counts") => faults::take_counts(self.faults.as_ref()),
             (&Method::POST, "/faults/rules") => faults::apply_rules(self.fault_rules.as_ref()).await,
             (&Method::POST, "/propagation") => Ok(json!(self.service.faults().propagation(&parse_body(body)?).await?)),
             (&Method::DELETE, "/faults") => faults::clear(&self.service, self.faults.as_ref(), query).await,

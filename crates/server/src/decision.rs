@@ -52,6 +52,10 @@ pub struct CallDecision {
     /// The key that was Creating or Updating, if the call failed because of that, or described the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transient_key: Option<TransientKey>,
+    /// Under `--require-waits`, the position, from 1, of the material that the call encrypted with or began to rotate
+    /// away.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub material_version: Option<usize>,
     /// Why access was denied.
     pub denial: Option<Denial>,
     /// The record as lines of text, so that every tool words it alike. Only the call log fills it.
@@ -96,6 +100,7 @@ pub struct CallFacts {
     pub(crate) destination_key: Option<KeyRef>,
     view: Option<UsedView>,
     transient_key: Option<(KeyRef, KeyState)>,
+    material_version: Option<usize>,
     /// Whether a role URL has determined the caller.
     pub role_from_url: bool,
 }
@@ -119,6 +124,7 @@ impl CallFacts {
             destination_key: trace.authorization.destination_key,
             view,
             transient_key: trace.transient_key(),
+            material_version: trace.material_version(),
             role_from_url: false,
         }
     }
@@ -149,6 +155,7 @@ impl CallFacts {
             has_session_policy: !caller.details.session_policies.is_empty(),
             role_from_url: self.role_from_url,
             transient_key: self.transient_key.map(|(key, state)| TransientKey { id: key.id.to_string(), state }),
+            material_version: self.material_version,
             denial,
             summary: Vec::new(),
         }
@@ -183,7 +190,8 @@ impl CallDecision {
 }
 
 impl Denial {
-    fn headline(&self) -> String {
+    /// Returns the action, the resource and the cause in one sentence.
+    pub fn headline(&self) -> String {
         let (Some(action), Some(resource), Some(policy)) = (&self.action, &self.resource, &self.policy) else {
             return self.reason.clone();
         };
@@ -210,7 +218,7 @@ pub(crate) fn key_identifier(body: &[u8]) -> Option<String> {
 }
 
 /// Shortens a text that a caller can make arbitrarily long.
-pub(crate) fn truncate(text: &mut String, bytes_max: usize) {
+pub fn truncate(text: &mut String, bytes_max: usize) {
     if text.len() > bytes_max {
         text.truncate(text.floor_char_boundary(bytes_max));
         text.push('…');

@@ -104,6 +104,11 @@ impl LogClient {
         self.read_with_mode(ctx, ReadMode::Linearizable).await
     }
 
+    /// Returns what this node has applied, without a read. It may be stale, so it must decide nothing.
+    pub(crate) fn applied_state(&self) -> Arc<State> {
+        self.group.state()
+    }
+
     /// Reads the view on which a request is authenticated again. Concurrent reads share a round, so a node has only one
     /// in flight, however many invalid credentials arrive.
     pub async fn read_for_retry(&self, retry: &Retry) -> Result<(), ServiceError> {

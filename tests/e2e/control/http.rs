@@ -73,6 +73,8 @@ async fn every_documented_operation_responds_as_documented() {
         ("POST", "faults", r#"{"fault":"hold"}"#),
         ("POST", "step", ""),
         ("GET", "faults", ""),
+        ("POST", "diagnosis", r#"{"faults":[1]}"#),
+        ("POST", "review", r#"{"ended_only":true}"#),
         ("DELETE", "faults/{number}", ""),
         ("DELETE", "faults", ""),
         ("POST", "clock/advance", r#"{"by_ms":1000}"#),

@@ -11,5 +11,6 @@ mod discovery;
 mod gitignore;
 mod http;
 mod overload;
+mod reports;
 #[cfg(target_os = "linux")]
 mod supervisor;

@@ -52,11 +52,8 @@ pub(super) fn outage(api_fault: &str) -> String {
 
 /// Says which services keep working during an outage, if the user may expect them to fail.
 pub(super) fn spared_by_outage(active: &ActiveApiFault) -> Option<&'static str> {
-    match (active.has_upstream, active.fault.all_services) {
-        (true, false) => Some("Forwarded services, such as S3, keep working; to fail them too, use --all-services"),
-        (false, true) => Some("No other service fails, because the cluster runs without --forward"),
-        _ => None,
-    }
+    let spares_forwarded = active.has_upstream && !active.fault.all_services;
+    spares_forwarded.then_some("Forwarded services, such as S3, keep working; to fail them too, use --all-services")
 }
 
 /// Returns the message for an injected fault, which ends with when or how the fault is cleared.

@@ -10,6 +10,8 @@
 //! endpoint therefore reserves the numbers of these faults. If such a number could be reused after a reset of the
 //! cluster, the test could clear an unrelated fault.
 
+use std::collections::BTreeSet;
+
 use keyrum_endpoint::api_faults::{ApiFault, ApiFaultInjection};
 use keyrum_node::fault_rules::FaultRule;
 use keyrum_peers::NodeName;
@@ -21,13 +23,13 @@ use serde::{Deserialize, Serialize};
 use super::error::FaultError;
 use super::injector::FaultInjector;
 use super::key_stores::MockStore;
+use super::ledger::{InjectedFault, LedgerKind};
 use super::plan::{self, AffectedLinks};
 use super::request::{FaultAction, FaultRequest, FaultSpec};
-use super::unknown_key;
-use super::{describe, unknown_caller};
+use super::{describe, no_effect, unknown_caller, unknown_key};
 use crate::ControlError;
 use crate::discovery::leader::{OrLeader, leader};
-use crate::supervisor::protocol::{ApiFaultRequest, Corruption, Request};
+use crate::supervisor::protocol::{ApiFaultRequest, Corruption, LedgerRequest, Request};
 
 /// The file that is corrupted unless the request names another. It is an alias for the newest file of the Raft log.
 const DEFAULT_FILE: &str = "journal";
@@ -39,7 +41,7 @@ const NO_NODE_PARTS: &[(NodeName, Fault)] = &[];
 type RuleParts = Vec<(Option<NodeOrRegion>, Fault)>;
 
 /// The result of injecting a fault.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct InjectionResult {
     /// The number with which the fault can be cleared. Kills, pauses and file corruption have no number.
     pub number: Option<u64>,
@@ -48,6 +50,10 @@ pub struct InjectionResult {
     /// Why the fault may never take effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Why the fault, or one of its options, cannot have the expected effect in this cluster. Unlike `warning`, no
+    /// released test package raises it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
     /// The node that was killed or paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
@@ -60,17 +66,23 @@ pub async fn inject(injector: &FaultInjector, mut request: FaultRequest) -> Resu
     if let FaultSpec::Outage { kms_only: kms_only @ None, all_services: false, .. } = &mut request.spec {
         *kms_only = injector.outage_default().await?;
     }
+
     let warnings = [
         unknown_key::warning(injector, &request.spec).await,
         unknown_caller::warning(&injector.cluster, &request.spec).await?,
     ];
     let warning = warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
-    let injected = execute(injector, request).await?;
-    Ok(InjectionResult { warning, ..injected })
+    let note = no_effect::lone_node(injector, &request.spec);
+    let usual_reason = no_effect::usual_reason(&request.spec).map(str::to_owned);
+    let idle_reason = note.clone().or(warning.clone()).or(usual_reason);
+
+    let injection = Injection { injector, for_ms: request.for_ms, idle_reason };
+    let injected = execute(&injection, request).await?;
+    Ok(InjectionResult { warning, note: note.or(injected.note), ..injected })
 }
 
-async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<InjectionResult, ControlError> {
-    let injection = Injection { injector, for_ms: request.for_ms };
+async fn execute(injection: &Injection<'_>, request: FaultRequest) -> Result<InjectionResult, ControlError> {
+    let injector = injection.injector;
     let mut nodes: Vec<NodeName> = injector.nodes.keys().cloned().collect();
 
     match request.into_action()? {
@@ -117,8 +129,8 @@ async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<Inje
             let number = injector.allocate_number(NO_NODE_PARTS).await?;
             let stores = injector.stores.inject(number, &fault, only_store, injection.for_ms)?;
             let part = |store: &MockStore| (store.name().to_owned(), describe::store_fault(&fault));
-            let message = describe::parts(stores.iter().map(part), &[]);
-            Ok(injection.numbered_result(number, &message))
+            let description = describe::parts(stores.iter().map(part), &[]);
+            Ok(injection.record(injection.describe_fault(number, LedgerKind::Stores, description)).await)
         }
         FaultAction::File(node, corruption, file) => injection.inject_into_file(&node, corruption, file).await,
     }
@@ -129,6 +141,8 @@ async fn execute(injector: &FaultInjector, request: FaultRequest) -> Result<Inje
 struct Injection<'i> {
     injector: &'i FaultInjector,
     for_ms: Option<u64>,
+    /// The likely reason, should the fault affect nothing.
+    idle_reason: Option<String>,
 }
 
 impl Injection<'_> {
@@ -189,7 +203,9 @@ impl Injection<'_> {
             Some(rule) => injector.inject_rule(&rule, &parts_now).await?,
             None => injector.inject_parts(number, &parts_now, self.for_ms).await?,
         }
-        Ok(self.numbered_result(number, &self.describe(&parts)))
+
+        let injected = self.describe_fault(number, LedgerKind::Nodes, self.describe(&parts));
+        Ok(self.record(InjectedFault { nodes: nodes_of(&parts), ..injected }).await)
     }
 
     /// Injects `fault` into the nodes of one Region, or of all Regions for `None`. With `api_fault`, also
@@ -217,7 +233,8 @@ impl Injection<'_> {
 
         let number = self.injector.allocate_number(&parts).await?;
         self.injector.reserve(number).await;
-        let mut description = self.describe(&all_parts);
+        let mut injected = self.describe_fault(number, LedgerKind::Nodes, self.describe(&all_parts));
+        injected.nodes = nodes_of(&all_parts);
         let target = region.map(|region| NodeOrRegion { region, node: None });
         let rule = self.rule(number, vec![(target, fault)]);
 
@@ -227,7 +244,10 @@ impl Injection<'_> {
             let api_injection = ApiFaultInjection { number, fault: api_fault, times: None, for_ms: self.for_ms };
             let active = self.injector.api_faults(ApiFaultRequest::Inject(api_injection)).await?;
             if let Some(active) = active.first() {
-                description = describe::outage(&describe::api_fault(active));
+                injected.kind = active.fault.region.clone().map_or(LedgerKind::Answer, LedgerKind::Outage);
+                injected.description = describe::outage(&describe::api_fault(active));
+                let lacks_upstream = active.fault.all_services && !active.has_upstream;
+                injected.void_option = lacks_upstream.then(|| no_effect::NO_UPSTREAM.to_owned());
                 spared = describe::spared_by_outage(active);
             }
         }
@@ -237,7 +257,7 @@ impl Injection<'_> {
             return Err(error.into());
         }
 
-        let mut result = self.numbered_result(number, &description);
+        let mut result = self.record(injected).await;
         result.message.extend(spared.map(|sentence| format!(". {sentence}")));
         Ok(result)
     }
@@ -259,7 +279,7 @@ impl Injection<'_> {
         let active = active
             .first()
             .ok_or_else(|| ControlError::conflict("the fault expired immediately; inject it with a longer duration"))?;
-        Ok(self.numbered_result(active.number, &describe::api_fault(active)))
+        Ok(self.record(self.describe_fault(active.number, LedgerKind::Answer, describe::api_fault(active))).await)
     }
 
     /// Makes the supervisor kill or pause a node.
@@ -269,7 +289,7 @@ impl Injection<'_> {
             None => "until `keyrum fault heal`".to_owned(),
             Some(ms) => format!("for {}", describe::duration(ms)),
         };
-        Ok(InjectionResult { number: None, message: format!("{message} {until}"), warning: None, node: None })
+        Ok(InjectionResult { message: format!("{message} {until}"), ..InjectionResult::default() })
     }
 
     /// Makes the supervisor corrupt a file of a killed node.
@@ -282,21 +302,30 @@ impl Injection<'_> {
         let node = self.resolve_node(node).await?;
         let file = file.unwrap_or_else(|| DEFAULT_FILE.to_owned());
         let request = Request::Damage { node, corruption, file };
-        Ok(InjectionResult {
-            number: None,
-            message: self.injector.cluster.execute(request).await?,
-            warning: None,
-            node: None,
-        })
+        Ok(InjectionResult { message: self.injector.cluster.execute(request).await?, ..InjectionResult::default() })
     }
 
-    /// Builds the result for a fault that has a number, and appends how to clear the fault.
-    fn numbered_result(&self, number: u64, description: &str) -> InjectionResult {
-        InjectionResult {
-            number: Some(number),
-            message: describe::injected(number, description, self.for_ms),
-            warning: None,
-            node: None,
-        }
+    /// Returns the ledger's description of a fault that has no part on a node.
+    fn describe_fault(&self, number: u64, kind: LedgerKind, description: String) -> InjectedFault {
+        let idle_reason = self.idle_reason.clone();
+        InjectedFault { number, kind, nodes: BTreeSet::new(), description, idle_reason, void_option: None }
     }
+
+    /// Enters a fault that has a number in the supervisor's ledger, and returns the result of its injection.
+    async fn record(&self, fault: InjectedFault) -> InjectionResult {
+        let result = InjectionResult {
+            number: Some(fault.number),
+            message: describe::injected(fault.number, &fault.description, self.for_ms),
+            note: fault.void_option.clone(),
+            ..InjectionResult::default()
+        };
+
+        // Standalone nodes have no supervisor, and an older supervisor has no ledger.
+        let _ = self.injector.cluster.request(Request::Ledger { request: LedgerRequest::Add(fault) }).await;
+        result
+    }
+}
+
+fn nodes_of(parts: &[(NodeName, Fault)]) -> BTreeSet<NodeName> {
+    parts.iter().map(|(node, _)| node.clone()).collect()
 }

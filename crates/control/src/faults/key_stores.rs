@@ -4,9 +4,11 @@
 //! equally.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use keyrum_node::key_stores::MockKeyStores;
+use keyrum_peers::faults::FaultCount;
 use keyrum_runtime::World;
 use keyrum_types::UnixMillis;
 use keyrum_xks::{ActiveKeyStoreFault, KeyStoreFault, MockKeyStore};
@@ -51,7 +53,14 @@ impl MockStores {
     pub(super) fn find(world: &World, cluster: &RunningCluster) -> Result<Self, FaultError> {
         // Nodes that were started individually with `keyrum node` do not run the mocks, even if an earlier `cluster up`
         // left the mocks' files.
-        let found = if cluster.is_standalone() { None } else { MockKeyStores::find(world, cluster.directory())? };
+        if cluster.is_standalone() {
+            return Ok(Self { mocks: Vec::new(), now: world.clock.now() });
+        }
+        Self::in_directory(world, cluster.directory())
+    }
+
+    pub(crate) fn in_directory(world: &World, data_dir: &Path) -> Result<Self, FaultError> {
+        let found = MockKeyStores::find(world, data_dir)?;
         // `MockKeyStores::find` returns the mocks in this order.
         let mocks = [MockStore::Proxy, MockStore::Hsm].into_iter();
         Ok(Self { mocks: mocks.zip(found.into_iter().flatten()).collect(), now: world.clock.now() })
@@ -72,6 +81,9 @@ impl MockStores {
 
         let mut affected = Vec::new();
         for (store, mock) in &self.mocks {
+            // An earlier fault with this number may have been in another store.
+            mock.reset_count(number)?;
+
             let is_hsm = *store == MockStore::Hsm;
             let is_selected = only.is_none_or(|only| only == *store);
             if fault.applies_to(is_hsm) && is_selected {
@@ -104,6 +116,16 @@ impl MockStores {
 
     pub(super) fn active(&self) -> Result<Vec<StoreFault>, FaultError> {
         self.collect_faults(MockKeyStore::active_faults)
+    }
+
+    /// Returns the count of the last fault with this number, even if it has ended.
+    pub(crate) fn count(&self, number: u64) -> Result<FaultCount, FaultError> {
+        let is_active = self.active()?.iter().any(|fault| fault.number() == number);
+        let mut effects = 0;
+        for (_, mock) in &self.mocks {
+            effects += mock.affected_requests(number)?;
+        }
+        Ok(FaultCount { number, effects, is_active })
     }
 
     /// Clears one fault, or all faults for `None`, and returns the cleared faults.

@@ -141,7 +141,7 @@ impl ActiveFault {
             description: active.fault.describe(),
             since_ms: active.since_ms,
             left_ms: active.left_ms,
-            effect_count: effect_count(&active.effects),
+            effect_count: active.effects.total(),
             effects: describe::node_effects(&active.effects),
             details,
         }
@@ -195,16 +195,6 @@ impl ActiveFault {
 
 fn kind(details: &Value) -> String {
     details["fault"].as_str().unwrap_or_default().to_owned()
-}
-
-/// Returns the sum of a fault's counters.
-pub fn effect_count(effects: &Effects) -> u64 {
-    effects.connects_held
-        + effects.bytes_held
-        + effects.bytes_delayed
-        + effects.segments_lost
-        + effects.disk_operations
-        + effects.operations_delayed
 }
 
 /// Returns the active faults of nodes, the endpoint and the mock key stores.

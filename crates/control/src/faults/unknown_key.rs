@@ -71,7 +71,7 @@ fn is_created_on_first_use(key: &str) -> bool {
 }
 
 /// Returns whether a node has the key, or a Region has no node that responds. A follower may lack a new key.
-async fn may_exist(injector: &FaultInjector, key: &str, region: Option<&Region>) -> bool {
+pub(crate) async fn may_exist(injector: &FaultInjector, key: &str, region: Option<&Region>) -> bool {
     let query = BTreeMap::from([("search".to_owned(), key.to_owned())]);
     let nodes = injector.nodes.iter().filter(|(node, _)| region.is_none_or(|region| *region == node.region));
     let lookups = nodes.map(async |(node, admin)| {

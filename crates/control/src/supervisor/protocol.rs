@@ -25,6 +25,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
 
+use crate::faults::ledger::{InjectedFault, LedgerEntry};
 use crate::process_state::ProcessState;
 
 /// The maximum length of the socket's path, in bytes. The system's limit is 107 on Linux and 103 on macOS.
@@ -89,6 +90,8 @@ pub enum Request {
         #[serde(rename = "asked")]
         request: ApiFaultRequest,
     },
+    /// Add to or read the [ledger](crate::faults::ledger) of faults.
+    Ledger { request: LedgerRequest },
     /// Attach the *lab* (`keyrum lab run`, which runs fault experiments) to the cluster. The application under test
     /// uses a separate endpoint in the lab's process, so requests about API faults are forwarded to the lab's `socket`.
     /// Requests that would invalidate the lab's recorded history are rejected.
@@ -132,6 +135,21 @@ impl Request {
             Self::Kill { .. } | Self::Pause { .. } | Self::ApiFaults { request: ApiFaultRequest::Reserve(_) }
         )
     }
+}
+
+/// A request about the ledger of faults.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LedgerRequest {
+    /// Enter a fault that was just injected.
+    Add(InjectedFault),
+    /// List all entries.
+    List,
+    /// Take the entries and the misaddressed clients that no earlier review has taken.
+    Review {
+        /// Whether the active faults wait for a later review.
+        ended_only: bool,
+    },
 }
 
 /// How a file is corrupted.
@@ -232,6 +250,13 @@ pub enum Reply {
     ApiFaults(Vec<ActiveApiFault>),
     /// The endpoint's calls.
     Calls(CallList),
+    /// The result of a [`LedgerRequest`].
+    Ledger {
+        /// The faults, oldest first.
+        entries: Vec<LedgerEntry>,
+        /// One line for each client whose host names another Region than its signature.
+        misaddressed: Vec<String>,
+    },
     /// The greatest fault number that must not be used again.
     Reserved(u64),
     /// The request names a snapshot that does not exist.
@@ -263,6 +288,7 @@ impl Reply {
             | Self::ApiFaults(_)
             | Self::OutageDefault(_)
             | Self::Calls(_)
+            | Self::Ledger { .. }
             | Self::Reserved(_) => Ok("done".to_owned()),
         }
     }

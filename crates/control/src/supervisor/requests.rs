@@ -75,7 +75,8 @@ impl Supervisor {
 
     /// Executes one request. Requests that change nodes fail as busy during a reset.
     async fn execute(self: &Arc<Self>, request: Request, abandoned: &CancelFlag) -> Result<Reply, SupervisorError> {
-        let changes_cluster = !matches!(request, Request::Processes | Request::Stop | Request::ApiFaults { .. });
+        let changes_cluster =
+            !matches!(request, Request::Processes | Request::Stop | Request::ApiFaults { .. } | Request::Ledger { .. });
         if changes_cluster {
             self.resume_after_full_disk().await?;
         }
@@ -91,10 +92,12 @@ impl Supervisor {
             | Request::Restore { .. }
             | Request::Processes
             | Request::Stop
-            | Request::ApiFaults { .. } => None,
+            | Request::ApiFaults { .. }
+            | Request::Ledger { .. } => None,
             _ => Some(self.reset_lock.try_read().map_err(|_| SupervisorError::Busy)?),
         };
 
+        self.collect_counts_before(&request).await;
         if request.precedes_fault() {
             self.announce_fault().await;
         }
@@ -142,6 +145,7 @@ impl Supervisor {
         self.resume_after_full_disk().await?;
         self.check_allowed(&Request::AddRegion { region: region.to_string(), nodes })?;
         let _no_reset = self.reset_lock.try_read().map_err(|_| SupervisorError::Busy)?;
+        self.ledger.lock().await.add_unlisted_region(region.clone());
         self.add_region(region.as_str(), nodes).await.map(drop)
     }
 
@@ -182,6 +186,7 @@ impl Supervisor {
             }
             Request::Heal => return Ok(Reply::Healed(self.heal().await)),
             Request::ApiFaults { request } => return self.api_faults(request).await,
+            Request::Ledger { request } => return Ok(self.handle_ledger(request).await),
             Request::CutPower { nodes, loss } => return self.cut_power(&nodes, loss).await,
             Request::AttachLab { socket } => {
                 *lock(&self.lab_socket) = Some(socket);

@@ -150,7 +150,7 @@ impl Supervisor {
         self.unless_shutting_down(self.become_ready(mode, &joined)).await??;
 
         if matches!(mode, RestartMode::Erase | RestartMode::Restore(..)) {
-            self.clear_calls();
+            self.forget_calls_and_faults().await;
         }
         self.write_address_files()?;
         replaced
@@ -180,13 +180,14 @@ impl Supervisor {
         }
 
         self.host.end_propagation_delay().await;
-        self.clear_calls();
+        self.forget_calls_and_faults().await;
         self.host.open().await;
         true
     }
 
-    /// Clears the endpoint's log of calls, which refers to data that was replaced.
-    fn clear_calls(&self) {
+    /// Clears the endpoint's log of calls and the ledger of faults, which refer to data that was replaced.
+    async fn forget_calls_and_faults(&self) {
+        self.ledger.lock().await.clear();
         if let Some(api_faults) = &self.settings.api_faults {
             api_faults.log.clear();
         }

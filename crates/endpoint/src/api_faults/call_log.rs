@@ -5,24 +5,26 @@
 //! reaching a node, and it never omits a call silently. Beyond 16 MiB it drops the oldest calls, but counts them by
 //! operation and Region so that a query can report an incomplete result.
 //!
-//! The log stores only request members that an audit record also contains, and what the node decided.
+//! The log stores only request members that an audit record also contains, error messages, and what the node decided.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_runtime::lock;
-use keyrum_server::ApiRequest;
-use keyrum_server::decision::{CallDecision, DECISION_HEADER};
-use keyrum_server::http::Breakage;
+use keyrum_server::decision::{CallDecision, DECISION_HEADER, truncate};
+use keyrum_server::http::{Breakage, body_of};
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
-use keyrum_types::Region;
+use keyrum_server::{ApiRequest, ApiService};
+use keyrum_types::{Region, escape_for_terminal};
 use serde::{Deserialize, Serialize};
 
+use super::misaddressed;
 use super::other_failures::{OtherFailure, OtherFailures};
 
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
@@ -34,11 +36,17 @@ const DECISION_BYTES_MAX: usize = 64 << 20;
 /// The maximum length of a logged key name or access key ID, in bytes. Longer ones are invalid.
 const NAME_BYTES_MAX: usize = 2048;
 
+/// The maximum length of a logged error message, in bytes.
+const MESSAGE_BYTES_MAX: usize = 1024;
+
+/// How many misaddressed clients, and how many Regions of STS requests, are kept. A client can invent any number.
+const OBSERVATIONS_MAX: usize = 100;
+
 /// The request members that name a key, by precedence.
 const KEY_MEMBERS: [&str; 5] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName", "DestinationKeyId"];
 
 /// One KMS call in the log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedCall {
     /// Its position since the last reset, from 1.
     pub number: u64,
@@ -59,11 +67,25 @@ pub struct LoggedCall {
     pub status: Option<u16>,
     /// The name of the error.
     pub error: Option<String>,
+    /// The error's message, with its control characters escaped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
     /// The number of the injected fault that produced the response.
     pub fault: Option<u64>,
+    /// Whether the client still waits for a response that a fault withholds, or did so until the fault ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub client_kept_waiting: bool,
     /// What the node decided. `None` if no node has authenticated the call and responded.
     #[serde(default)]
     pub decision: Option<Box<CallDecision>>,
+}
+
+impl LoggedCall {
+    /// Returns the call's name in a sentence, such as `Decrypt in eu-west-1 (call 7)`.
+    pub fn title(&self) -> String {
+        let region = self.region.as_ref().map_or("an unknown Region", Region::as_str);
+        format!("{} in {region} (call {})", self.operation, self.number)
+    }
 }
 
 /// Selects calls by operation and Region.
@@ -85,7 +107,7 @@ pub struct CallList {
     /// Why the filter cannot match any call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// Lines of text about the calls that did not wait for a key that was Creating or Updating.
+    /// Lines of text about the calls that did not wait for a key that was Creating or Updating, or for its rotation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed_waits: Vec<String>,
     /// Lines of text about the requests to STS, IAM and forwarded services that a fault has failed.
@@ -112,6 +134,10 @@ struct LogState {
     /// The number of dropped calls, by operation and Region.
     dropped: BTreeMap<(Cow<'static, str>, Option<Region>), u64>,
     other_failures: OtherFailures,
+    /// The Regions that have received a request for STS.
+    sts_regions: BTreeSet<Region>,
+    /// The lines about misaddressed clients that nobody has taken yet.
+    misaddressed: BTreeSet<String>,
 }
 
 #[derive(Clone)]
@@ -121,6 +147,8 @@ struct RetainedCall {
     bytes: usize,
     /// The decision as the node sent it, or nothing. Most calls are never listed, so it is decoded only then.
     decision: Box<[u8]>,
+    /// While a fault withholds the response: whether the client has closed its connection.
+    has_hung_up: Option<Arc<AtomicBool>>,
 }
 
 impl RetainedCall {
@@ -141,7 +169,15 @@ impl RetainedCall {
         }
     }
 
+    /// Notes whether the client has waited until now for a withheld response.
+    fn end_silence(&mut self) {
+        if let Some(has_hung_up) = self.has_hung_up.take() {
+            self.call.client_kept_waiting = !has_hung_up.load(Ordering::Relaxed);
+        }
+    }
+
     fn decode(mut self) -> LoggedCall {
+        self.end_silence();
         if let Some(decision) = CallDecision::decode(&self.decision) {
             self.call.undeclared_role.clone_from(&decision.undeclared_role);
             self.call.decision = Some(Box::new(decision.with_summary()));
@@ -162,6 +198,7 @@ impl CallLog {
     /// endpoint started, so unlike the call's number it stays unique across resets.
     /// Returns `None` for STS and IAM, whose calls are not logged.
     pub fn begin(&self, request: &ApiRequest<'_>, region: Option<&Region>) -> Option<u64> {
+        self.observe_client(request);
         let operation = request.kms_operation()?;
         let claim = request.claim();
 
@@ -173,18 +210,25 @@ impl CallLog {
 
         // `push` assigns the number.
         Some(self.push(LoggedCall {
-            number: 0,
             operation: operation.name.into(),
             region: region.cloned(),
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
             access_key: claim.and_then(|claim| within_limit(claim.access_key())),
-            undeclared_role: None,
-            status: None,
-            error: None,
-            fault: None,
-            decision: None,
+            ..LoggedCall::default()
         }))
+    }
+
+    /// Notes a misaddressed client, and the Region of a request for STS.
+    fn observe_client(&self, request: &ApiRequest<'_>) {
+        if let Some(line) = misaddressed::describe(request) {
+            insert_bounded(&mut lock(&self.0).misaddressed, line);
+        }
+        if request.service == ApiService::Sts
+            && let Some(Ok(region)) = request.claim().map(|claim| claim.region().parse())
+        {
+            insert_bounded(&mut lock(&self.0).sts_regions, region);
+        }
     }
 
     /// Numbers and appends a call, drops the oldest calls beyond the limits, and returns the call's ticket.
@@ -197,7 +241,7 @@ impl CallLog {
         log.total += 1;
         call.number = log.total - log.before_reset;
         log.bytes += bytes;
-        log.retained.push_back(RetainedCall { call, bytes, decision: Box::default() });
+        log.retained.push_back(RetainedCall { call, bytes, decision: Box::default(), has_hung_up: None });
         while (log.bytes > BYTES_MAX || log.decision_bytes > DECISION_BYTES_MAX)
             && let Some(oldest) = log.retained.pop_front()
         {
@@ -217,12 +261,15 @@ impl CallLog {
             Some(injected) => Some(injected.error.to_owned()),
             None => keyrum_server::metrics::error_of(response),
         };
+        let message = if is_sent { message_of(response) } else { None };
+
         self.edit(ticket, |retained| {
             retained.set_decision(response);
             retained.set_claimed_role(request);
+            retained.bytes += message.as_ref().map_or(0, String::len);
             let call = &mut retained.call;
             call.status = is_sent.then(|| response.status().as_u16());
-            (call.error, call.fault) = (error, fault);
+            (call.error, call.message, call.fault) = (error, message, fault);
         });
     }
 
@@ -232,6 +279,21 @@ impl CallLog {
             retained.call.fault = Some(fault);
             retained.set_claimed_role(request);
         });
+    }
+
+    /// Logs that the call's client begins to wait for a response that a fault withholds.
+    pub(super) fn begin_silence(&self, ticket: u64, request: &ApiRequest<'_>) {
+        self.edit(ticket, |retained| retained.has_hung_up = Some(request.http.has_hung_up.clone()));
+    }
+
+    /// Logs that no fault withholds the call's response any longer.
+    pub(super) fn end_silence(&self, ticket: u64) {
+        self.edit(ticket, RetainedCall::end_silence);
+    }
+
+    /// Logs that the call is over for the endpoint. If a fault still withholds its response, its client has left.
+    pub(super) fn release_client(&self, ticket: u64) {
+        self.edit(ticket, |retained| retained.has_hung_up = None);
     }
 
     /// Logs the decision in a response that a fault may still withhold.
@@ -273,6 +335,25 @@ impl CallLog {
         CallList { missed_waits: super::missed_waits::describe(&calls), other_failures, calls, dropped, warning: None }
     }
 
+    /// Returns the number that the next call will get.
+    pub(super) fn next_number(&self) -> u64 {
+        let log = lock(&self.0);
+        log.total - log.before_reset + 1
+    }
+
+    /// Returns the Regions that have received a request for KMS or STS.
+    pub(super) fn called_regions(&self) -> BTreeSet<Region> {
+        let log = lock(&self.0);
+        let retained = log.retained.iter().map(|retained| &retained.call.region);
+        let of_kms = retained.chain(log.dropped.keys().map(|(_, region)| region)).flatten();
+        BTreeSet::from_iter(of_kms.chain(&log.sts_regions)).into_iter().cloned().collect()
+    }
+
+    /// Returns one line for each client whose host names another Region than its signature, and forgets them.
+    pub fn take_misaddressed(&self) -> Vec<String> {
+        std::mem::take(&mut lock(&self.0).misaddressed).into_iter().collect()
+    }
+
     /// Resets the log, which forgets all calls.
     pub fn clear(&self) {
         let mut log = lock(&self.0);
@@ -285,6 +366,26 @@ impl CallLog {
 pub(super) struct Injected {
     pub(super) fault: u64,
     pub(super) error: &'static str,
+}
+
+fn insert_bounded<T: Ord>(set: &mut BTreeSet<T>, item: T) {
+    if set.len() < OBSERVATIONS_MAX {
+        set.insert(item);
+    }
+}
+
+/// Returns the message of a KMS error.
+fn message_of(response: &Response<Full<Bytes>>) -> Option<String> {
+    if response.status().is_success() {
+        return None;
+    }
+    let body = body_of(response);
+    let members = json::parse_object(&body)?;
+    let message = ["message", "Message"].iter().find_map(|member| as_text(json::find(&members, member)?))?;
+
+    let mut message = escape_for_terminal(message).into_owned();
+    truncate(&mut message, MESSAGE_BYTES_MAX);
+    Some(message)
 }
 
 fn as_text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
@@ -312,17 +413,9 @@ mod tests {
     fn dropped_calls_are_counted() {
         let log = CallLog::default();
         let call = |operation: &'static str| LoggedCall {
-            number: 0,
             operation: operation.into(),
-            region: None,
             key: Some("k".repeat(1 << 20)),
-            encryption_context: None,
-            access_key: None,
-            undeclared_role: None,
-            status: None,
-            error: None,
-            fault: None,
-            decision: None,
+            ..LoggedCall::default()
         };
         let retained_and_dropped = |operation: &str| {
             let operation = Some(operation.to_owned());

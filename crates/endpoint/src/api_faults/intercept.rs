@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::FutureExt as _;
 use hyper::header::{HeaderName, HeaderValue};
 use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::Breakage;
@@ -92,8 +93,19 @@ impl FaultedCall<'_> {
         };
 
         // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
-        let on_silence = |fault| self.log_failure(fault, &ApiError::server(NO_RESPONSE, ""));
-        let apply = |executed| faults.apply(operation, region, &names, executed, on_silence);
+        let on_silence = |fault| {
+            self.log_failure(fault, &ApiError::server(NO_RESPONSE, ""));
+            if let Some(ticket) = self.ticket {
+                faults.log.begin_silence(ticket, request);
+            }
+        };
+        let apply = |executed| {
+            faults.apply(operation, region, &names, executed, on_silence).inspect(|_| {
+                if let Some(ticket) = self.ticket {
+                    faults.log.end_silence(ticket);
+                }
+            })
+        };
         let fail = |injected: InjectedError, real_response| {
             metrics.faulted(&timer, injected.error.code);
             self.log_failure(injected.number, &injected.error);
@@ -140,6 +152,14 @@ impl FaultedCall<'_> {
                 error: error.code.to_owned(),
                 fault,
             });
+        }
+    }
+}
+
+impl Drop for FaultedCall<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            self.faults.log.release_client(ticket);
         }
     }
 }

@@ -1,11 +1,13 @@
-//! Finds the calls that came before a key had left the state Creating or Updating, for the report of a failed test.
+//! Finds the calls that came before a key had left the state Creating or Updating, or before its rotation had taken
+//! effect, for the report of a failed test.
 //!
-//! The API's error names only the state, as on AWS. The call log also knows which write began it.
+//! The API's error names only the state, as on AWS, and old material causes no error at all. The call log also knows
+//! which write began the wait.
 
 use std::collections::BTreeMap;
 
 use keyrum_server::decision::TransientKey;
-use keyrum_types::{KeyState, Region};
+use keyrum_types::KeyState;
 
 use super::LoggedCall;
 
@@ -21,10 +23,15 @@ struct EarlyCall<'c> {
 }
 
 /// Returns lines that name each early call and the write before it, and then say how to wait.
+pub(super) fn describe(calls: &[LoggedCall]) -> Vec<String> {
+    [describe_transient_states(calls), describe_old_material(calls)].concat()
+}
+
+/// Describes the calls that met a key in a transient state.
 ///
 /// For each key and Region, that is the last call that failed. If none did, it is a DescribeKey that was not repeated
 /// until the state had ended.
-pub(super) fn describe(calls: &[LoggedCall]) -> Vec<String> {
+fn describe_transient_states(calls: &[LoggedCall]) -> Vec<String> {
     let mut writes = BTreeMap::new();
     let mut failed = BTreeMap::new();
     let mut polled = BTreeMap::new();
@@ -34,7 +41,7 @@ pub(super) fn describe(calls: &[LoggedCall]) -> Vec<String> {
             let write = writes.get(&(key.id.as_str(), cause_of(key.state))).copied();
             let early_calls = if call.error.is_some() { &mut failed } else { &mut polled };
             early_calls.insert((key.id.as_str(), &call.region), EarlyCall { call, key, write });
-        } else if let Some((_, id)) = decision.key_arn.as_ref().and_then(|arn| arn.rsplit_once('/')) {
+        } else if let Some(id) = decision.key_arn.as_deref().and_then(key_id_in) {
             match &*call.operation {
                 "DescribeKey" => drop(polled.remove(&(id, &call.region))),
                 // A write whose response was lost may have taken effect.
@@ -60,6 +67,39 @@ pub(super) fn describe(calls: &[LoggedCall]) -> Vec<String> {
     lines
 }
 
+/// Describes the last call that encrypted with material which an earlier RotateKeyOnDemand was about to replace.
+fn describe_old_material(calls: &[LoggedCall]) -> Vec<String> {
+    // The rotations, by key ID and the version that they replace.
+    let mut rotations = BTreeMap::new();
+    let mut last_use = None;
+    for call in calls {
+        let Some(decision) = &call.decision else { continue };
+        let key_arn = decision.destination_key_arn.as_ref().or(decision.key_arn.as_ref());
+        let Some((id, version)) = key_arn.and_then(|arn| key_id_in(arn)).zip(decision.material_version) else {
+            continue;
+        };
+
+        if call.operation == "RotateKeyOnDemand" {
+            rotations.entry((id, version)).or_insert(call);
+        } else if let Some(rotation) = rotations.get(&(id, version)) {
+            last_use = Some((call, id, *rotation));
+        }
+    }
+
+    let Some((call, id, rotation)) = last_use else {
+        return Vec::new();
+    };
+    vec![
+        format!("{} used the old material of {id}, because {} was still pending.", call.title(), rotation.title()),
+        "To wait, poll GetKeyRotationStatus in the key's primary Region until OnDemandRotationStartDate is absent."
+            .to_owned(),
+    ]
+}
+
+fn key_id_in(arn: &str) -> Option<&str> {
+    arn.rsplit_once('/').map(|(_, id)| id)
+}
+
 /// Returns the operation that begins a transient state.
 fn cause_of(state: KeyState) -> &'static str {
     if state == KeyState::Creating { "ReplicateKey" } else { "UpdatePrimaryRegion" }
@@ -67,13 +107,9 @@ fn cause_of(state: KeyState) -> &'static str {
 
 impl EarlyCall<'_> {
     fn describe(&self) -> String {
-        let name = |call: &LoggedCall| {
-            let region = call.region.as_ref().map_or("an unknown Region", Region::as_str);
-            format!("{} in {region} (call {})", call.operation, call.number)
-        };
         let TransientKey { id, state } = self.key;
-        let write = self.write.map_or_else(|| format!("an earlier {}", cause_of(*state)), name);
-        format!("{} found {id} still {state} after {write}.", name(self.call))
+        let write = self.write.map_or_else(|| format!("an earlier {}", cause_of(*state)), LoggedCall::title);
+        format!("{} found {id} still {state} after {write}.", self.call.title())
     }
 }
 
@@ -83,18 +119,26 @@ mod tests {
 
     use super::*;
 
-    /// Describes calls of the form `OPERATION KEY STATUS [STATE]`, without the advice.
+    /// Describes calls of the form `OPERATION KEY STATUS [STATE | MATERIAL]`, without the advice.
     fn described(calls: &[&str]) -> Vec<String> {
         let parse = |(text, number): (&&str, u64)| {
             let words = Vec::from_iter(text.split(' '));
-            let transient_key = words.get(3).map(|state| json!({ "id": words[1], "state": state }));
+            let material = words.get(3).and_then(|word| word.parse::<usize>().ok());
+            let transient_key = match (words.get(3), material) {
+                (Some(state), None) => Some(json!({ "id": words[1], "state": state })),
+                _ => None,
+            };
             let call = json!({
                 "number": number,
                 "operation": words[0],
                 "region": "eu-west-1",
                 "status": words[2].parse::<u16>().unwrap(),
                 "error": (words[2] != "200").then_some("KMSInvalidStateException"),
-                "decision": { "key_arn": format!("key/{}", words[1]), "transient_key": transient_key },
+                "decision": {
+                    "key_arn": format!("key/{}", words[1]),
+                    "transient_key": transient_key,
+                    "material_version": material,
+                },
             });
             serde_json::from_value(call).unwrap()
         };
@@ -115,6 +159,17 @@ mod tests {
             ["DescribeKey (call 2) found a still Updating after an earlier UpdatePrimaryRegion."]
         );
         let waited = ["ReplicateKey a 200", "DescribeKey a 200 Creating", "DescribeKey a 200", "Decrypt a 400"];
+        assert!(described(&waited).is_empty());
+    }
+
+    /// Catches old material that goes unnoticed, and blame for a call before the rotation, after it, or of another key.
+    #[test]
+    fn old_material_is_paired_with_its_rotation() {
+        assert_eq!(
+            described(&["RotateKeyOnDemand a 200 1", "Encrypt a 200 1", "Encrypt a 200 2"]),
+            ["Encrypt (call 2) used the old material of a, because RotateKeyOnDemand (call 1) was still pending."]
+        );
+        let waited = ["Encrypt a 200 1", "RotateKeyOnDemand a 200 1", "Encrypt b 200 1", "Encrypt a 200 2"];
         assert!(described(&waited).is_empty());
     }
 }

@@ -13,22 +13,26 @@ mod forwarded;
 mod intercept;
 mod key_and_caller;
 mod messages;
+mod misaddressed;
 mod missed_waits;
 mod operations;
 mod other_failures;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use keyrum_runtime::spawn;
+use keyrum_runtime::{lock, spawn};
 use keyrum_server::ApiError;
 use keyrum_server::http::{Breakage, cancellable};
 use keyrum_types::Region;
 use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -55,6 +59,8 @@ const CONNECTION_RESET: &str = "ConnectionReset";
 #[derive(Default)]
 pub struct ApiFaults {
     entries: ArcSwap<Vec<Arc<FaultEntry>>>,
+    /// The faults that have ended since [`Self::take_counts`], by number.
+    ended: Mutex<BTreeMap<u64, ApiFaultCount>>,
     /// The greatest fault number that has been reserved.
     reserved: AtomicU64,
     /// Whether the endpoint forwards other services.
@@ -70,6 +76,8 @@ struct FaultEntry {
     operations: Vec<&'static str>,
     since: Instant,
     until: Option<Instant>,
+    /// The number of the first call that arrived under the fault.
+    first_call: u64,
     /// How many more requests the fault may affect. `None` means no limit.
     remaining: Option<AtomicU64>,
     /// The number of requests that matched the fault.
@@ -77,6 +85,30 @@ struct FaultEntry {
     /// The number of matching requests that the fault was applied to.
     affected: AtomicU64,
     cleared: watch::Sender<bool>,
+}
+
+/// How many requests an API fault has affected, and which calls arrived while it was active.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ApiFaultCount {
+    /// The number that identifies the fault.
+    pub number: u64,
+    /// Whether the fault is still active. Otherwise the counts are final.
+    pub is_active: bool,
+    /// The number of requests that matched the fault's filters.
+    pub matched: u64,
+    /// The number of matching requests that the fault affected.
+    pub affected: u64,
+    /// The numbers of the logged calls that arrived while the fault was active.
+    pub calls: Range<u64>,
+}
+
+/// The result of [`ApiFaults::take_counts`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct EndpointCounts {
+    /// The active faults, and those that have ended since the last such result.
+    pub faults: Vec<ApiFaultCount>,
+    /// The Regions that have received a request for KMS or STS since the last reset.
+    pub called_regions: BTreeSet<Region>,
 }
 
 /// The error or connection failure that a fault injects in place of the real response.
@@ -105,6 +137,7 @@ impl ApiFaults {
             operations,
             since: now,
             until: injection.for_ms.map(|ms| now + Duration::from_millis(ms)),
+            first_call: self.log.next_number(),
             remaining: injection.times.map(AtomicU64::new),
             matched: AtomicU64::new(0),
             affected: AtomicU64::new(0),
@@ -143,12 +176,15 @@ impl ApiFaults {
     }
 
     fn clear_where(&self, should_clear: impl Fn(&Arc<FaultEntry>) -> bool) -> Vec<ActiveApiFault> {
+        // With this lock, `take_counts` finds each fault either active or ended.
+        let mut ended = lock(&self.ended);
         let before = self.entries.rcu(|entries| {
             let left = entries.iter().filter(|entry| !should_clear(entry));
             left.cloned().collect::<Vec<_>>()
         });
         let cleared = before.iter().filter(|entry| should_clear(entry));
         let statuses = cleared.map(|entry| {
+            ended.insert(entry.number, self.count_of(entry, false));
             entry.cleared.send_replace(true);
             self.status_of(entry)
         });
@@ -158,6 +194,24 @@ impl ApiFaults {
     /// Returns the active faults, ordered by number.
     pub fn active(&self) -> Vec<ActiveApiFault> {
         self.entries.load().iter().map(|entry| self.status_of(entry)).collect()
+    }
+
+    /// Returns the counts of the active faults, and of those that have ended since the last call.
+    pub fn take_counts(&self) -> EndpointCounts {
+        let mut ended = lock(&self.ended);
+        let mut faults = Vec::from_iter(std::mem::take(&mut *ended).into_values());
+        faults.extend(self.entries.load().iter().map(|entry| self.count_of(entry, true)));
+        EndpointCounts { faults, called_regions: self.log.called_regions() }
+    }
+
+    fn count_of(&self, entry: &FaultEntry, is_active: bool) -> ApiFaultCount {
+        ApiFaultCount {
+            number: entry.number,
+            is_active,
+            matched: entry.matched.load(Ordering::Relaxed),
+            affected: entry.affected.load(Ordering::Relaxed),
+            calls: entry.first_call..self.log.next_number(),
+        }
     }
 
     fn status_of(&self, entry: &FaultEntry) -> ActiveApiFault {

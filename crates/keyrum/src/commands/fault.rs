@@ -45,6 +45,7 @@ async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCo
     }
     let mut text = format!("{}\n", injected.message);
     text.extend(injected.warning.iter().map(|warning| format!("warning: {warning}\n")));
+    text.extend(injected.note.iter().map(|note| format!("note: {note}\n")));
     output::report(&text, &json!(injected))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -106,13 +106,21 @@ fn table(list: &CallList) -> String {
         0 => String::new(),
         dropped => format!("{dropped} older calls no longer fit into memory\n"),
     };
-    // The lines that explain a denial follow the call's row.
-    let summaries = [&[][..]].into_iter().chain(list.calls.iter().map(summary));
-    for (row, summary) in output::columns(&rows).lines().zip(summaries) {
+    let details = [&[][..]].into_iter().chain(list.calls.iter().map(details));
+    for (row, details) in output::columns(&rows).lines().zip(details) {
         text += &format!("{row}\n");
-        text.extend(summary.iter().skip(1).map(|line| format!("      {line}\n")));
+        text.extend(details.iter().map(|line| format!("      {line}\n")));
     }
     text
+}
+
+/// Returns the lines that follow a call's row: the explanation of a denial, or else the message of Keyrum's own error.
+fn details(call: &LoggedCall) -> &[String] {
+    match summary(call) {
+        [_, denial @ ..] if !denial.is_empty() => denial,
+        _ if call.fault.is_none() => call.message.as_slice(),
+        _ => &[],
+    }
 }
 
 fn summary(call: &LoggedCall) -> &[String] {

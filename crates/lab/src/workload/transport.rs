@@ -88,6 +88,7 @@ impl ClientHost {
             id: Default::default(),
             received_at: self.world.clock.now(),
             client: Default::default(),
+            has_hung_up: Default::default(),
         };
         let (parts, body) = proxy.handle(request).await.into_parts();
         let Ok(body) = body.collect().await;

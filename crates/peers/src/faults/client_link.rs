@@ -28,6 +28,14 @@ impl Faults {
         self.cuts_clients.load(Ordering::Relaxed)
     }
 
+    /// Counts a request that goes to another node because a partition keeps it from this one, as a blocked connection.
+    pub fn count_diverted_request(&self) {
+        let [inbound, outbound] = self.conditions(&RemoteEnd::Clients);
+        for counts in if inbound.is_cut() { inbound.cut } else { outbound.cut } {
+            counts.connects_held.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     /// Waits for as long as a request (`In`) or a response (`Out`) with a body of `body_bytes` bytes takes to cross a
     /// client's connection under the active faults.
     pub fn cross_client_link(self: &Arc<Self>, direction: Direction, body_bytes: usize) -> BoxFuture<'static, ()> {

@@ -273,6 +273,27 @@ impl Effects {
     pub fn took_effect(&self) -> bool {
         *self != Self::default()
     }
+
+    /// Returns the sum of the counters.
+    pub fn total(&self) -> u64 {
+        self.connects_held
+            + self.bytes_held
+            + self.bytes_delayed
+            + self.segments_lost
+            + self.disk_operations
+            + self.operations_delayed
+    }
+}
+
+/// How much a fault has affected on one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultCount {
+    /// The number that identifies the fault.
+    pub number: u64,
+    /// The [sum](Effects::total) of its counters.
+    pub effects: u64,
+    /// Whether the fault is still active. Otherwise the count is final.
+    pub is_active: bool,
 }
 
 /// A fault that is active on one node.

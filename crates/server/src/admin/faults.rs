@@ -53,6 +53,11 @@ pub(super) async fn inject(service: &Service, faults: Option<&Arc<Faults>>, body
     Ok(json!({ "number": number }))
 }
 
+/// Returns the counts of the active faults, and of those that have ended since the last such request.
+pub(super) fn take_counts(faults: Option<&Arc<Faults>>) -> Result<Value, AdminError> {
+    Ok(json!(require_faults(faults)?.take_counts()))
+}
+
 /// Injects the missing faults of the cluster's fault rules, which `handler` reads from the data directory.
 pub(super) async fn apply_rules(handler: Option<&HostRouteHandler>) -> Result<Value, AdminError> {
     let applied = require_faults(handler)?(Value::Null).await;

@@ -71,6 +71,7 @@ impl CallFacts {
         if self.is_lagging()
             || self.role_from_url
             || self.transient_key.is_some()
+            || self.material_version.is_some()
             || self.destination_key.is_some()
             || caller.undeclared_role().is_some()
             || !caller.details.session_policies.is_empty()
@@ -140,7 +141,7 @@ mod tests {
                 (key, None, Some(UsedView::Lag), false),
                 (key, key, None, false),
             ] {
-                let facts = CallFacts { key, destination_key, view, role_from_url, transient_key: None };
+                let facts = CallFacts { key, destination_key, view, role_from_url, ..CallFacts::default() };
                 let decoded = CallDecision::decode(facts.encode(&region, caller, None).as_bytes());
                 assert_eq!(decoded, Some(facts.decision(&region, caller, None)));
             }

@@ -88,6 +88,8 @@ struct Activity {
     is_http2: AtomicBool,
     /// Whether a proxy has sent a request on this connection.
     is_from_proxy: AtomicBool,
+    /// Whether the input has ended during a request.
+    has_hung_up: Arc<AtomicBool>,
     request_ids: UidSource,
     /// Lets an injected fault reset or close the connection.
     breaker: Arc<Breaker>,
@@ -102,6 +104,7 @@ impl Activity {
             has_partial_head: AtomicBool::new(false),
             is_http2: AtomicBool::new(false),
             is_from_proxy: AtomicBool::new(false),
+            has_hung_up: Arc::default(),
             request_ids: UidSource::new(&*shared.entropy),
             breaker,
             stages,
@@ -215,6 +218,8 @@ async fn wait_for_hangup(shared: &Shared, activity: &Activity, input: &Mutex<Rea
     // loop in `serve` polls this future after each poll of the connection.
     let is_waiting = || activity.running.load(Relaxed) > 0 && !activity.is_http2.load(Relaxed);
     poll_fn(|cx| if is_waiting() { lock(input).poll_end(cx) } else { Poll::Pending }).await;
+    activity.has_hung_up.store(true, Relaxed);
+
     if let Some(_permit) = shared.admission.keep_half_closed() {
         sleep(HALF_CLOSED_WAIT).await;
         poll_fn(|_| if is_waiting() && !is_working.load(Relaxed) { Poll::Ready(()) } else { Poll::Pending }).await;
@@ -510,6 +515,7 @@ async fn respond(
                     id,
                     received_at: shared.clock.now(),
                     client: triage.proxied_client.unwrap_or(info.client),
+                    has_hung_up: guard.0.has_hung_up.clone(),
                 };
                 handle(shared, incoming, guard).await
             }

@@ -32,6 +32,7 @@ mod tls_tests;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -54,7 +55,7 @@ pub use event_stream::EventStream;
 pub use forwarder::{Destination, Forwarder, RelayedBody, RequestBody};
 pub use request_uid::RequestUid;
 pub(crate) use response::mark_outcome;
-pub use response::{build_response, error_response, json_response};
+pub use response::{body_of, build_response, error_response, json_response};
 pub use tls::{Tls, TlsError};
 
 /// A request whose body has been read completely.
@@ -69,6 +70,8 @@ pub struct IncomingRequest {
     pub received_at: UnixMillis,
     /// The client's address and TLS details.
     pub client: ClientInfo,
+    /// Becomes true once an HTTP/1 client has closed its end of the connection, which usually means that it has left.
+    pub has_hung_up: Arc<AtomicBool>,
 }
 
 /// Responds to requests. The futures are boxed, so that hyper's connection code is compiled only once for all handlers.

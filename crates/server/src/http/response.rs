@@ -1,6 +1,7 @@
 //! Builds responses with the headers that every response has.
 
-use http_body_util::Full;
+use futures_util::FutureExt as _;
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -25,6 +26,12 @@ pub fn error_response(error: &ApiError) -> Response<Full<Bytes>> {
     let mut response = build_response(error.status, AMZ_JSON, error.body());
     mark_outcome(&mut response, error);
     response
+}
+
+/// Returns the body of a response that is in memory.
+pub fn body_of(response: &Response<Full<Bytes>>) -> Bytes {
+    let collected = response.body().clone().collect().now_or_never();
+    collected.map_or_else(Bytes::new, |Ok(body)| body.to_bytes())
 }
 
 /// Adds the outcome header to an error's response if the request may have taken effect.

@@ -8,8 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::FutureExt as _;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_types::Region;
@@ -19,6 +18,7 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterV
 use tokio::time::Instant;
 
 use crate::ApiAction;
+use crate::http::body_of;
 use crate::protocol::model::{Model, OperationModel};
 
 /// The upper bounds of the latency buckets, in seconds. They range from an Encrypt on an idle machine to a timeout.
@@ -214,10 +214,7 @@ pub fn error_of(response: &Response<Full<Bytes>>) -> Option<String> {
     if response.status().is_success() {
         return None;
     }
-    // The body is in memory, so the future is ready.
-    let body = response.body().clone().collect().now_or_never();
-    let body = body.map_or_else(Bytes::new, |Ok(body)| body.to_bytes());
-    Some(error_name(&String::from_utf8_lossy(&body)).to_owned())
+    Some(error_name(&String::from_utf8_lossy(&body_of(response))).to_owned())
 }
 
 #[cfg(test)]

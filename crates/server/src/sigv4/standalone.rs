@@ -24,6 +24,7 @@ impl ReceivedRequest {
             id: RequestUid::from_bytes([0; 16]),
             received_at: at,
             client: ClientInfo::default(),
+            has_hung_up: Arc::default(),
         })
     }
 }

@@ -59,6 +59,7 @@ pub(super) fn incoming(method: &str, target: &str, headers: &[(&str, &str)], bod
         id: RequestUid::from_bytes([0; 16]),
         received_at: UnixMillis(at * 1000 + 999),
         client: ClientInfo::default(),
+        has_hung_up: Arc::default(),
     }
 }
 

@@ -29,6 +29,7 @@ use crate::operations::key_use_checks::{
     CheckedDecryption, DecryptionSource, EncryptionTarget, RawCiphertext, TypedCiphertext, check_re_encrypt,
     ciphertext_of, data_key_bytes, has_empty_entry, key_name,
 };
+use crate::request::call_trace::note_current_material;
 use crate::request::resolve::{KeyAccessRequest, NO_CONDITION};
 use crate::secrets::cache::UsableMaterial;
 use crate::{DataKeySpec, Operations, RecipientInput, RequestContext, SecretOutput, ServiceError};
@@ -535,6 +536,10 @@ impl Operations {
         plaintext: &[u8],
         origin: CiphertextOrigin,
     ) -> Result<Vec<u8>, ServiceError> {
+        if self.faults().required_waits().is_some() {
+            note_current_material(key);
+        }
+
         let inner = self.encrypt_locally(key, material, destination, plaintext, origin)?;
         match store {
             None => Ok(inner),

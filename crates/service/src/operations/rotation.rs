@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
+use crate::request::call_trace::note_current_material;
 use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest};
 use crate::request::resolve::AccountScope;
 use crate::{KeyInput, Operations, RequestContext, ServiceError};
@@ -153,8 +154,14 @@ impl Operations {
         let stays_pending = hold.is_some() || self.faults().required_waits().is_some();
         let command = if stays_pending { command::StartHeldRotation { rotation }.into() } else { rotation.into() };
         self.log().propose(ctx, command).await?;
+
         if let Some(hold) = hold {
             hold.count_effect();
+        }
+        if self.faults().required_waits().is_some()
+            && let Some(rotating) = self.log().applied_state().key(key)
+        {
+            note_current_material(rotating);
         }
         Ok(RotateKeyOnDemandOutput { key_arn: key_arn(self.region(), key.account, key.id) })
     }

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 
 use keyrum_consensus::{MoveId, ProposalResult, ReadMode};
-use keyrum_state::{AuthorizationTrace, KeyRef, Refusal, Stamp};
+use keyrum_state::{AuthorizationTrace, Key, KeyRef, Refusal, Stamp};
 use keyrum_types::{KeyState, LogIndex};
 
 use crate::ServiceError;
@@ -39,13 +39,23 @@ struct Notes {
     denied_entry: Option<LogIndex>,
     requested_move: Option<Stamp>,
     transient_key: Option<(KeyRef, KeyState)>,
+    material_version: Option<usize>,
+}
+
+impl Notes {
+    const NONE: Self = Self {
+        view: None,
+        written_key: None,
+        denied_entry: None,
+        requested_move: None,
+        transient_key: None,
+        material_version: None,
+    };
 }
 
 thread_local! {
     /// The notes of the call that is being polled. Nothing reads what is written outside of a traced call.
-    static NOTES: Cell<Notes> = const {
-        Cell::new(Notes { view: None, written_key: None, denied_entry: None, requested_move: None, transient_key: None })
-    };
+    static NOTES: Cell<Notes> = const { Cell::new(Notes::NONE) };
 }
 
 impl CallTrace {
@@ -81,6 +91,12 @@ impl CallTrace {
         self.notes.transient_key
     }
 
+    /// Returns the position, from 1, of the material that the call encrypted with or began to rotate away. Only a
+    /// cluster with [required waits](crate::RequiredWaits) notes it.
+    pub fn material_version(&self) -> Option<usize> {
+        self.notes.material_version
+    }
+
     /// Returns the primary move that the call has requested from another Region.
     pub fn requested_move(&self) -> Option<MoveId> {
         Some(MoveId { key: self.notes.written_key?, at: self.notes.requested_move? })
@@ -102,6 +118,10 @@ pub(crate) fn note_key_state(key: KeyRef, state: KeyState) {
     }
 }
 
+pub(crate) fn note_current_material(key: &Key) {
+    NOTES.set(Notes { material_version: Some(key.materials.len()), ..NOTES.get() });
+}
+
 pub(crate) fn note_move(at: Stamp) {
     NOTES.set(Notes { requested_move: Some(at), ..NOTES.get() });
 }
@@ -118,7 +138,6 @@ pub(crate) fn note_entry(applied: &ProposalResult, command_key: Option<KeyRef>) 
         view: Some(UsedView::Read(ReadMode::Linearizable)),
         written_key: events.find_map(|event| event.keys().first().copied()).or(command_key),
         denied_entry: is_denied.then_some(applied.index),
-        requested_move: None,
-        transient_key: None,
+        ..Notes::NONE
     });
 }

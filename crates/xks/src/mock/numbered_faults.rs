@@ -2,7 +2,7 @@
 //! `faults.json`, each one counts the requests that it affects, and can expire or be cleared individually.
 //!
 //! Each fault is a separate file, so processes that share a data directory need no lock. The number of affected
-//! requests is the length of a second file.
+//! requests is the length of a second file, which stays until another fault gets the number.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -188,6 +188,7 @@ impl MockKeyStore {
             oldest_usable_version,
         };
         let json = serde_json::to_vec_pretty(&entry)?;
+        self.reset_count(number)?;
         self.0.storage.write(&fault_file(number), &json)
     }
 
@@ -196,7 +197,7 @@ impl MockKeyStore {
         let active = self.read_fault_files()?.into_iter().map(|(number, entry)| {
             Ok(ActiveKeyStoreFault {
                 number,
-                affected_requests: self.0.storage.counter(&counter_file(number))?,
+                affected_requests: self.affected_requests(number)?,
                 fault: entry.fault,
                 since: UnixMillis(entry.since_ms),
                 until: entry.until_ms.map(UnixMillis),
@@ -205,19 +206,24 @@ impl MockKeyStore {
         active.collect()
     }
 
+    /// Returns how many requests the last fault with this number has affected, even if it has ended.
+    pub fn affected_requests(&self, number: u64) -> io::Result<u64> {
+        self.0.storage.counter(&counter_file(number))
+    }
+
+    /// Forgets how many requests an earlier fault with this number has affected.
+    pub fn reset_count(&self, number: u64) -> io::Result<()> {
+        self.0.storage.remove(&counter_file(number)).map(drop)
+    }
+
     /// Clears one fault, or all faults if `number` is `None`. Returns the cleared faults.
     pub fn clear_faults(&self, number: Option<u64>) -> io::Result<Vec<ActiveKeyStoreFault>> {
         let mut cleared = self.active_faults()?;
         cleared.retain(|fault| number.is_none_or(|number| fault.number == number));
         for fault in &cleared {
-            self.remove_fault_files(fault.number)?;
+            self.0.storage.remove(&fault_file(fault.number))?;
         }
         Ok(cleared)
-    }
-
-    fn remove_fault_files(&self, number: u64) -> io::Result<()> {
-        self.0.storage.remove(&fault_file(number))?;
-        self.0.storage.remove(&counter_file(number)).map(drop)
     }
 
     /// Reads the files of the active faults, and deletes those of expired faults.
@@ -234,7 +240,7 @@ impl MockKeyStore {
                 .map_err(|error| io::Error::other(format!("{}: {error}", fault_file(number))))?;
             match entry.until_ms {
                 Some(until_ms) if until_ms <= self.0.world.clock.now().0 => {
-                    self.remove_fault_files(number)?;
+                    storage.remove(&fault_file(number))?;
                 }
                 _ => entries.push((number, entry)),
             }

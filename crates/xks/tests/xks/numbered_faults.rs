@@ -87,6 +87,7 @@ async fn each_fault_takes_effect_and_can_be_cleared() {
             let cleared = mock.clear_faults(Some(number)).unwrap();
             assert_eq!(cleared.len(), 1);
             assert!(cleared[0].affected_requests > 0 && cleared[0].fault == fault, "{cleared:?}");
+            assert_eq!(mock.affected_requests(number).unwrap(), cleared[0].affected_requests);
             let later_ciphertext = encrypt(long_timeout).await.unwrap();
             for encrypted in [&earlier_ciphertext, &later_ciphertext] {
                 client.decrypt(key, encrypted, b"", &call_context()).await.unwrap();

@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_control::faults::effect_count;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, Faults, NodeFaultRequest};
 use keyrum_service::FaultEffects;
@@ -44,7 +43,7 @@ impl Run {
         self.service_faults()
             .iter()
             .flat_map(|faults| faults.clear(Some(number as u64)))
-            .map(|cleared| effect_count(&cleared.effects))
+            .map(|cleared| cleared.effects.total())
             .sum()
     }
 
