@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::cluster::Server;
 use crate::explorer::{self, Attachment};
 use crate::process::Process;
-use crate::{Cluster, Error, Facts};
+use crate::{Cluster, Error, Facts, review};
 
 const ENFORCE_IAM: &str = "--enforce-iam";
 
@@ -19,6 +19,7 @@ pub struct Builder {
     regions: Vec<String>,
     nodes: u8,
     enforce_iam: bool,
+    strict: Option<bool>,
     has_seed_files: bool,
     flags: Vec<OsString>,
 }
@@ -30,6 +31,7 @@ impl Builder {
             regions: Vec::new(),
             nodes: 1,
             enforce_iam: false,
+            strict: None,
             has_seed_files: false,
             flags: Vec::new(),
         }
@@ -51,6 +53,13 @@ impl Builder {
     /// root user.
     pub fn enforce_iam(mut self, enforce: bool) -> Self {
         self.enforce_iam = enforce;
+        self
+    }
+
+    /// Sets whether a fault that has affected nothing fails the test: a reset or a restore returns an error, and
+    /// dropping the cluster panics. By default, such a fault is only printed, unless `KEYRUM_STRICT` is 1.
+    pub fn strict(mut self, strict: bool) -> Self {
+        self.strict = Some(strict);
         self
     }
 
@@ -91,6 +100,7 @@ impl Builder {
                     .to_owned(),
             ));
         }
+        let is_strict = self.strict.map_or_else(review::is_strict_by_default, Ok)?;
         let configured = self.program.clone().map(PathBuf::into_os_string);
         let configured = configured.or_else(|| std::env::var_os("KEYRUM_BIN"));
         let program = PathBuf::from(configured.unwrap_or_else(|| "keyrum".into()));
@@ -103,12 +113,12 @@ impl Builder {
                 return Err(Error("the test requires seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`".to_owned()));
             }
             let _attachment = Attachment::new(&facts.endpoint)?;
-            return Ok(Cluster::new(program, Server::Explorer { _attachment }, facts));
+            return Ok(Cluster::new(program, Server::Explorer { _attachment }, facts, is_strict));
         }
         let mut command = Command::new(&program);
         command.args(self.own_arguments());
         let (process, facts) = Process::start(command, &self.flags)?;
-        Ok(Cluster::new(program, Server::Own(process), facts))
+        Ok(Cluster::new(program, Server::Own(process), facts, is_strict))
     }
 
     /// Returns the arguments that precede the user's flags. `keyrum dev` rejects a repeated flag.

@@ -20,12 +20,14 @@ pub(crate) enum Server {
 }
 
 /// A Keyrum cluster in a child process. It stops when this value is dropped, or when this process exits or is killed.
-/// If a test panics, the cluster's [report](Self::report) is printed.
+/// If a test panics, the cluster's [report](Self::report) is printed. So is each fault that has affected nothing, which
+/// fails the test if the cluster is [strict](Builder::strict).
 #[derive(Debug)]
 pub struct Cluster {
     pub(crate) commands: Arc<Commands>,
     pub(crate) server: Server,
     facts: Facts,
+    pub(crate) is_strict: bool,
     pub(crate) ended_faults: EndedFaults,
     pub(crate) latest_guards: LatestGuards,
     pub(crate) pending_warnings: PendingWarnings,
@@ -37,19 +39,29 @@ impl Drop for Cluster {
             eprint!("{}", self.report());
         }
         self.warn_about_unmatched(None);
+
+        if let Err(error) = self.deliver(self.review()) {
+            panic!("{error}");
+        }
     }
 }
 
 impl Cluster {
-    pub(crate) fn new(program: PathBuf, server: Server, facts: Facts) -> Self {
+    pub(crate) fn new(program: PathBuf, server: Server, facts: Facts, is_strict: bool) -> Self {
         Self {
             commands: Arc::new(Commands::new(program, &facts)),
             server,
             facts,
+            is_strict,
             ended_faults: EndedFaults::default(),
             latest_guards: LatestGuards::default(),
             pending_warnings: PendingWarnings::default(),
         }
+    }
+
+    /// Returns whether the test runs under the explorer, which takes all new output for the application's own.
+    pub(crate) fn is_explored(&self) -> bool {
+        matches!(self.server, Server::Explorer { .. })
     }
 
     /// Returns a builder. The default cluster has us-east-1 and eu-west-1 with one node each.
@@ -91,7 +103,7 @@ impl Cluster {
     /// the endpoint.
     pub(crate) fn control_output(&self, arguments: &[&str]) -> Result<String, Error> {
         let mut arguments = arguments.to_vec();
-        if let Server::Explorer { .. } = self.server {
+        if self.is_explored() {
             arguments.extend(["--endpoint", self.endpoint()]);
         }
         self.commands.run(&arguments)

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::http::{Request, Response, encode};
+use crate::review::Review;
 use crate::{Cluster, Decision, Error, POLL_INTERVAL, START_TIMEOUT, warn};
 
 /// A recorded KMS request. It contains no secrets.
@@ -32,6 +33,8 @@ pub struct Call {
     pub status: Option<u16>,
     /// The error name, such as `NotFoundException`.
     pub error: Option<String>,
+    /// The error's message.
+    pub message: Option<String>,
     /// The number of the injected fault that affected the request.
     pub fault: Option<u64>,
     /// The ARN of the caller's role if that role does not exist, in which case the call had the rights of the
@@ -197,7 +200,7 @@ impl Cluster {
     /// Returns the cluster to a snapshot, and clears all faults and calls. A snapshot can be restored repeatedly.
     pub fn restore(&self, snapshot: &Snapshot) -> Result<(), Error> {
         let path = format!("snapshots/{}/restore", encode(&snapshot.0));
-        self.replace_state(|| self.send(Request::new("POST", &path))?.check())
+        self.replace_state(|| self.send(Request::new("POST", &path))?.json())
     }
 
     /// Deletes a snapshot.
@@ -212,24 +215,24 @@ impl Cluster {
     }
 
     /// Runs a reset or a restore, which ends all faults and sessions.
-    fn replace_state(&self, replace: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    fn replace_state(&self, replace: impl FnOnce() -> Result<Review, Error>) -> Result<(), Error> {
         self.warn_about_unmatched(None);
-        replace()?;
+        let review = replace()?;
         self.commands.generation.fetch_add(1, Ordering::Relaxed);
         self.ended_faults.clear();
-        Ok(())
+        self.deliver(review)
     }
 }
 
 /// Resets the cluster, and retries while another reset is in progress.
-pub(crate) fn reset(endpoint: &str) -> Result<(), Error> {
+pub(crate) fn reset(endpoint: &str) -> Result<Review, Error> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let response = Request::new("POST", "reset").send(endpoint)?;
         let is_another_in_progress = response.status == 409;
         if !is_another_in_progress || Instant::now() > deadline {
             let failed = |error| Error(format!("failed to reset the cluster: {error}"));
-            return response.check().map_err(failed);
+            return response.json().map_err(failed);
         }
         sleep(POLL_INTERVAL);
     }

@@ -36,6 +36,7 @@ mod faults;
 mod http;
 mod process;
 mod report;
+mod review;
 mod role;
 mod workload;
 
@@ -57,6 +58,9 @@ pub use workload::{ServiceCall, Session};
 
 /// How long a cluster may take to start, and how long a reset may wait for another one.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a query at the end of a test may take.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

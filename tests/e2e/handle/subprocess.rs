@@ -29,6 +29,7 @@ async fn a_panic_prints_calls_and_faults() {
         cluster.command(["fault", "lag"]).unwrap();
         let _outage = cluster.outage(FIRST_REGION, OutageMode::Unavailable).unwrap();
         let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
+        kms.list_keys().send().await.unwrap_err();
         // The outage makes this panic.
         kms.list_keys().send().await.unwrap();
         return;
@@ -37,7 +38,8 @@ async fn a_panic_prints_calls_and_faults() {
     assert_eq!(code, Some(101), "expected a panic: {output}");
     let first_line = |title| output.lines().skip_while(|line| *line != title).nth(1);
     for (title, expected) in [
-        ("KMS calls:", "us-east-1 ListKeys: 503"),
+        ("Cause:", "no KMS request reached another Region"),
+        ("KMS calls:", "times: us-east-1 ListKeys: 503"),
         ("Active faults:", "lag"),
         ("Faults of scopes that have ended:", "outage"),
         ("The cluster's output ends with:", ""),
@@ -93,4 +95,26 @@ async fn a_fault_warns_when_it_ends() {
     }
     let (code, output) = run_child(Command::new("env"), "subprocess::a_fault_warns_when_it_ends");
     assert!(code == Some(0) && output.contains("alias/typo") && !output.contains("alias/later"), "{output}");
+}
+
+/// Catches a fault that affected nothing and goes unreported at a reset or at the end, and a strict cluster that lets
+/// its test pass.
+#[test]
+fn an_idle_fault_is_reported_and_fails_a_strict_test() {
+    if env::var_os(CHILD_ENV_VAR).is_some() {
+        let cluster = super::cluster_builder().start().unwrap();
+        drop(cluster.lag(FIRST_REGION).unwrap());
+        println!("reset: {}", cluster.reset().is_ok());
+        cluster.answer(Answer::with("reset")).unwrap();
+        return;
+    }
+    for (strict, expected_code, reset) in [("0", 0, "keyrum: handle::"), ("1", 101, "reset: false")] {
+        let mut parent = Command::new("env");
+        parent.env("KEYRUM_STRICT", strict);
+        let (code, output) = run_child(parent, "subprocess::an_idle_fault_is_reported_and_fails_a_strict_test");
+
+        let notices = output.matches("affected nothing").count();
+        assert!(code == Some(expected_code) && output.contains(reset), "{output}");
+        assert_eq!(notices, if strict == "0" { 2 } else { 1 }, "{output}");
+    }
 }
