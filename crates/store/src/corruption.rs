@@ -13,6 +13,7 @@ use keyrum_types::Entropy;
 use crate::disk::real::lock;
 use crate::error::IoContext;
 use crate::history::patch;
+use crate::history::recovery::is_damaged_copy;
 use crate::journal::{HISTORY, LOG};
 use crate::log::mark;
 use crate::{StoreError, journal, snapshot};
@@ -107,8 +108,8 @@ fn choose_file(dir: &Path, subdir: &str, choose: fn(&[String]) -> Option<&String
     let mut names = names().io_context(path.display(), "listing")?;
     // Names have a fixed width, so the greatest name is the newest file.
     names.sort_unstable();
-    // Skip the patch files, which fill gaps in the history and are not segments.
-    names.retain(|name| patch::parse_range(name).is_none());
+    // Skip the history's files that are not segments.
+    names.retain(|name| patch::parse_range(name).is_none() && !is_damaged_copy(name));
     let chosen = choose(&names).ok_or_else(|| StoreError::misuse(format!("there is no file in {}", path.display())))?;
     Ok(format!("{subdir}/{chosen}"))
 }

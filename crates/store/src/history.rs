@@ -17,6 +17,7 @@ pub(crate) mod coverage;
 pub(crate) mod files;
 pub(crate) mod patch;
 pub(crate) mod reclaim;
+pub(crate) mod recovery;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

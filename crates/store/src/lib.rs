@@ -8,6 +8,7 @@
 //!   log. A method that is documented as durable returns only after its sync.
 //! - **Data is never lost silently.** Every record has a format version, a number and a checksum. Recovery
 //!   distinguishes an interrupted final write from corruption, and fails to open a store in which it finds corruption.
+//!   Only damage to the history, on which Raft does not depend, becomes a gap that the store reports.
 //! - **Nothing is acknowledged into a deleted log.** The store fails once another program has deleted, moved or
 //!   replaced the log's files.
 //! - **An idle store costs nothing.** Within a second of the last write, the `mark` file records that this write was

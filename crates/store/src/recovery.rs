@@ -9,8 +9,7 @@
 //! if there is evidence that it was acknowledged: a later record, a later segment, or the count in the `mark` file.
 //! Recovery then fails, because a node that has lost a vote or a log entry must not rejoin its Raft group.
 //!
-//! Recovery reads the history's newest segment in full, but only the first record of each older segment. Corruption
-//! elsewhere in the history is reported when the affected rows are read.
+//! Damage to the history only leaves a gap: see the `history::recovery` module.
 //!
 //! After a failed sync, Linux may keep data in the page cache that no later sync will write to disk. A restarted node
 //! would read that data and assume that it is durable. Recovery therefore rewrites the mark and the newest segment of
@@ -22,11 +21,12 @@ use keyrum_types::{CodeProbe, LogIndex, Switches};
 
 use crate::disk::StoreDir;
 use crate::error::IoContext;
-use crate::history::History;
 use crate::history::coverage::Coverage;
 use crate::history::files::HistoryFiles;
 use crate::history::patch::{self, Patch};
 use crate::history::reclaim::TrimMarker;
+use crate::history::recovery::{RecoveredHistory, is_damaged_copy};
+use crate::history::{self, History};
 use crate::journal::locator::RowLocator;
 use crate::journal::record::{Metadata, Record};
 use crate::journal::{self, HISTORY, Journal, LOG, SegmentReader};
@@ -44,6 +44,8 @@ pub(crate) struct Recovered {
     pub(crate) snapshot_bytes: u64,
     /// Whether the history was trimmed while the store could not write.
     pub(crate) was_trimmed: bool,
+    /// A description of each damaged or missing file of the history.
+    pub(crate) history_damage: Vec<String>,
     pub(crate) committed: Option<Vec<u8>>,
 }
 
@@ -77,14 +79,17 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     if let Some(marker) = trim_marker {
         apply_trim_marker(marker, &mut log.metadata, &mut coverage);
     }
-    let (history_journal, history_last) = read_history(dir, &log.metadata)?;
     check_snapshots(dir, &log.metadata)?;
+    let RecoveredHistory { journal: history_journal, last_row: history_last, damage: history_damage } =
+        history::recovery::recover(dir, &mut log.metadata, &mut coverage)?;
+    let is_history_damaged = !history_damage.is_empty();
 
-    // Everything is intact, so replace the log's newest segment with its copy.
+    // The log and the snapshot are intact, so replace the log's newest segment with its copy.
     log.journal.sync()?;
     log.publish(dir)?;
-    if trim_marker.is_some() {
-        // Persist the trimming before its marker file is deleted.
+    if trim_marker.is_some() || is_history_damaged {
+        // Persist the trimming before its marker file is deleted, and the gaps before the history grows again.
+        coverage.save(&mut log.metadata);
         write_metadata(dir, &mut log, committed.as_deref())?;
         log.update_mark()?;
     }
@@ -93,11 +98,16 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     let oldest_log_segment = log.forget_purged();
     remove_unneeded_files(dir, LOG, oldest_log_segment, log.journal.first, LogIndex::MAX)?;
     remove_unneeded_files(dir, HISTORY, log.metadata.history_first_record, history_journal.first, coverage.floor())?;
+    if is_history_damaged {
+        // The numbers of the lost records will be used again, so their segments must not reappear.
+        sync_dir(dir, HISTORY)?;
+    }
 
     let snapshot = log.metadata.snapshot;
     Ok(Recovered {
         log,
         was_trimmed: trim_marker.is_some(),
+        history_damage,
         history: History::new(history_journal.locator.clone(), coverage, history_last),
         history_files: HistoryFiles::new(history_journal, file_bytes_max),
         snapshot_bytes: snapshot.and_then(|index| snapshot::bytes(dir, index)).unwrap_or(0),
@@ -156,7 +166,7 @@ pub(crate) fn remove_unneeded_files(
 ) -> Result<(), StoreError> {
     let is_needed = |name: &str| match patch::parse_range(name) {
         Some((_, through)) => through >= floor,
-        None => name.parse().is_ok_and(|n| (oldest..=newest).contains(&n)),
+        None => is_damaged_copy(name) || name.parse().is_ok_and(|n| (oldest..=newest).contains(&n)),
     };
     let remove = |names: Vec<String>| {
         let mut others = names.iter().filter(|name| !is_needed(name));
@@ -267,58 +277,6 @@ fn read_log(
     let journal = Journal::create_segment(dir, locator, last_segment.first, last_segment.next, &last_segment.bytes)?;
     let log = Log { journal, mark: Some(mark), metadata: replay.metadata, file_bytes_max, switches: Switches::NONE };
     Ok((log, replay.committed))
-}
-
-/// Opens the history up to the end that the metadata records, and returns its last log index too.
-///
-/// Later records were never synced, and replaying the log regenerates them. Older segments were synced and may be
-/// numerous, so each is scanned only when it is first read.
-fn read_history(dir: &dyn StoreDir, metadata: &Metadata) -> Result<(Journal, Option<LogIndex>), StoreError> {
-    let locator = RowLocator::new(HISTORY);
-    // The newest segment's first and next record number, and its contents. These defaults describe an empty history.
-    let mut first = metadata.history_first_record;
-    let mut next = first;
-    let mut records = Vec::new();
-    let mut last_row = None;
-
-    if metadata.history_first_record < metadata.history_next_record {
-        let mut segments = journal::list_segments(dir, HISTORY)?;
-        segments.retain(|first| (metadata.history_first_record..metadata.history_next_record).contains(first));
-        if segments.first() != Some(&metadata.history_first_record) {
-            let file = format!("{}/{}", dir.display_path(), journal::path(HISTORY, metadata.history_first_record));
-            return Err(StoreError::corrupt(&file, "the whole file", "missing"));
-        }
-        first = segments.pop().expect("the list starts with history_first_record, so it is not empty");
-        for older in segments {
-            CodeProbe::RecoveryOfSeveralHistorySegments.hit();
-            let (row, length) = journal::first_row_and_length(dir, HISTORY, older)?;
-            locator.add_placeholder(row, older, length);
-        }
-
-        // Read the newest segment up to the recorded end.
-        let mut file = SegmentReader::open(dir, HISTORY, first)?;
-        while file.next < metadata.history_next_record
-            && let Some((record, offset)) = file.next_record()?
-        {
-            if let Some((index, _)) = record.rows.first() {
-                locator.add(*index, first, offset, offset + record.length as u64);
-            }
-            last_row = record.rows.last().map(|(index, _)| *index).or(last_row);
-        }
-        if file.next < metadata.history_next_record {
-            return Err(file.corruption_error());
-        }
-        next = file.next;
-        file.bytes.resize(file.offset, 0);
-        records = file.bytes;
-    }
-
-    // Replace the newest segment with a synced copy.
-    let journal = Journal::create_segment(dir, Arc::new(locator), first, next, &records)?;
-    journal.sync()?;
-    journal.publish(dir)?;
-    sync_dir(dir, HISTORY)?;
-    Ok((journal, last_row))
 }
 
 /// Verifies the newest registered snapshot. Removes newer snapshots, because they were never acknowledged and their

@@ -115,8 +115,8 @@ fn check_id(id: &[u8]) -> Result<(), StoreError> {
 impl Store {
     /// Opens or creates the store in `dir`. Blocks.
     ///
-    /// Verifies the log, the newest snapshot and the end of the history. Fails if a checksum is wrong, the log has a
-    /// gap, or any acknowledged data is missing.
+    /// Verifies the log and the newest snapshot. Fails if a checksum is wrong, the log has a gap, or any acknowledged
+    /// data is missing. [Damage to the history](Self::history_damage) is no error.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, config: StoreConfig) -> Result<Self, StoreError> {
         let path = dir;
         let dir: Arc<dyn StoreDir> = Arc::from(disk.open(path)?);
@@ -132,6 +132,10 @@ impl Store {
 
         let mut recovered = recovery::recover(&*dir, config.file_bytes_max)?;
         *budget.has_trimmed_early.get_mut() = recovered.was_trimmed;
+        if !recovered.history_damage.is_empty() {
+            // The index may list rows that are gone.
+            index.clear();
+        }
         if config.refills_history {
             recovered.history.coverage.reset_floor();
         }
@@ -154,6 +158,7 @@ impl Store {
             open_files: Mutex::new(log.open_files()),
             history_ranges: recovered.history.coverage.published(),
             history: Mutex::new(recovered.history),
+            history_damage: recovered.history_damage,
             index,
             budget,
             recent_bytes_max: config.recent_bytes_max,

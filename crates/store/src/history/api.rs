@@ -71,6 +71,12 @@ impl Store {
         self.inner.shared.budget.has_trimmed_early.load(Ordering::Relaxed)
     }
 
+    /// Returns a description of each damaged or missing file that was found in the history when the store was opened.
+    /// Their rows up to the snapshot are [missing](Self::history_missing), and the caller must add the later ones again.
+    pub fn history_damage(&self) -> &[String] {
+        &self.inner.shared.history_damage
+    }
+
     /// Returns the size of the search index's files.
     pub fn history_index_bytes(&self) -> u64 {
         self.inner.shared.index.bytes()

@@ -387,8 +387,8 @@ fn the_crash_test_detects_missing_syncs() {
     assert!(outcome.is_err());
 }
 
-/// Catches undetected corruption at rest. After any bit is flipped, the store must either fail to open or still have
-/// every row.
+/// Catches undetected corruption at rest. After any bit is flipped, the store must either fail to open, report damage
+/// to its history, or still have every row.
 #[test]
 fn a_flipped_bit_at_rest_is_detected() {
     let mut rejected = 0;
@@ -417,6 +417,11 @@ fn a_flipped_bit_at_rest_is_detected() {
                 rejected += 1;
             }
             Err(error) => panic!("{hit}: {error}"),
+            Ok(store) if !store.history_damage().is_empty() => {
+                let file = hit.split(' ').next().unwrap();
+                assert!(file.starts_with("history/") && store.history_damage()[0].contains(file), "{hit}");
+                rejected += 1;
+            }
             // The mark's other slot is sufficient, and data beyond the history's end is ignored.
             Ok(store) => drop(check(&store, &model, &model)),
         }

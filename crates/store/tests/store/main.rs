@@ -1,6 +1,7 @@
 //! Tests of the store on real and simulated disks.
 
 mod crashes;
+mod damaged_history;
 mod expected;
 mod history;
 mod presence;

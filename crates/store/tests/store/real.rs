@@ -180,7 +180,7 @@ fn corrupt_marks_and_snapshots_are_rejected_or_harmless() {
 /// Catches a store that has lost a whole file and is opened as if it were new or older.
 #[test]
 fn missing_files_are_detected() {
-    for file in ["mark", LOG_FILE, "history/00000000000000000000", "snapshots/00000000000000000020.snap"] {
+    for file in ["mark", LOG_FILE, "snapshots/00000000000000000020.snap"] {
         let dir = tempfile::tempdir().unwrap();
         fill(dir.path());
         fs::remove_file(dir.path().join(file)).unwrap();
