@@ -24,7 +24,7 @@ pub use probe::{PROBE_TIMEOUT, Probe};
 /// minutes the node rejects valid signatures.
 pub const CLOCK_SKEW_MAX_MS: u64 = keyrum_state::CLOCK_JUMP_MAX_MS;
 
-/// The age of an unsynced write at which a node stops being ready. A write can wait for three syncs.
+/// The age of an unsynced write at which a node stops being ready. A vote can wait for three syncs.
 pub(crate) const UNSYNCED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The kinds of reasons for which a node is not ready, in order of precedence.

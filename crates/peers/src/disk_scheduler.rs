@@ -56,6 +56,10 @@ impl DiskScheduler for ProcessDiskScheduler {
         self.has_request.notify_one();
     }
 
+    fn run_detached(&self, work: &mut dyn FnMut()) {
+        self.latency.run_detached(work);
+    }
+
     fn delays_syncs(&self) -> bool {
         self.latency.delays_syncs()
     }

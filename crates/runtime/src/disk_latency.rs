@@ -91,6 +91,14 @@ impl SimulatedDiskLatency {
         result
     }
 
+    /// Runs `work` as if on another thread: its syncs take their time, but the caller does not wait for them.
+    pub fn run_detached(&'static self, work: &mut dyn FnMut()) {
+        let callers_waits = WAITS.replace(Some(Waits::default()));
+        work();
+        drop(self.start_waiting());
+        WAITS.set(callers_waits);
+    }
+
     /// Waits for the work that has just run, if necessary. This is a task, because a thread finishes its work even if
     /// the caller is canceled.
     fn start_waiting(&'static self) -> Option<tokio::task::JoinHandle<()>> {

@@ -4,6 +4,7 @@
 //! `TimedDisk` wrap another disk to inject faults and to measure syncs. All code that decides whether data can be
 //! trusted is above this interface, so the simulator runs the production logic.
 
+pub(crate) mod background;
 pub(crate) mod failing;
 pub(crate) mod real;
 pub(crate) mod scheduler;
@@ -15,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::StoreError;
+use background::BackgroundSync;
 use scheduler::{AfterSync, DiskScheduler};
 
 /// A real or simulated disk.
@@ -98,6 +100,11 @@ pub trait StoreDir: Send + Sync {
 
     /// Makes the creations, renames and removals in a subdirectory durable. `""` selects the store's directory itself.
     fn sync_dir(&self, subdir: &str) -> io::Result<()>;
+
+    /// Starts a sync of one of this directory's files, and does not wait for it.
+    fn start_sync(&self, file: &Arc<dyn DiskFile>) -> BackgroundSync {
+        BackgroundSync::on_thread(file)
+    }
 
     /// Runs `callback` once all syncs so far have ended. Only a simulated sync can return before it has ended.
     fn after_syncs(&self, callback: AfterSync) {

@@ -11,7 +11,7 @@
 //!   Only damage to the history, on which Raft does not depend, becomes a gap that the store reports.
 //! - **Nothing is acknowledged into a deleted log.** The store fails once another program has deleted, moved or
 //!   replaced the log's files.
-//! - **An idle store costs nothing.** Within a second of the last write, the `mark` file records that this write was
+//! - **An idle store costs nothing.** A second after the last write, the `mark` file records that this write was
 //!   acknowledged. After that there are no timers, writes or wake-ups.
 //!
 //! Methods that are documented as blocking wait for the disk, so async callers must run them on another thread. The other
@@ -38,6 +38,7 @@ mod store;
 
 pub use budget::{LogPressure, Retention};
 pub use corruption::{CORRUPTIBLE_FILES, CorruptedRange, FileCorruption, corrupt_file};
+pub use disk::background::BackgroundSync;
 pub use disk::failing::{DiskFault, DiskFaults, FailingDisk};
 pub use disk::real::RealDisk;
 pub use disk::scheduler::{AfterSync, DiskScheduler, WriterStep};

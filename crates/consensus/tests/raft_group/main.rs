@@ -21,6 +21,7 @@ mod bootstrap;
 mod broken_connections;
 mod data_loss;
 mod failover;
+mod progress;
 mod readiness;
 mod timing;
 

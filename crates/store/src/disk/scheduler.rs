@@ -18,6 +18,9 @@ pub trait DiskScheduler: Debug + Send + Sync {
     /// Ends the current or the next sleep of that task.
     fn wake_writer(&self);
 
+    /// Runs `work` now, without holding back the caller for the syncs that it begins.
+    fn run_detached(&self, work: &mut dyn FnMut());
+
     /// Returns whether a sync that begins now takes time.
     fn delays_syncs(&self) -> bool;
 

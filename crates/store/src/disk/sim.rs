@@ -11,11 +11,13 @@ mod inode;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_types::planted::{self, Bug};
 
 use crate::StoreError;
+use crate::disk::background::BackgroundSync;
 use crate::disk::scheduler::{AfterSync, DiskScheduler};
 use crate::disk::{Database, Disk, DiskFile, FileChange, IfMissing, StoreDir};
 use backlog::Backlog;
@@ -455,6 +457,19 @@ impl StoreDir for SimDir {
             dir_state.change_entries(vec![(name.clone(), None)]);
             Ok(())
         })
+    }
+
+    fn start_sync(&self, file: &Arc<dyn DiskFile>) -> BackgroundSync {
+        let mut result = Ok(());
+        match &self.0.disk.scheduler {
+            Some(scheduler) => scheduler.run_detached(&mut || result = file.sync()),
+            None => result = file.sync(),
+        }
+
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let sync = BackgroundSync::returned(result, has_ended.clone());
+        self.after_syncs(Box::new(move || has_ended.store(true, Ordering::Relaxed)));
+        sync
     }
 
     fn after_syncs(&self, callback: AfterSync) {

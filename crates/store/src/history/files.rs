@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::{History, RECORD_BYTES};
 use crate::StoreError;
+use crate::disk::background::BackgroundSync;
 use crate::disk::{DiskFile, StoreDir};
 use crate::error::IoContext;
 use crate::journal::record::{Metadata, NewRecord};
@@ -21,6 +22,8 @@ pub(crate) struct HistoryFiles {
     /// The segments that have unsynced records.
     unsynced_segments: Vec<Arc<dyn DiskFile>>,
     unsynced_bytes: u64,
+    /// A sync whose result has not been taken, and the number of the first record that it does not cover.
+    running_sync: Option<(BackgroundSync, u64)>,
     /// Whether a segment was created since the directory was last synced.
     needs_dir_sync: bool,
     /// The size at which a new segment is started.
@@ -29,7 +32,14 @@ pub(crate) struct HistoryFiles {
 
 impl HistoryFiles {
     pub(crate) fn new(journal: Journal, file_bytes_max: u64) -> Self {
-        Self { journal, unsynced_segments: Vec::new(), unsynced_bytes: 0, needs_dir_sync: false, file_bytes_max }
+        Self {
+            journal,
+            unsynced_segments: Vec::new(),
+            unsynced_bytes: 0,
+            running_sync: None,
+            needs_dir_sync: false,
+            file_bytes_max,
+        }
     }
 
     /// Writes the rows that `history` has buffered, without syncing. Does not hold its lock during I/O.
@@ -84,13 +94,42 @@ impl HistoryFiles {
         Ok(())
     }
 
-    /// Returns whether enough is unsynced to sync it without a request.
-    pub(crate) fn is_sync_due(&self) -> bool {
-        self.unsynced_bytes >= UNSYNCED_BYTES_MAX
+    /// Starts a background sync if enough is unsynced. Returns whether one has ended, and then records the history's new
+    /// end in `metadata`.
+    pub(crate) fn sync_if_due(&mut self, dir: &dyn StoreDir, metadata: &mut Metadata) -> Result<bool, StoreError> {
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX && !self.is_syncing() {
+            // A new segment is rare, and needs several syncs in order.
+            if self.needs_dir_sync {
+                return self.sync(dir, metadata).map(|()| true);
+            }
+            self.unsynced_bytes = 0;
+            self.unsynced_segments.clear();
+            self.running_sync = Some((dir.start_sync(&self.journal.file), self.journal.next));
+        }
+
+        let has_ended = self.running_sync.as_ref().is_some_and(|(sync, _)| sync.has_ended());
+        if has_ended {
+            self.finish_running_sync(dir, metadata)?;
+        }
+        Ok(has_ended)
+    }
+
+    pub(crate) fn is_syncing(&self) -> bool {
+        self.running_sync.is_some()
+    }
+
+    fn finish_running_sync(&mut self, dir: &dyn StoreDir, metadata: &mut Metadata) -> Result<(), StoreError> {
+        if let Some((sync, next_record)) = self.running_sync.take() {
+            sync.wait().io_context(format_args!("{}/{HISTORY}", dir.display_path()), "syncing")?;
+            metadata.history_next_record = next_record;
+        }
+        Ok(())
     }
 
     /// Makes the written rows durable, and then records the history's new end in `metadata`.
     pub(crate) fn sync(&mut self, dir: &dyn StoreDir, metadata: &mut Metadata) -> Result<(), StoreError> {
+        self.finish_running_sync(dir, metadata)?;
+
         self.unsynced_bytes = 0;
         for file in self.unsynced_segments.drain(..) {
             let name = format_args!("{}/{HISTORY}", dir.display_path());

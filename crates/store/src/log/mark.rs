@@ -3,9 +3,9 @@
 //!
 //! The mark lets recovery distinguish corruption from an interrupted final write: an invalid record in the acknowledged
 //! part of the log must be corruption. The mark may lag behind the log, but is never ahead of it. The store updates it
-//! before it acknowledges a vote or another metadata change, for each new segment, and within one second of any append,
-//! even under constant load. Trade-off: if a node crashes and its disk also loses appends from that last second, the
-//! store cannot detect the loss.
+//! before it acknowledges a vote or another metadata change, for each new segment, and within one second and a sync of
+//! any append, even under constant load. Appends do not wait for that last kind of update. Trade-off: if a node crashes
+//! and its disk also loses appends from that last second, the store cannot detect the loss.
 //!
 //! The file has two 4096-byte slots that are overwritten alternately. The store uses the slot that has a valid checksum
 //! and the higher sequence number. Each slot has these fields:
@@ -26,6 +26,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::StoreError;
+use crate::disk::background::BackgroundSync;
 use crate::disk::{DiskFile, StoreDir, read_all};
 use crate::error::IoContext;
 use crate::journal::record::{Cursor, PAGE_BYTES};
@@ -34,6 +35,8 @@ use crate::open_file::OpenFile;
 /// The file's name in the store's directory.
 pub(crate) const FILE: &str = "mark";
 const NEW_FILE: &str = "mark.new";
+/// The operation that an error names.
+const WRITING: &str = "writing the mark";
 /// The directory's format version.
 const FORMAT: u8 = 3;
 /// The size of one slot. The two slots never share a page.
@@ -45,6 +48,8 @@ pub(crate) struct MarkFile {
     path: String,
     /// The sequence number of the newest slot, which increases with every write.
     sequence: u64,
+    /// The sync of the newest slot, until its result has been taken.
+    running_sync: Option<BackgroundSync>,
 }
 
 /// The contents of a directory's mark.
@@ -107,7 +112,7 @@ impl MarkFile {
             Ok(file)
         };
         let path = path(dir);
-        Ok(Self { file: create().io_context(&path, "creating")?.into(), path, sequence: 2 })
+        Ok(Self { file: create().io_context(&path, "creating")?.into(), path, sequence: 2, running_sync: None })
     }
 
     /// Returns the file. Its contents are not checked, because a mark may lag, and the next write renews it.
@@ -117,13 +122,36 @@ impl MarkFile {
 
     /// Records that all log records before `next_record` must exist. Durable on return.
     pub(crate) fn write(&mut self, next_record: u64) -> Result<(), StoreError> {
+        let synced = self.write_slot(next_record).and_then(|()| self.file.sync());
+        synced.io_context(&self.path, WRITING)
+    }
+
+    /// Works like [`write`](Self::write), but leaves the sync running. [`poll_sync`](Self::poll_sync) returns its result.
+    pub(crate) fn start_write(&mut self, dir: &dyn StoreDir, next_record: u64) -> Result<(), StoreError> {
+        self.write_slot(next_record).io_context(&self.path, WRITING)?;
+        self.running_sync = Some(dir.start_sync(&self.file));
+        Ok(())
+    }
+
+    /// Fails if a background sync has failed.
+    pub(crate) fn poll_sync(&mut self) -> Result<(), StoreError> {
+        let ended = self.running_sync.take_if(|sync| sync.has_ended());
+        ended.map_or(Ok(()), BackgroundSync::wait).io_context(&self.path, WRITING)
+    }
+
+    pub(crate) fn is_syncing(&self) -> bool {
+        self.running_sync.is_some()
+    }
+
+    /// Overwrites the older slot. A power loss may corrupt the slot that is being written, so the other one must be
+    /// durable first.
+    fn write_slot(&mut self, next_record: u64) -> io::Result<()> {
+        self.running_sync.take().map_or(Ok(()), BackgroundSync::wait)?;
+
+        // Odd sequence numbers use the first slot, and even ones the second.
         self.sequence += 1;
-        // Odd sequence numbers use the first slot, and even ones the second. The newest slot is never overwritten,
-        // because a power loss may corrupt the slot that is being written.
         let offset = (self.sequence + 1) % 2 * SLOT_BYTES as u64;
-        let written = self.file.write_at(offset, &encode_slot(self.sequence, next_record));
-        let synced = written.and_then(|()| self.file.sync());
-        synced.io_context(&self.path, "writing the mark")
+        self.file.write_at(offset, &encode_slot(self.sequence, next_record))
     }
 }
 

@@ -25,13 +25,16 @@ use crate::history::patch;
 use crate::journal::record::IndexAndId;
 use crate::journal::{HISTORY, LOG};
 use crate::log::Log;
+use crate::log::mark::MarkFile;
 use crate::mutex::lock;
 use crate::ranges::IndexRange;
 use crate::row::{AppendDone, LogRow};
 use crate::store::shared::Shared;
 
-/// The maximum time from an append until the mark covers it, whether or not more appends follow.
-const MARK_LAG_MAX: Duration = Duration::from_secs(1);
+/// The time from an append until the mark is written, whether or not more appends follow.
+const MARK_LAG: Duration = Duration::from_secs(1);
+/// How often a writer without requests checks whether a background sync has ended.
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of requests that share a sync.
 pub(super) const GROUP_REQUESTS_MAX: usize = 4096;
 /// The size at which pending rows are written as a record, even if more appends are waiting.
@@ -188,24 +191,39 @@ impl Writer {
 
     /// Writes the mark if it is due. Returns the time until the writer has work other than a request, if it has any.
     pub(super) fn prepare_to_wait(&mut self, now: Instant) -> Option<Duration> {
-        let until_mark_due = self.advance_mark(now);
-        if self.obsolete_files.is_empty() { until_mark_due } else { Some(Duration::ZERO) }
+        if let Err(error) = self.shared.check().and_then(|()| self.advance_mark(now)) {
+            self.fail(error);
+            return None;
+        }
+
+        if !self.obsolete_files.is_empty() {
+            Some(Duration::ZERO)
+        } else if self.history_files.is_syncing() || self.log.mark.as_ref().is_some_and(MarkFile::is_syncing) {
+            Some(SYNC_POLL_INTERVAL)
+        } else {
+            self.mark_due.map(|due| due - now)
+        }
     }
 
-    /// Writes the mark if it is due. Returns the time until it is due, or `None` if it covers the whole log.
-    fn advance_mark(&mut self, now: Instant) -> Option<Duration> {
+    /// Starts to write the mark if that is due, and its previous write has ended.
+    fn advance_mark(&mut self, now: Instant) -> Result<(), StoreError> {
+        let Some(mark) = &mut self.log.mark else {
+            return Ok(());
+        };
+        mark.poll_sync()?;
+
         // The mark may cover only synced records.
-        if self.is_mark_behind && !self.log.switches.is_off(Mechanism::LogSync) {
-            let due = *self.mark_due.get_or_insert(now + MARK_LAG_MAX);
-            if now < due {
-                return Some(due - now);
-            }
-            if let Err(error) = self.shared.check().and_then(|()| self.log.update_mark()) {
-                self.fail(error);
-            }
+        if !self.is_mark_behind || self.log.switches.is_off(Mechanism::LogSync) {
+            self.mark_due = None;
+            return Ok(());
         }
+        let due = *self.mark_due.get_or_insert(now + MARK_LAG);
+        if now < due || mark.is_syncing() {
+            return Ok(());
+        }
+
         (self.is_mark_behind, self.mark_due) = (false, None);
-        None
+        mark.start_write(&*self.dir, self.log.journal.next)
     }
 
     /// Executes a group of requests that share a sync. The caller must run the returned callbacks.
@@ -390,9 +408,14 @@ impl Writer {
 
     /// Writes and syncs the history, applies its size limit, and updates the metadata in memory to match.
     fn flush_history(&mut self) -> Result<(), StoreError> {
-        let metadata = &mut self.log.metadata;
         self.history_files.write_pending(&*self.dir, &self.shared.history)?;
-        self.history_files.sync(&*self.dir, metadata)?;
+        self.history_files.sync(&*self.dir, &mut self.log.metadata)?;
+        self.limit_history();
+        Ok(())
+    }
+
+    /// Applies the history's size limit, and updates the metadata in memory to match.
+    fn limit_history(&mut self) {
         let Shared { budget, index, .. } = &*self.shared;
         budget.refresh(None);
         index.delete_if_low_on_space(budget.spare_bytes());
@@ -400,9 +423,8 @@ impl Writer {
         // The measured free space is too low while obsolete files are waiting to be deleted.
         let is_space_current = self.obsolete_files.is_empty();
         history.trim_to(budget, index.bytes(), is_space_current);
-        history.update_metadata(metadata, self.history_files.journal.first);
+        history.update_metadata(&mut self.log.metadata, self.history_files.journal.first);
         self.history_floor = history.coverage.floor();
-        Ok(())
     }
 
     /// Queues for deletion the files in `subdir` that the durable metadata has made obsolete: the segment files whose
@@ -436,16 +458,22 @@ impl Writer {
         if lock(&self.shared.history).is_write_due() {
             outcome = outcome.and_then(|()| self.history_files.write_pending(&*self.dir, &self.shared.history));
         }
-        if self.history_files.is_sync_due() {
-            let previous_first_record = self.log.metadata.history_first_record;
-            outcome = outcome.and_then(|()| self.flush_history());
-            // A segment can be deleted only after the metadata that makes it obsolete has been written.
-            self.is_metadata_dirty |= self.log.metadata.history_first_record > previous_first_record;
-            outcome = outcome.and_then(|()| self.commit());
-        }
-        if let Err(error) = outcome {
+        if let Err(error) = outcome.and_then(|()| self.sync_history_if_due()) {
             self.fail(error);
         }
+    }
+
+    /// Syncs the history in the background, and applies its size limit after each sync.
+    fn sync_history_if_due(&mut self) -> Result<(), StoreError> {
+        if !self.history_files.sync_if_due(&*self.dir, &mut self.log.metadata)? {
+            return Ok(());
+        }
+
+        let previous_first_record = self.log.metadata.history_first_record;
+        self.limit_history();
+        // A segment can be deleted only after the metadata that makes it obsolete has been written.
+        self.is_metadata_dirty |= self.log.metadata.history_first_record > previous_first_record;
+        self.commit()
     }
 }
 

@@ -26,6 +26,10 @@ impl DiskScheduler for ManualScheduler {
 
     fn wake_writer(&self) {}
 
+    fn run_detached(&self, work: &mut dyn FnMut()) {
+        work();
+    }
+
     fn delays_syncs(&self) -> bool {
         true
     }
