@@ -4,6 +4,9 @@
 //! passed. A `ForwardToLeader` error from openraft means that nothing was proposed. After any other failure the entry
 //! may still commit, so the proposal is reported as *outcome unknown* and never as failed.
 //!
+//! openraft accepts a write only within an election timeout of sending a message that a quorum has acknowledged. On a
+//! slow link that *write lease* lapses between two heartbeats, so the leader holds the proposal while it renews the lease.
+//!
 //! This module also proposes the commands that depend on querying the other members: confirming a jump of the *Region's
 //! clock* (the time in the replicated state), and raising the *feature level* (the replicated number that selects the
 //! state machine's rules).
@@ -18,7 +21,9 @@ use keyrum_runtime::{BoxFuture, Span, deadline_within, lock, span_time};
 use keyrum_state::{Applied, AuthorizationTrace, Caller, Command, Outcome, Proposal, Refusal, command};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, NodeId, SealedMaterial, UnixMillis};
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -37,6 +42,13 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The first pause of the exponential backoff. A new leader rejects proposals only until a quorum has responded to it.
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// The longest time for which a leader holds a proposal: two round trips at the default election timeout.
+const HOLD_MAX: Duration = Duration::from_millis(1400);
+
+/// How often a leader that holds proposals triggers a heartbeat and tries them again. openraft dates a heartbeat from
+/// its trigger, although it waits for the previous one, so only a recent trigger renews the lease on a slow link.
+const RENEW_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a member may take to respond to a query, such as for its clock.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -318,7 +330,7 @@ impl Group {
             };
             // Pinned here, or the future would hold a copy at each level that takes it by value.
             let attempt = std::pin::pin!(self.submit_to(leader, &proposal, deadline, span, &mut traceparent));
-            let Some(response) = until_new_leader(&mut leaders, attempt).await else {
+            let Some((response, refusal_time)) = until_new_leader(&mut leaders, attempt).await else {
                 // A new leader was elected, but the previous one may have appended the proposal.
                 CodeProbe::ProposalOutlivesLeader.hit();
                 *sent = true;
@@ -333,7 +345,10 @@ impl Group {
                     return Err(unknown_if_sent(*sent, ProposeError::MutationsStopped { reason }));
                 }
             }
-            let retry_at = (Instant::now() + pause).min(deadline);
+
+            // An attempt that the deadline cuts short would turn a clear refusal into an unknown outcome.
+            let retry_at = Instant::now() + pause;
+            let retry_at = if retry_at + refusal_time < deadline { retry_at } else { deadline };
             pause = match tokio::time::timeout_at(retry_at, leaders.changed()).await {
                 Ok(_) => FIRST_RETRY_PAUSE,
                 Err(_) => RETRY_PAUSE_MAX.min(pause * 2),
@@ -342,7 +357,7 @@ impl Group {
     }
 
     /// Submits a proposal to one leader. Clears `traceparent`, the tracing context, if that leader is too old to accept
-    /// it.
+    /// it. If another node refuses the proposal, also returns how long that took, and otherwise zero.
     async fn submit_to(
         &self,
         leader: NodeId,
@@ -350,19 +365,22 @@ impl Group {
         deadline: Instant,
         span: &Span,
         traceparent: &mut Option<String>,
-    ) -> ProposeResponse {
+    ) -> (ProposeResponse, Duration) {
         if leader == self.inner.config.node {
-            let local = self.inner.propose_as_leader(proposal.clone(), span);
-            return tokio::time::timeout_at(deadline, local).await.unwrap_or(ProposeResponse::Unknown);
+            let local = self.inner.propose_as_leader(proposal, Some(deadline), span);
+            let response = tokio::time::timeout_at(deadline, local).await.unwrap_or(ProposeResponse::Unknown);
+            return (response, Duration::ZERO);
         }
 
         let peer = self.inner.directory.request_client(leader);
-        let limit = deadline - Instant::now();
+        let sent_at = Instant::now();
+        let limit = deadline - sent_at;
         self.inner.proposer.record_sent(1);
         let response = forward(&peer, proposal, traceparent.as_ref(), limit).await;
         self.inner.proposer.record_result(1, &response);
 
-        match response {
+        let response = match response {
+            Ok(ProposeResponse::NotLeader) => return (ProposeResponse::NotLeader, sent_at.elapsed()),
             Ok(response) => response,
             Err(CallError::NoResponse { .. }) => ProposeResponse::Unknown,
             Err(CallError::Unreachable { .. }) => ProposeResponse::NotLeader,
@@ -370,7 +388,8 @@ impl Group {
                 *traceparent = None;
                 ProposeResponse::NotLeader
             }
-        }
+        };
+        (response, Duration::ZERO)
     }
 }
 
@@ -392,34 +411,67 @@ fn forward<'a>(
 }
 
 impl Inner {
-    /// Appends a proposal to the log if this node is the leader, and waits until it is applied.
-    pub(crate) async fn propose_as_leader(&self, proposal: EncodedProposal, span: &Span) -> ProposeResponse {
-        if let Some(reason) = self.proposer.suspension() {
-            return ProposeResponse::MutationsStopped { reason };
-        }
-        if self.leadership.heartbeats_paused() {
-            return ProposeResponse::NotLeader;
-        }
-
+    /// Appends a proposal to the log if this node is the leader, and waits until it is applied. While the write lease has
+    /// lapsed, holds the proposal for a limited time, and not past `deadline`.
+    pub(crate) async fn propose_as_leader(
+        &self,
+        proposal: &EncodedProposal,
+        deadline: Option<Instant>,
+        span: &Span,
+    ) -> ProposeResponse {
         let started_at = span_time();
-        match self.raft.client_write(proposal).await {
-            Ok(response) => {
-                let ApplyResult(applied, apply_started_at) = response.data;
-                if let (Some(started_at), Some(apply_started_at)) = (started_at, apply_started_at) {
-                    span.record_child("replicate", started_at, apply_started_at);
-                    span.record_child("apply", apply_started_at, Instant::now());
-                }
-                ProposeResponse::Applied {
-                    index: response.log_id.index,
-                    applied: applied.expect("the state machine returns a result for every proposal entry"),
-                }
+        let mut held_since = None;
+        let response = loop {
+            if let Some(reason) = self.proposer.suspension() {
+                return ProposeResponse::MutationsStopped { reason };
             }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => ProposeResponse::NotLeader,
-            Err(error) => {
-                tracing::debug!(%error, "it is unknown whether a proposed write was committed");
-                ProposeResponse::Unknown
+            if self.leadership.heartbeats_paused() {
+                return ProposeResponse::NotLeader;
             }
+
+            let refusal = match self.raft.client_write(proposal.clone()).await {
+                Ok(response) => break response,
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(refusal))) => refusal.reason,
+                Err(error) => {
+                    tracing::debug!(%error, "it is unknown whether a proposed write was committed");
+                    return ProposeResponse::Unknown;
+                }
+            };
+
+            let since = *held_since.get_or_insert_with(Instant::now);
+            if refusal != ForwardReason::LeaseExpired || !self.may_hold(since, deadline) {
+                return ProposeResponse::NotLeader;
+            }
+            if self.proposer.claim_renewal(RENEW_INTERVAL) {
+                // If openraft has stopped, the next attempt reports that.
+                let _ = self.raft.trigger().heartbeat().await;
+            }
+            tokio::time::sleep(RENEW_INTERVAL).await;
+        };
+
+        let ApplyResult(applied, apply_started_at) = response.data;
+        if let (Some(started_at), Some(apply_started_at)) = (started_at, apply_started_at) {
+            span.record_child("replicate", started_at, apply_started_at);
+            span.record_child("apply", apply_started_at, Instant::now());
         }
+        ProposeResponse::Applied {
+            index: response.log_id.index,
+            applied: applied.expect("the state machine returns a result for every proposal entry"),
+        }
+    }
+
+    /// Returns whether to try a proposal again that has been held since `since`.
+    fn may_hold(&self, since: Instant, deadline: Option<Instant>) -> bool {
+        let timeout = self.config.timing.election_timeout();
+        let retry_at = Instant::now() + RENEW_INTERVAL;
+        let has_time = retry_at < since + HOLD_MAX.min(timeout * 2) && deadline.is_none_or(|at| retry_at < at);
+
+        // A slow quorum's acknowledgment is at most two round trips and a heartbeat interval old. A leader without such
+        // an acknowledgment is new or has lost its quorum, and more heartbeats help neither.
+        let acked = self.metrics.borrow_watched().last_quorum_acked;
+        let has_slow_quorum = acked.is_some_and(|acked| acked.elapsed() < timeout * 3);
+
+        has_time && has_slow_quorum && !self.leadership.heartbeats_paused() && !planted::is(Bug::LapsedLeaseRejects)
     }
 }
 

@@ -114,7 +114,7 @@ impl Group {
             command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: point.state.feature_level() }),
         });
         let apply = async {
-            let response = leader.inner.propose_as_leader(entry, &Span::default()).await;
+            let response = leader.inner.propose_as_leader(&entry, None, &Span::default()).await;
             // Another index means that an election or an abandoned proposal came first. A node may then have applied
             // the entry at `at` before it knew of the rewind.
             if !matches!(response, ProposeResponse::Applied { index, .. } if index == at) {

@@ -154,7 +154,7 @@ pub struct Topology {
     #[serde(default, deserialize_with = "optional_duration")]
     heartbeat: Option<Duration>,
     /// How long a follower waits for its leader before it votes for another node, from `"100ms"` to `"30s"`. Use at
-    /// least four times the round-trip time between a Region's nodes. Failover takes 1 to 2 times this long. Default:
+    /// least 1.5 times the round-trip time between a Region's nodes. Failover takes 1 to 2 times this long. Default:
     /// `"700ms"`.
     #[serde(default, deserialize_with = "optional_duration")]
     election_timeout: Option<Duration>,

@@ -67,6 +67,8 @@ pub enum Bug {
     LogLossUnrecorded,
     /// Nothing checks whether the identities from which a caller was built have changed.
     StaleCallerTrusted,
+    /// A leader rejects a write as soon as its lease has lapsed, although its quorum is only slow.
+    LapsedLeaseRejects,
 }
 
 impl Bug {

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use keyrum_peers::CallError;
+use keyrum_runtime::lock;
 use keyrum_state::RequestId;
 use keyrum_types::UnixMillis;
 use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use crate::group::node_identity::RequestIdGenerator;
 
@@ -19,6 +22,8 @@ pub(crate) struct Proposer {
     /// How many of the proposals and deliveries that this node has sent to other nodes have had no response, and so may
     /// still reach a log. Those that were abandoned count forever.
     unresolved_writes: AtomicU64,
+    /// When a held proposal last triggered a heartbeat.
+    renewed_at: std::sync::Mutex<Option<Instant>>,
     confirmed_clock: Mutex<UnixMillis>,
     /// Whether a sole voter distrusts a jump of its clock. See the `clock_guard` module.
     guards_clock: AtomicBool,
@@ -32,6 +37,7 @@ impl Proposer {
             request_ids,
             pending: AtomicU64::new(0),
             unresolved_writes: AtomicU64::new(0),
+            renewed_at: std::sync::Mutex::default(),
             confirmed_clock: Mutex::default(),
             guards_clock: AtomicBool::new(false),
             suspension: ArcSwapOption::empty(),
@@ -68,6 +74,16 @@ impl Proposer {
 
     pub(crate) fn has_unresolved_writes(&self) -> bool {
         self.unresolved_writes.load(Ordering::SeqCst) > 0
+    }
+
+    /// Returns true at most once per `interval`, so that all held proposals share one heartbeat.
+    pub(crate) fn claim_renewal(&self, interval: Duration) -> bool {
+        let mut renewed_at = lock(&self.renewed_at);
+        let is_due = renewed_at.is_none_or(|at| at.elapsed() >= interval);
+        if is_due {
+            *renewed_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Locks the latest time that the clocks of a majority confirmed. Hold the lock while querying those clocks.

@@ -235,7 +235,8 @@ async fn handle_propose(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Stri
         Ok::<_, String>((proposal, Span::from_peer(&traceparent)))
     })?;
 
-    let result: ProposeResponse = inner.propose_as_leader(proposal, &span).await;
+    let deadline = None;
+    let result: ProposeResponse = inner.propose_as_leader(&proposal, deadline, &span).await;
     Ok(codec::encode(&result))
 }
 

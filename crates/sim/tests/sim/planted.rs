@@ -23,7 +23,7 @@ const SEEDS_MAX: u64 = 200;
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 27] = [
+const EXPECTED_CHECKS: [(&str, &str); 28] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
     ("digest-skipped", "replicas-agree"),
@@ -51,6 +51,7 @@ const EXPECTED_CHECKS: [(&str, &str); 27] = [
     ("silent-member-ignored", "no-self-stop"),
     ("log-loss-unrecorded", "disaster"),
     ("stale-caller-trusted", "conformance"),
+    ("lapsed-lease-rejects", "script"),
 ];
 
 /// The bugs that a search without a scenario must find too.
