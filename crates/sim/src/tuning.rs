@@ -77,7 +77,9 @@ impl Tuning {
         let cache_bytes = self.limits.log_cache_bytes.map_or(default_cache_bytes, usize::from);
         // The size at which the log and the event history start a new file.
         let segment_bytes = self.limits.segment_bytes.map_or(u64::MAX, |bytes| bytes.get() as u64);
+        let log_bytes = self.limits.log_bytes.map_or(u64::MAX, |bytes| bytes.get() as u64);
         StoreConfig {
+            log_bytes_max: log_bytes.min(real.log_bytes_max),
             recent_bytes_max: cache_bytes.min(real.recent_bytes_max),
             file_bytes_max: segment_bytes.min(real.file_bytes_max),
             ..real

@@ -14,7 +14,7 @@ use crate::disk::{Disk, DiskSpace};
 use crate::mutex::lock;
 
 /// On a disk with plenty of space, a snapshot is due once the log has grown by this much since the last one.
-const LOG_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
 /// On a nearly full disk, a snapshot is due once the log has grown by this much since the last one.
 const LOG_BYTES_MIN: u64 = 4 << 20;
 /// A snapshot can be postponed until the log has grown by this much since the last one.
@@ -50,6 +50,8 @@ pub(crate) struct Budget {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     pub(crate) retention: Retention,
+    /// The log's limit on a disk with plenty of space.
+    log_bytes_max: u64,
     measured: Mutex<Measurement>,
     /// Whether the history was trimmed for lack of space, or at startup.
     pub(crate) has_trimmed_early: AtomicBool,
@@ -63,8 +65,15 @@ struct Measurement {
 }
 
 impl Budget {
-    pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, retention: Retention) -> Self {
-        Self { disk, path, retention, measured: Mutex::default(), has_trimmed_early: AtomicBool::new(false) }
+    pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, retention: Retention, log_bytes_max: u64) -> Self {
+        Self {
+            disk,
+            path,
+            retention,
+            log_bytes_max,
+            measured: Mutex::default(),
+            has_trimmed_early: AtomicBool::new(false),
+        }
     }
 
     /// Measures the free space, and records the size of the latest snapshot if that is given.
@@ -103,14 +112,18 @@ impl Budget {
     /// Returns the size limit for the log after the latest snapshot: an eighth of the spare space, within fixed bounds.
     /// The store also keeps log entries from before that snapshot, up to half of this limit.
     pub(crate) fn log_bytes_max(&self) -> u64 {
-        (self.spare_bytes() / 8).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+        (self.spare_bytes() / 8).max(LOG_BYTES_MIN).min(self.log_bytes_max)
+    }
+
+    /// Returns the size from which a part of the log is worth replacing with a snapshot. A snapshot that is larger than
+    /// the log would use more space than it frees.
+    pub(crate) fn snapshot_due_bytes(&self) -> u64 {
+        self.log_bytes_max().max(lock(&self.measured).snapshot_bytes)
     }
 
     /// Returns how urgently a log of `log_bytes` after the latest snapshot requires another snapshot.
     pub(crate) fn log_pressure(&self, log_bytes: u64) -> LogPressure {
-        // A snapshot that is larger than the log would use more space than it frees.
-        let snapshot_due_bytes = self.log_bytes_max().max(lock(&self.measured).snapshot_bytes);
-        if log_bytes < snapshot_due_bytes {
+        if log_bytes < self.snapshot_due_bytes() {
             LogPressure::Low
         } else if log_bytes < self.spare_bytes().min(POSTPONED_LOG_BYTES_MAX) {
             LogPressure::High

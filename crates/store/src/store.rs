@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use keyrum_types::{CodeProbe, LogIndex, Switches};
 
-use crate::budget::{Budget, LogPressure, Retention, first_index_to_keep};
+use crate::budget::{Budget, LOG_BYTES_MAX, LogPressure, Retention, first_index_to_keep};
 use crate::disk::{Disk, StoreDir};
 use crate::error::IoContext;
 use crate::history::reclaim::reclaim;
@@ -57,6 +57,9 @@ pub struct StoreConfig {
     /// The size at which the log and the history start a new segment, in bytes. Default: 8 MiB. A single record can
     /// exceed it. A segment is deleted once none of its rows is needed.
     pub file_bytes_max: u64,
+    /// The size of the log after the latest snapshot at which another one is due, in bytes. Default: 64 MiB. Lack of
+    /// disk space lowers it.
+    pub log_bytes_max: u64,
     /// How much event history is kept. Default: all of it.
     pub history: Retention,
     /// Whether history that was trimmed or dropped earlier counts as missing, so that it is fetched again from a peer.
@@ -70,6 +73,7 @@ impl Default for StoreConfig {
         Self {
             recent_bytes_max: 1 << 20,
             file_bytes_max: 8 << 20,
+            log_bytes_max: LOG_BYTES_MAX,
             history: Retention::All,
             refills_history: false,
             switches: Switches::NONE,
@@ -120,7 +124,7 @@ impl Store {
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, config: StoreConfig) -> Result<Self, StoreError> {
         let path = dir;
         let dir: Arc<dyn StoreDir> = Arc::from(disk.open(path)?);
-        let mut budget = Budget::new(disk.clone(), path.to_owned(), config.history);
+        let mut budget = Budget::new(disk.clone(), path.to_owned(), config.history, config.log_bytes_max);
         // The history's search index needs real files, so a simulated disk has none.
         let is_simulated = disk.writes_inline();
         let index = Index::new((!is_simulated).then(|| path.join(INDEX)));
@@ -475,6 +479,13 @@ impl Store {
     pub fn first_log_index_within_budget(&self, snapshot: LogIndex) -> LogIndex {
         let shared = &self.inner.shared;
         first_index_to_keep(shared.log.sizes(snapshot), shared.budget.log_bytes_max() / 2).unwrap_or(0)
+    }
+
+    /// Returns the first log index from which the rest of the log is no larger than its limit or the latest snapshot. A
+    /// follower that needs earlier entries is better served by a snapshot.
+    pub fn first_log_index_worth_sending(&self) -> LogIndex {
+        let shared = &self.inner.shared;
+        first_index_to_keep(shared.log.sizes(LogIndex::MAX), shared.budget.snapshot_due_bytes()).unwrap_or(0)
     }
 
     /// Returns the free space that remains after reserving space for the next snapshot, or `u64::MAX` if it is unknown.

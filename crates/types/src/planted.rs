@@ -69,6 +69,8 @@ pub enum Bug {
     StaleCallerTrusted,
     /// A leader rejects a write as soon as its lease has lapsed, although its quorum is only slow.
     LapsedLeaseRejects,
+    /// A leader keeps its whole log for a follower that is slow.
+    SlowFollowerPinsLog,
 }
 
 impl Bug {

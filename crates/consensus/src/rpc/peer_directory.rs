@@ -9,6 +9,7 @@ use std::time::Duration;
 use keyrum_peers::{AdaptiveTimeout, CallError, Links, NodeName, PeerClient, Purpose};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
+use tokio::sync::watch;
 
 use crate::election::vote_hold::VoteHold;
 use crate::group::config::GroupConfig;
@@ -67,6 +68,8 @@ pub(crate) struct PeerDirectory {
     pub(crate) sent_commit_index: AtomicU64,
     /// The log entries that each follower has acknowledged to this node.
     pub(crate) acknowledged: FollowerAcks,
+    /// An append that begins before this index fails, so that the log can be purged. See the `compaction` module.
+    pub(crate) first_sent_index: watch::Sender<LogIndex>,
     pub(crate) vote_hold: VoteHold,
     pub(crate) snapshot_transfers: SnapshotTransferTracker,
     pub(crate) snapshot_timeouts: TransferTimeouts,
@@ -88,6 +91,7 @@ impl PeerDirectory {
             region: config.region.clone(),
             sent_commit_index: AtomicU64::new(0),
             acknowledged: FollowerAcks::default(),
+            first_sent_index: watch::Sender::new(0),
             vote_hold: VoteHold::default(),
             snapshot_transfers: SnapshotTransferTracker::default(),
             snapshot_timeouts: TransferTimeouts::default(),

@@ -207,6 +207,16 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             tokio::time::timeout(self.timing.response_timeout(), call)
                 .await
                 .map_err(|elapsed| NetworkError::new(&elapsed))?
+        } else if let Some(first) = rpc.entries.first().map(RaftEntry::index) {
+            // A call that is already running fails too, because its timeout may have grown to minutes.
+            let mut first_sent = self.directory.first_sent_index.subscribe();
+            tokio::select! {
+                biased;
+                _ = first_sent.wait_for(|first_sent| first < *first_sent) => {
+                    return Err(unreachable_error("the node is too far behind, and gets a snapshot instead").into());
+                }
+                response = call => response,
+            }
         } else {
             call.await
         };

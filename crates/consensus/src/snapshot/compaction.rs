@@ -8,6 +8,13 @@
 //! While a leader sends a snapshot to a follower, it postpones its next snapshot by up to a million log entries, 1 GiB
 //! or the free disk space, whichever comes first. The follower can then catch up from the log instead of needing
 //! another snapshot.
+//!
+//! openraft postpones a whole purge while the leader still sends any of its entries to a follower. Two rules keep a slow
+//! follower from holding the log forever:
+//!
+//! - The leader requests no further purge meanwhile, so a follower that lags steadily gets past the postponed one.
+//! - If the entries that the follower lacks outgrow both the log's limit and the snapshot, the leader fails its appends.
+//!   openraft then purges the log, and sends the snapshot. No quorum is waiting for those entries: they are committed.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,6 +22,7 @@ use std::time::Duration;
 use keyrum_store::LogPressure;
 use keyrum_types::LogIndex;
 use keyrum_types::planted::{self, Bug};
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::group::config::StopReason;
@@ -30,6 +38,9 @@ const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
 /// at this interval for as long as a snapshot is due.
 const TRIGGER_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How often the log is measured while a purge is postponed.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How long a requested snapshot may take.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -43,6 +54,9 @@ const PURGE_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Compaction {
     next_trigger: Option<Instant>,
     purged_for_snapshot: Option<LogIndex>,
+    /// The last entry of the latest purge that was triggered.
+    purge_through: Option<LogIndex>,
+    next_backlog_check: Option<Instant>,
 }
 
 impl Compaction {
@@ -55,19 +69,44 @@ impl Compaction {
             let _ = inner.raft.trigger().snapshot().await;
         }
 
-        if let Some(snapshot) = latest.filter(|_| latest != self.purged_for_snapshot) {
+        if let Some(through) = self.postponed_purge(inner) {
+            self.limit_backlog(inner, through);
+        } else if let Some(snapshot) = latest
+            && latest != self.purged_for_snapshot
+        {
             self.purged_for_snapshot = latest;
             // Keep the last entries that the snapshot covers, as far as they fit the disk budget.
             let first_kept_by_count =
                 (snapshot + 1).saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
             let first_kept = first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
             if let Some(through) = first_kept.checked_sub(1) {
-                // A leader postpones this while it sends those entries to a follower.
+                self.purge_through = Some(through);
                 let _ = inner.raft.trigger().purge_log(through).await;
             }
         }
 
         self.next_trigger.filter(|_| is_due)
+    }
+
+    /// Returns the last entry of the purge that this node has triggered, if it leads and has not begun that purge.
+    fn postponed_purge(&self, inner: &Inner) -> Option<LogIndex> {
+        let through = self.purge_through?;
+        let metrics = inner.metrics.borrow_watched();
+        let has_begun = metrics.purged.is_some_and(|purged| purged.index >= through);
+        (metrics.state.is_leader() && !has_begun && !planted::is(Bug::SlowFollowerPinsLog)).then_some(through)
+    }
+
+    /// Stops sending the log to the followers that postpone the purge of the entries through `through`, and lack too much.
+    fn limit_backlog(&mut self, inner: &Inner, through: LogIndex) {
+        let now = Instant::now();
+        if self.next_backlog_check > Some(now) {
+            return;
+        }
+        self.next_backlog_check = Some(now + BACKLOG_INTERVAL);
+
+        // openraft starts no append within a triggered purge, so it never retries one that fails here.
+        let first_sent = inner.store.first_log_index_worth_sending().min(through + 1);
+        inner.directory.first_sent_index.send_if_modified(|index| std::mem::replace(index, first_sent) != first_sent);
     }
 }
 
@@ -93,7 +132,11 @@ impl Inner {
             || pressure == LogPressure::Critical;
         let has_many_entries = entries_since_snapshot >= interval;
         let has_many_bytes = entries_since_snapshot > 0 && pressure >= LogPressure::High;
-        (has_many_entries || has_many_bytes) && (is_urgent || !self.directory.snapshot_transfers.follower_needs_log())
+
+        // After its transfer, a follower would not be sent a log of many bytes anyway.
+        let transfers = &self.directory.snapshot_transfers;
+        let is_postponed = || transfers.is_running() || (transfers.has_just_ended() && !has_many_bytes);
+        (has_many_entries || has_many_bytes) && (is_urgent || !is_postponed())
     }
 }
 

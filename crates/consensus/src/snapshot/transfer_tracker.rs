@@ -33,10 +33,13 @@ impl SnapshotTransferTracker {
         TransferGuard(self)
     }
 
-    /// Returns whether a follower needs the log after the current snapshot.
-    pub(crate) fn follower_needs_log(&self) -> bool {
-        let transfers = lock(&self.0);
-        transfers.running > 0 || transfers.last_ended.is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
+    pub(crate) fn is_running(&self) -> bool {
+        lock(&self.0).running > 0
+    }
+
+    /// Returns whether a follower may be about to need the log after the snapshot that it has received.
+    pub(crate) fn has_just_ended(&self) -> bool {
+        lock(&self.0).last_ended.is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
     }
 }
 

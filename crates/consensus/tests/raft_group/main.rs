@@ -96,6 +96,7 @@ struct Cluster {
     is_multi_host: bool,
     timing: Timing,
     has_real_disks: bool,
+    store: StoreConfig,
     hosts: BTreeMap<NodeId, Host>,
 }
 
@@ -113,6 +114,7 @@ impl Cluster {
             is_multi_host: false,
             timing: Timing::default(),
             has_real_disks: false,
+            store: StoreConfig::default(),
             hosts: (1..=nodes + 2).map(|node| (node, Host::new(world.clone()))).collect(),
         };
         let names: Vec<_> = (1..=nodes + 2).map(|node| (region(), node)).collect();
@@ -167,7 +169,7 @@ impl Cluster {
             lock(&host.disk).scheduled_by(ProcessDiskScheduler::new(host.disk_latency)).shared()
         };
         let dir = self.dir.path().join(format!("node-{node}"));
-        let store = Store::open(disk, &dir, StoreConfig::default()).unwrap();
+        let store = Store::open(disk, &dir, self.store.clone()).unwrap();
 
         let domain_key = DomainKeyIdentity {
             fingerprint: keyrum_types::Fingerprint(fingerprint),

@@ -76,3 +76,52 @@ async fn a_held_write_fails_clearly() {
     let results = tokio::join!(write(&leading, 1), write(&followers[0], 1));
     assert_eq!(results, (Err(ProposeError::NoQuorum), Err(ProposeError::NoQuorum)));
 }
+
+/// Returns the number of entries in a node's log.
+fn log_length(group: &Group) -> u64 {
+    let status = group.status();
+    status.last_log.unwrap() - status.purged.unwrap_or(0)
+}
+
+/// Writes `count` entries of `bytes`, one per 10 ms, and returns the greatest length of the leader's log.
+async fn longest_log(leading: &Group, count: u32, bytes: usize) -> u64 {
+    let mut longest = 0;
+    for _ in 0..count {
+        let (written, ()) = tokio::join!(write(leading, bytes), sleep(Duration::from_millis(10)));
+        written.unwrap();
+        longest = longest.max(log_length(leading));
+    }
+    longest
+}
+
+/// Catches a leader that keeps its whole log for a follower that falls further and further behind, and a follower that
+/// does not catch up once the writes end.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_cannot_keep_up_gets_a_snapshot() {
+    let (entry_bytes, entries_max) = (4000, 64);
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.store.log_bytes_max = entries_max * entry_bytes as u64;
+    let (leading, followers) = start(&cluster).await;
+    let bits_per_second = "1Mbit".parse().unwrap();
+    let narrow = Fault::Bandwidth { with: FaultScope::Nodes, direction: Direction::Both, bits_per_second };
+    cluster.inject(followers[0].node(), narrow);
+
+    let longest = longest_log(&leading, 500, entry_bytes).await;
+    assert!(longest < 3 * entries_max, "{longest} entries");
+    assert!(followers[0].snapshots_begun() > 0);
+    eventually("the follower catches up", async || followers[0].status().applied == leading.status().applied).await;
+}
+
+/// Catches a purge that a follower with a steady lag never gets past, and a needless snapshot for that follower.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {
+    let (nodes, snapshot_every) = (3, 10);
+    let cluster = Cluster::new(nodes, snapshot_every);
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(followers[0].node(), delay(200));
+
+    // The follower lags by up to two round trips, which are 80 entries.
+    let longest = longest_log(&leading, 400, 1).await;
+    assert!(longest < 200, "{longest} entries");
+    assert_eq!(followers[0].snapshots_begun(), 0);
+}
