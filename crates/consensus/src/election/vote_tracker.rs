@@ -3,8 +3,8 @@
 //! An election saves a vote four times in sequence: on the candidate, on a voter, and on each again once the candidate
 //! has won. Each save takes two syncs. With slow disks, election timers expire meanwhile, and each new election would
 //! cancel the previous one. A node therefore neither requests nor grants pre-votes while it saves a vote. Unless it has
-//! learned the winner, it then waits for twice as long as the save took, up to 5 seconds. On a fast disk, this pause
-//! lasts a few milliseconds.
+//! learned the winner, it then waits for twice as long as the save took, which on a fast disk is a few milliseconds.
+//! The pause exceeds 5 seconds only if a further sync shows that the disk is still slow, and has not merely hung once.
 //!
 //! Only liveness depends on this pause. A node with a hung disk blocks no election, because a quorum of other nodes
 //! does not need its pre-vote.
@@ -22,6 +22,9 @@ use crate::raft::types::{LeaderId, TypeConfig, Vote};
 /// Limits the pause after a disk that hung has recovered.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// The number of syncs that the pause lasts: twice those of a save.
+const PAUSE_SYNCS: u32 = 4;
+
 /// An in-memory copy of a node's vote, from which it confirms its leader without waiting for the disk. Clones share
 /// their state.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +38,8 @@ struct VoteState {
     had_won: bool,
     is_saving: bool,
     paused_until: Option<Instant>,
+    /// Whether [`PAUSE_MAX`] has limited that pause.
+    is_pause_cut_short: bool,
     /// A term in which this node stood for election according to a peer, but not according to its own disk.
     lost_term: Option<u64>,
 }
@@ -86,9 +91,30 @@ impl VoteTracker {
         if !vote.committed {
             // Nodes with a similar disk finish the election during this pause. If a quorum has faster disks, it can
             // hold another election without this node.
-            state.paused_until = Some(Instant::now() + PAUSE_MAX.min(2 * started.elapsed()));
+            let pause = 2 * started.elapsed();
+            state.paused_until = Some(Instant::now() + pause.min(PAUSE_MAX));
+            state.is_pause_cut_short = pause > PAUSE_MAX;
         }
         saved
+    }
+
+    /// If the last save took longer than its pause allows for, returns a function to call after one more sync. It extends
+    /// the pause to fit that sync.
+    pub(crate) fn pause_extension(&self) -> Option<impl FnOnce() + Send + use<>> {
+        let (tracker, started) = (self.clone(), Instant::now());
+        let paused_until = {
+            let state = lock(&self.0);
+            state.paused_until.filter(|_| state.is_pause_cut_short)?
+        };
+
+        Some(move || {
+            let sync = started.elapsed();
+            let mut state = lock(&tracker.0);
+            // The pause may have ended, or have been replaced by that of another vote.
+            if state.paused_until == Some(paused_until) && sync < PAUSE_MAX {
+                state.paused_until = Some(paused_until.max(started + sync * PAUSE_SYNCS));
+            }
+        })
     }
 
     /// Fails, and records the loss, if a peer's vote is for this node but later than this node's own. A candidate saves

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 
 use keyrum_runtime::Blocking;
-use keyrum_store::{LogRow, Store, StoreError};
+use keyrum_store::{LogRow, Store, StoreError, VoteFile};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -139,7 +139,13 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = format::encode(vote);
         let save = self.write(move |store| store.save_vote(bytes));
-        self.vote_tracker.record_and_save(vote, save).await
+        self.vote_tracker.record_and_save(vote, save).await?;
+
+        if let Some(extend_pause) = self.vote_tracker.pause_extension() {
+            // The store remembers a disk error, and the node then stops.
+            self.store.probe_write(VoteFile::Log, Box::new(move |_| extend_pause()));
+        }
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

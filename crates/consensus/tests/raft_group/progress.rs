@@ -125,3 +125,18 @@ async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {
     assert!(longest < 200, "{longest} entries");
     assert_eq!(followers[0].snapshots_begun(), 0);
 }
+
+/// Catches voters that depose each winner, because their pause ends while it still saves its vote.
+#[tokio::test(start_paused = true)]
+async fn voters_wait_for_a_winner_whose_disk_is_very_slow() {
+    let sync = Duration::from_secs(3);
+    let cluster = Cluster::with_nodes(5);
+    let (old_leader, followers) = start(&cluster).await;
+    for group in &followers {
+        group.ready().await.unwrap();
+        cluster.inject(group.node(), Fault::SlowDisk { by_ms: sync.as_millis() as u64 });
+    }
+    old_leader.crash().await;
+
+    timeout(sync * 15, followers[0].ready()).await.expect("a new leader serves reads").unwrap();
+}
