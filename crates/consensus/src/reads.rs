@@ -60,8 +60,9 @@ const READ_TIMEOUT: Duration = Duration::from_millis(4500);
 /// The pause before a node retries a failed *round*: one request for a read index, which concurrent reads share.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long one round may take, including the RPC to the leader and the leader's check with its followers.
-const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The bounds of [`Inner::round_timeout`]. The upper one leaves a read time for a second round.
+const ROUND_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
+const ROUND_TIMEOUT_MAX: Duration = Duration::from_millis(2200);
 
 /// The read mode determines how fresh the result of a read is. The modes are ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -228,7 +229,8 @@ async fn run_rounds(inner: Arc<Inner>, rounds: Arc<ReadRounds>, use_lease: bool)
 
         let leader = *leaders.borrow_and_update();
         let round = async {
-            let index = tokio::time::timeout(ROUND_TIMEOUT, run_round(&inner, leader, use_lease)).await.ok().flatten();
+            let index =
+                tokio::time::timeout(inner.round_timeout(), run_round(&inner, leader, use_lease)).await.ok().flatten();
             if index.is_none() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -250,13 +252,18 @@ async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) 
     }
 
     let request = if use_lease { ReadRequest::LeaseIndex } else { ReadRequest::Index };
-    inner.request_read_index(leader, request, ROUND_TIMEOUT).await.unwrap_or_else(|error| {
+    inner.request_read_index(leader, request, inner.round_timeout()).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot get a read index from the leader");
         None
     })
 }
 
 impl Inner {
+    /// Returns how long one round may take. That is two round trips: the RPC to the leader, and its leadership check.
+    fn round_timeout(&self) -> Duration {
+        (self.config.timing.response_timeout() * 2).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX)
+    }
+
     /// Requests a read index from another node. Returns `None` if that node has none, or if the index shows that it has
     /// lost data.
     pub(crate) async fn request_read_index(
@@ -463,6 +470,7 @@ impl Inner {
         // Query every other voter, except those that already have too many checks in flight.
         let voters = voter_sets.all();
         let (sender, mut confirmations) = mpsc::channel(voters.len().max(1));
+        let limit = self.round_timeout();
         let mut calls = Vec::new();
         for node in voters.into_iter().filter(|node| *node != me) {
             let Some(end_check) = self.reads.begin_check(node) else {
@@ -472,7 +480,7 @@ impl Inner {
             let sender = sender.clone();
             calls.push(async move {
                 let request = ReadRequest::Follows(term, me);
-                let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await;
+                let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, limit).await;
                 end_check();
                 let follows = match response {
                     Ok(response) => response == ReadResponse::Follows(true),
@@ -574,7 +582,7 @@ impl Inner {
             ReadRequest::Index => {}
         }
 
-        match tokio::time::timeout(ROUND_TIMEOUT, self.read_index_as_leader()).await {
+        match tokio::time::timeout(self.round_timeout(), self.read_index_as_leader()).await {
             Ok(Some(index)) => ReadResponse::Index(index),
             Ok(None) | Err(_) => ReadResponse::Unavailable,
         }

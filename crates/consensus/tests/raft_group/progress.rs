@@ -140,3 +140,14 @@ async fn voters_wait_for_a_winner_whose_disk_is_very_slow() {
 
     timeout(sync * 15, followers[0].ready()).await.expect("a new leader serves reads").unwrap();
 }
+
+/// Catches a follower whose reads all time out at a round trip that its election timeout allows.
+#[tokio::test(start_paused = true)]
+async fn a_follower_reads_at_the_longest_supported_round_trip() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.timing = Timing::new(None, Some(Duration::from_millis(1500))).unwrap();
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(leading.node(), delay(490));
+
+    followers[0].read(ReadMode::Linearizable).await.unwrap();
+}
