@@ -31,7 +31,7 @@ pub enum PlantedBug {
 }
 
 /// Every planted bug, with its name. A new `Bug` needs a row here, or else `PlantedBug::name` panics for it.
-const NAMES: [(&str, PlantedBug); 30] = [
+const NAMES: [(&str, PlantedBug); 31] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
     ("digest-skipped", in_code(Bug::DigestSkipped)),
@@ -61,6 +61,7 @@ const NAMES: [(&str, PlantedBug); 30] = [
     ("stale-caller-trusted", in_code(Bug::StaleCallerTrusted)),
     ("lapsed-lease-rejects", in_code(Bug::LapsedLeaseRejects)),
     ("slow-follower-pins-log", in_code(Bug::SlowFollowerPinsLog)),
+    ("stalled-leader-stays", in_code(Bug::StalledLeaderStays)),
     ("damaged-snapshots", in_code(Bug::DamagedSnapshots)),
 ];
 

@@ -71,6 +71,8 @@ pub enum Bug {
     LapsedLeaseRejects,
     /// A leader keeps its whole log for a follower that is slow.
     SlowFollowerPinsLog,
+    /// A leader that cannot commit keeps leading, although other nodes could serve.
+    StalledLeaderStays,
 }
 
 impl Bug {

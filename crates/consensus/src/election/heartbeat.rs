@@ -89,7 +89,7 @@ impl Inner {
     }
 
     /// Returns whether this node considers itself the leader.
-    fn leads(&self) -> bool {
+    pub(super) fn leads(&self) -> bool {
         self.leadership.leader() == Some(self.config.node)
     }
 
@@ -141,7 +141,7 @@ impl Inner {
     }
 
     /// Returns whether a voter responds without confirming that it follows this node.
-    async fn is_rejected_by_a_voter(&self) -> bool {
+    pub(super) async fn is_rejected_by_a_voter(&self) -> bool {
         let term = self.metrics.borrow_watched().current_term;
         let me = self.config.node;
 

@@ -74,11 +74,16 @@ async fn transfer_when_hung(inner: &Inner) {
 }
 
 /// Returns followers that have synced the log through `index`, and can be elected and commit without this node.
+async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<NodeId> {
+    let followers = followers_that_keep_up(inner, index);
+    &ask_for_quorum(inner, &followers).await.unwrap_or_default() & &followers
+}
+
+/// Returns voters that can elect a leader and commit without this node, if one of `followers` knows any.
 ///
 /// The followers are asked, because their quorum may include a voter that this node does not reach. They are all
 /// asked at once, because each broken link delays a response by seconds.
-async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<NodeId> {
-    let followers = followers_that_keep_up(inner, index);
+pub(super) async fn ask_for_quorum(inner: &Inner, followers: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     let request = ReadRequest::QuorumWithout(inner.config.node);
     let ask = |follower: NodeId| {
         let (peer, request) = (inner.directory.request_client(follower), &request);
@@ -89,7 +94,7 @@ async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<Nod
     let mut older_followers = BTreeSet::new();
     while let Some((follower, response)) = responses.next().await {
         match response {
-            Ok(ReadResponse::Quorum(Some(quorum))) => return &quorum & &followers,
+            Ok(ReadResponse::Quorum(Some(quorum))) => return Some(quorum),
             Err(CallError::Failed { .. }) => older_followers.extend([follower]),
             Ok(_) | Err(_) => {}
         }
@@ -97,7 +102,7 @@ async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<Nod
 
     // An older version cannot probe, so the links between such followers have to be assumed.
     let unprobed = older_followers.into_iter().map(|node| (node, ProbedNode::UNPROBED));
-    Connectivity::from_iter(unprobed).quorum_without(&inner.voter_sets(), None).unwrap_or_default()
+    Connectivity::from_iter(unprobed).quorum_without(&inner.voter_sets(), None)
 }
 
 /// Returns the other voters that respond to heartbeats, and have synced the log through `index`.

@@ -11,6 +11,7 @@ pub(crate) mod leader_change;
 pub(crate) mod leader_contact;
 #[cfg(test)]
 mod restart_tests;
+pub(crate) mod stalled_commits;
 pub(crate) mod timer;
 pub(crate) mod timing;
 mod transfer;

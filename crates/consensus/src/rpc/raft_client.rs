@@ -180,6 +180,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let term = rpc.vote.leader_id.term;
+        if term == self.directory.silent_term.load(Ordering::Relaxed) {
+            return Err(unreachable_error("this leader is giving way to another").into());
+        }
+
         // Record the commit index before the follower can apply it, because later read indexes must cover it.
         if let Some(committed) = rpc.leader_commit {
             self.directory.sent_commit_index.fetch_max(committed.index, Ordering::SeqCst);
@@ -194,7 +199,6 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
 
         // If the follower has acknowledged the previous entry, a conflict proves that it has lost data. Check before
         // sending, because a later acknowledgment could be recorded before this response arrives.
-        let term = rpc.vote.leader_id.term;
         let prev = rpc.prev_log_id;
         let acknowledged = &self.directory.acknowledged;
         let acknowledged_prev = prev.filter(|prev| acknowledged.has(self.target, term, *prev));

@@ -33,6 +33,15 @@ fn delay(by_ms: u64) -> Fault {
     Fault::Delay { with: FaultScope::Nodes, direction: Direction::Both, by_ms, jitter_ms: 0 }
 }
 
+fn bandwidth(rate: &str) -> Fault {
+    Fault::Bandwidth { with: FaultScope::Nodes, direction: Direction::Both, bits_per_second: rate.parse().unwrap() }
+}
+
+fn cut_from(groups: &[Group]) -> Fault {
+    let nodes = groups.iter().map(|group| format!("us-east-1/{}", group.node()).parse().unwrap());
+    Fault::Cut { with: FaultScope::These(nodes.collect()), direction: Direction::Both }
+}
+
 /// Catches a write that waits for a third sync, because the log's writer also syncs the store's mark.
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_for_at_most_two_syncs() {
@@ -63,14 +72,10 @@ async fn a_leader_with_slow_links_accepts_writes() {
 #[tokio::test(start_paused = true)]
 async fn a_held_write_fails_clearly() {
     let mut cluster = Cluster::with_nodes(5);
-    // The leader holds proposals from 10 s after it has lost its quorum, and pauses its heartbeats 9.5 s later at best.
+    // With this timeout, the lease has lapsed for longer than a write may take before the leader pauses its heartbeats.
     cluster.timing = Timing::new(None, Some(Duration::from_secs(10))).unwrap();
     let (leading, followers) = start(&cluster).await;
-    let lost = followers[1..].iter().map(|group| format!("us-east-1/{}", group.node()).parse().unwrap());
-    cluster.inject(leading.node(), Fault::Cut { with: FaultScope::These(lost.collect()), direction: Direction::Both });
-    for group in &followers[1..] {
-        group.crash().await;
-    }
+    cluster.inject(leading.node(), cut_from(&followers[1..]));
     sleep(cluster.timing.election_timeout()).await;
 
     let results = tokio::join!(write(&leading, 1), write(&followers[0], 1));
@@ -102,9 +107,7 @@ async fn a_follower_that_cannot_keep_up_gets_a_snapshot() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.store.log_bytes_max = entries_max * entry_bytes as u64;
     let (leading, followers) = start(&cluster).await;
-    let bits_per_second = "1Mbit".parse().unwrap();
-    let narrow = Fault::Bandwidth { with: FaultScope::Nodes, direction: Direction::Both, bits_per_second };
-    cluster.inject(followers[0].node(), narrow);
+    cluster.inject(followers[0].node(), bandwidth("1Mbit"));
 
     let longest = longest_log(&leading, 500, entry_bytes).await;
     assert!(longest < 3 * entries_max, "{longest} entries");
@@ -150,4 +153,43 @@ async fn a_follower_reads_at_the_longest_supported_round_trip() {
     cluster.inject(leading.node(), delay(490));
 
     followers[0].read(ReadMode::Linearizable).await.unwrap();
+}
+
+/// Catches a leader that stays although its quorum needs a hung disk, while three other nodes could serve.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_quorum_cannot_commit_gives_way() {
+    let cluster = Cluster::with_nodes(5);
+    let (old_leader, followers) = start(&cluster).await;
+    cluster.inject(old_leader.node(), cut_from(&followers[..2]));
+    cluster.inject(followers[2].node(), Fault::SlowDisk { by_ms: 300_000 });
+
+    assert!(failed_writes(&followers[3], 6, Duration::from_secs(4), 1).await > 0);
+    write(&followers[3], 1).await.unwrap();
+    eventually("the old leader steps down", async || !old_leader.is_leader()).await;
+}
+
+/// Catches a leader that stays because commits still trickle through its narrow links.
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_narrow_links_gives_way() {
+    let cluster = Cluster::with_nodes(3);
+    let (old_leader, followers) = start(&cluster).await;
+    cluster.inject(old_leader.node(), bandwidth("64kbit"));
+
+    assert!(failed_writes(&old_leader, 120, Duration::from_millis(250), 4000).await > 0);
+    assert!(followers.iter().any(Group::is_leader));
+    write(&followers[0], 4000).await.unwrap();
+}
+
+/// Catches a leader that gives way although no other would do better: all links are overloaded, or all disks hang.
+#[tokio::test(start_paused = true)]
+async fn a_leader_stays_if_every_node_is_as_slow() {
+    for fault in [bandwidth("256kbit"), Fault::SlowDisk { by_ms: 300_000 }] {
+        let cluster = Cluster::with_nodes(3);
+        let (leading, followers) = start(&cluster).await;
+        let term = leading.term();
+        cluster.peers.keys().for_each(|node| cluster.inject(*node, fault.clone()));
+
+        assert!(failed_writes(&leading, 240, Duration::from_millis(125), 8000).await > 100, "{fault:?}");
+        assert!(leading.is_leader() && followers.iter().all(|group| group.term() == term), "{fault:?}");
+    }
 }

@@ -23,7 +23,7 @@ const SEEDS_MAX: u64 = 200;
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 29] = [
+const EXPECTED_CHECKS: [(&str, &str); 30] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
     ("digest-skipped", "replicas-agree"),
@@ -53,6 +53,7 @@ const EXPECTED_CHECKS: [(&str, &str); 29] = [
     ("stale-caller-trusted", "conformance"),
     ("lapsed-lease-rejects", "script"),
     ("slow-follower-pins-log", "script"),
+    ("stalled-leader-stays", "script"),
 ];
 
 /// The bugs that a search without a scenario must find too.
