@@ -41,6 +41,12 @@ pub(crate) fn decode<T: Format>(bytes: &[u8]) -> Result<T, CodecError> {
     T::from_layout(codec::decode(bytes)?)
 }
 
+/// Decodes the request of an append, and returns whether it is timed. See the `pacer` module.
+pub(crate) fn decode_append(bytes: &[u8]) -> Result<(AppendEntriesRequest<TypeConfig>, bool), CodecError> {
+    let (layout, is_timed) = codec::decode(bytes).map(|layout| (layout, false)).or_else(|_| codec::decode(bytes))?;
+    Ok((AppendEntriesRequest::from_layout(layout)?, is_timed))
+}
+
 /// Serializes a field marked `#[serde(with = "format")]`.
 pub(crate) fn serialize<T: Format, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
     value.to_layout().serialize(to)

@@ -1,11 +1,13 @@
 //! Describes encoded RPCs in a few words, for the lab's space-time diagrams, which draw each message as an arrow
 //! between two nodes. A description contains no key material.
 
+use std::time::Duration;
+
 use keyrum_peers::{RpcKind, codec};
 use keyrum_state::{Message, Refusal};
 use keyrum_types::RpcTopic;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::raft::{VoteRequest, VoteResponse};
 
 use crate::multi_region::wire_types::{Delivery, Receipt};
 use crate::propose::ProposeResponse;
@@ -22,7 +24,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
 
     match kind {
         RpcKind::Append => {
-            let request: AppendEntriesRequest<TypeConfig> = format::decode(body).ok()?;
+            let (request, _) = format::decode_append(body).ok()?;
             let indexes: Vec<_> = request.entries.iter().map(RaftEntry::index).collect();
             Some(match indexes[..] {
                 [] => (RpcTopic::Heartbeat, "heartbeat".to_owned()),
@@ -76,7 +78,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
 pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
     let yes_or_no = |is_yes| if is_yes { "yes" } else { "no" }.to_owned();
     Some(match topic {
-        RpcTopic::Entries | RpcTopic::Heartbeat => match format::decode::<AppendResponse>(body).ok()? {
+        RpcTopic::Entries | RpcTopic::Heartbeat => match decode_append_response(body)? {
             AppendResponse::Success | AppendResponse::PartialSuccess(_) => String::new(),
             AppendResponse::Conflict => "no: log differs".to_owned(),
             AppendResponse::HigherVote(vote) => format!("no: in term {}", vote.leader_id.term),
@@ -104,6 +106,12 @@ pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
             Receipt::Missing(number) => format!("gap after #{number}"),
         },
     })
+}
+
+/// Decodes the response to an append, which may be timed.
+fn decode_append_response(body: &[u8]) -> Option<AppendResponse> {
+    let timed = || codec::decode::<(AppendResponse, Duration)>(body).map(|(response, _)| response);
+    codec::decode(body).or_else(|_| timed()).ok()
 }
 
 fn describe_message(message: &Message) -> String {

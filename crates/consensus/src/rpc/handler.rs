@@ -11,7 +11,7 @@ use keyrum_runtime::{BoxFuture, Span};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::VoteRequest;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -161,7 +161,7 @@ async fn handle_append(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Strin
     inner.readiness.record_leader_message();
     inner.check_admitted()?;
 
-    let request: AppendEntriesRequest<TypeConfig> = decode_raft_request(body)?;
+    let (request, is_timed) = format::decode_append(body).map_err(|error| error.to_string())?;
     let entry_ids = request.entries.iter().map(RaftEntry::log_id);
     let ids = request.prev_log_id.into_iter().chain(entry_ids);
     inner.check_log_not_diverged(&request.vote, ids).await?;
@@ -175,7 +175,9 @@ async fn handle_append(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Strin
     if !matches!(response, Ok(AppendResponse::HigherVote(_))) {
         inner.leadership.contact().record_accepted(leader, arrived);
     }
-    encode_raft_response(response)
+
+    let response = response.map_err(|error| error.to_string())?.to_layout();
+    Ok(if is_timed { codec::encode(&(response, arrived.elapsed())) } else { codec::encode(&response) })
 }
 
 /// Passes a vote request to openraft. Fails while a leader's lease may depend on this node not voting.

@@ -4,6 +4,9 @@
 //! Round-trip time and the receiver's sync do not depend on a batch's size, so they are measured separately and do not
 //! shrink it. An RPC's timeout grows with its size, and doubles each time the RPC times out.
 //!
+//! The time of a sync varies, which would look like a narrow link. While appends are slow, the leader therefore sends
+//! *timed* ones: `true` follows the request, and the follower's time follows its response. Older versions reject those.
+//!
 //! Trade-off: only one batch is in flight per follower, which limits replication to 512 KiB per round trip.
 
 use std::time::Duration;
@@ -23,6 +26,12 @@ const TRANSMIT_TARGET: Duration = Duration::from_millis(100);
 /// The lowest bandwidth at which a batch arrives within its first timeout: 0.4 Mbit/s.
 const BYTES_PER_MS_MIN: usize = 50;
 
+/// For how long a slow call keeps the timeout raised. A slow disk responds at once to entries that it already has.
+const SLOW_CALL_MEMORY: Duration = Duration::from_secs(10);
+
+/// The greatest factor that such a fast response leaves. It allows for two of the slowest supported syncs.
+const REMEMBERED_FACTOR_MAX: u32 = 4;
+
 /// Returns the time to allow for sending `bytes` over a narrow link.
 pub(crate) fn transmit_allowance(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS_MIN) as u64)
@@ -35,11 +44,23 @@ pub(crate) struct Pacer {
     /// `Duration::MAX` before the first call.
     latency: Duration,
     timeout_factor: u32,
+    /// When a call last exceeded its base timeout.
+    slow_call_at: Option<Instant>,
+    /// Whether the last batch took long enough to affect the batch size.
+    was_batch_slow: bool,
+    rejects_timed_appends: bool,
 }
 
 impl Pacer {
     pub(crate) fn new() -> Self {
-        Self { batch_bytes: BATCH_BYTES_MIN, latency: Duration::MAX, timeout_factor: 1 }
+        Self {
+            batch_bytes: BATCH_BYTES_MIN,
+            latency: Duration::MAX,
+            timeout_factor: 1,
+            slow_call_at: None,
+            was_batch_slow: false,
+            rejects_timed_appends: false,
+        }
     }
 
     /// Returns how many bytes the next batch should have.
@@ -56,6 +77,46 @@ impl Pacer {
         bytes: usize,
         timeout: Duration,
     ) -> Result<A, CallError> {
+        let (response, elapsed) = self.send(peer, kind, batch, bytes, timeout).await?;
+        self.adapt(bytes, elapsed);
+        Ok(response)
+    }
+
+    /// Works like [`call`](Self::call) for an append, and leaves out the time that the follower takes to store it.
+    pub(crate) async fn append<Q: Serialize, A: DeserializeOwned>(
+        &mut self,
+        peer: &PeerClient,
+        batch: &Q,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<A, CallError> {
+        let is_timed = bytes > 0 && self.was_batch_slow && !self.rejects_timed_appends;
+        if is_timed {
+            match self.send::<_, (A, Duration)>(peer, RpcKind::Append, &(batch, true), bytes, timeout).await {
+                Ok(((response, storing), elapsed)) => {
+                    self.adapt(bytes, elapsed.saturating_sub(storing));
+                    return Ok(response);
+                }
+                Err(CallError::Failed { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        // A node that rejects both forms has another reason than its version.
+        let response = self.call(peer, RpcKind::Append, batch, bytes, timeout).await?;
+        self.rejects_timed_appends |= is_timed;
+        Ok(response)
+    }
+
+    /// Sends a batch, and adapts the timeout. Returns the response, and how long it took.
+    async fn send<Q: Serialize, A: DeserializeOwned>(
+        &mut self,
+        peer: &PeerClient,
+        kind: RpcKind,
+        batch: &Q,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<(A, Duration), CallError> {
         // Connecting must not count as latency.
         peer.ensure_connected().await?;
 
@@ -65,18 +126,25 @@ impl Pacer {
         let response = peer.call(kind, batch, timeout).await;
         let elapsed = started.elapsed();
 
-        // Double the timeout after it has expired, and reset it once a call fits the base timeout again.
+        // Double the timeout after it has expired, and reset it once calls fit the base timeout again.
         if elapsed >= timeout {
             self.timeout_factor = self.timeout_factor.saturating_mul(2);
-        } else if elapsed < base_timeout {
+        }
+        if elapsed >= base_timeout {
+            self.slow_call_at = Some(Instant::now());
+        } else if self.slow_call_at.is_some_and(|at| at.elapsed() < SLOW_CALL_MEMORY) {
+            self.timeout_factor = self.timeout_factor.min(REMEMBERED_FACTOR_MAX);
+        } else {
             self.timeout_factor = 1;
         }
 
-        match response {
-            Ok(_) => self.adapt(bytes, elapsed),
-            Err(_) => self.batch_bytes = BATCH_BYTES_MIN,
+        if bytes > 0 {
+            self.was_batch_slow = elapsed >= TRANSMIT_TARGET / 2;
         }
-        response
+        if response.is_err() {
+            self.batch_bytes = BATCH_BYTES_MIN;
+        }
+        Ok((response?, elapsed))
     }
 
     /// Adjusts the batch size after a batch of `bytes` took `elapsed`.

@@ -204,7 +204,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let acknowledged_prev = prev.filter(|prev| acknowledged.has(self.target, term, *prev));
 
         let request = rpc.to_layout();
-        let call = self.pacer.call(&self.peer, RpcKind::Append, &request, bytes, timeout);
+        let call = self.pacer.append(&self.peer, &request, bytes, timeout);
         let response = if self.purpose == Purpose::Heartbeat {
             // openraft sends the next heartbeat only after this one, which must therefore end before the follower's
             // election timeout.

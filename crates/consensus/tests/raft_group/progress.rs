@@ -193,3 +193,31 @@ async fn a_leader_stays_if_every_node_is_as_slow() {
         assert!(leading.is_leader() && followers.iter().all(|group| group.term() == term), "{fault:?}");
     }
 }
+
+/// Catches batches that shrink, because a follower's syncs vary or outlast the first timeout of an append.
+#[tokio::test(start_paused = true)]
+async fn slow_disks_do_not_shrink_batches() {
+    for (short_ms, long_ms) in [(700, 1300), (1900, 1900)] {
+        let cluster = Cluster::with_nodes(3);
+        let (leading, _followers) = start(&cluster).await;
+        let vary_syncs = async {
+            for sync_ms in [short_ms, long_ms].into_iter().cycle() {
+                for host in cluster.hosts.values() {
+                    host.disk_latency.healthy_sync_ms.store(sync_ms, Ordering::Relaxed);
+                }
+                sleep(Duration::from_millis(1100)).await;
+            }
+        };
+        let write_twice = async {
+            // The batches grow during the first writes.
+            failed_writes(&leading, 60, Duration::from_millis(250), 4000).await;
+            failed_writes(&leading, 60, Duration::from_millis(250), 4000).await
+        };
+
+        tokio::select! {
+            biased;
+            () = vary_syncs => unreachable!("the cycle has no end"),
+            failed = write_twice => assert_eq!(failed, 0, "syncs of up to {long_ms} ms"),
+        }
+    }
+}
