@@ -35,7 +35,7 @@ use crate::state_machine::denials::APPLY_WAIT;
 use crate::state_machine::digest_check::DigestResponse;
 
 /// How long a proposal may take. It leaves time for the round trip, so that the client gets a response within 5 s.
-const PROPOSE_TIMEOUT: Duration = Duration::from_millis(4500);
+pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// The longest pause before a proposal is submitted again to the same leader.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(20);

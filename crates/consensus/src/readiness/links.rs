@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use keyrum_peers::{Purpose, RpcKind};
 use keyrum_types::{NodeId, UnixMillis};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::Inner;
 
@@ -26,21 +26,23 @@ pub(super) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(8);
 /// The round trips of a probe: up to four to connect, one for its call, and one to spare.
 const PROBE_ROUND_TRIPS: u32 = 6;
 
-/// Returns whether this node can open a new connection to `node`, and gets a timely response on it.
-pub(super) async fn probe(inner: &Inner, node: NodeId) -> bool {
+/// Returns the round-trip time to `node`, if this node can open a new connection to it and gets a timely response.
+pub(super) async fn probe(inner: &Inner, node: NodeId) -> Option<Duration> {
     let round_trip_max = inner.config.timing.response_timeout();
     let peer = inner.directory.dedicated_client(node, Purpose::Requests);
     let attempts = async {
         for _ in 0..ATTEMPTS {
-            let call = peer.call::<_, UnixMillis>(RpcKind::Clock, &(), round_trip_max);
-            if peer.ensure_connected().await.is_ok() && call.await.is_ok() {
-                return true;
+            if peer.ensure_connected().await.is_ok() {
+                let sent_at = Instant::now();
+                if peer.call::<_, UnixMillis>(RpcKind::Clock, &(), round_trip_max).await.is_ok() {
+                    return Some(sent_at.elapsed());
+                }
             }
             sleep(RETRY_PAUSE).await;
         }
-        false
+        None
     };
 
     let limit = (round_trip_max * PROBE_ROUND_TRIPS).clamp(PROBE_LIMIT_MIN, PROBE_LIMIT_MAX);
-    timeout(limit, attempts).await.unwrap_or(false)
+    timeout(limit, attempts).await.ok().flatten()
 }

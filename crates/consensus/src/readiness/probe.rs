@@ -3,7 +3,7 @@
 //! Readiness describes what a node does now, and an idle follower neither writes nor opens connections. A verdict on
 //! what would happen after a failure needs this evidence too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,6 +16,7 @@ use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
 use crate::group::status::NodeStatus;
 use crate::group::{Group, Inner};
 use crate::membership::probed_node::ProbedNode;
+use crate::propose::PROPOSE_TIMEOUT;
 
 /// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
 pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));
@@ -53,13 +54,14 @@ impl Inner {
     /// Probes the disk, the Raft task and the links to these nodes.
     pub(crate) async fn probe(&self, nodes: BTreeSet<NodeId>) -> Probe {
         let peers = nodes.into_iter().filter(|node| *node != self.config.node);
-        let probe_link = |node| async move { links::probe(self, node).await.then_some(node) };
+        let probe_link = |node| async move { Some((node, links::probe(self, node).await?)) };
         let links = join_all(peers.map(probe_link));
         let mut is_disk_unreadable = false;
         let local = timeout(PROBE_TIMEOUT, async {
-            probe_writes(self).await?;
+            let latency = probe_writes(self).await?;
             probe_reads(self).await.inspect_err(|_| is_disk_unreadable = true)?;
-            self.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))
+            self.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))?;
+            Ok(latency)
         });
         let (links, local) = tokio::join!(links, local);
 
@@ -67,8 +69,28 @@ impl Inner {
             let reason = "its Raft task does not respond; check the host's CPU and disk, or restart the node";
             Err(hung_disk_reason(self).unwrap_or_else(|| Cause::Stalled.because(reason)))
         });
-        Probe { reaches: links.into_iter().flatten().collect(), failure: local.err(), is_disk_unreadable }
+
+        let round_trips = BTreeMap::from_iter(links.into_iter().flatten());
+        let to_leader = self.leadership.leader().and_then(|leader| round_trips.get(&leader).copied());
+        let failure = match local {
+            Ok(latency) => to_leader.and_then(|round_trip| too_slow_reason(round_trip, latency)),
+            Err(failure) => Some(failure),
+        };
+        Probe { reaches: round_trips.into_keys().collect(), failure, is_disk_unreadable }
     }
+}
+
+/// Returns the reason if a follower's link and disk, each within its own limit, are together too slow for a write. A
+/// write is forwarded to the leader, waits for the batch in flight, and is then replicated itself.
+fn too_slow_reason(round_trip: Duration, latency: Duration) -> Option<NotReady> {
+    (round_trip * 3 + latency * 2 > PROPOSE_TIMEOUT).then(|| {
+        Cause::Lag.because(format!(
+            "a round trip to its leader took {:.1} s and a write to its Raft log {:.1} s, so requests that need this \
+             node time out; check its network and its disk",
+            round_trip.as_secs_f64(),
+            latency.as_secs_f64()
+        ))
+    })
 }
 
 async fn probe_reads(inner: &Inner) -> Result<(), NotReady> {
@@ -77,7 +99,8 @@ async fn probe_reads(inner: &Inner) -> Result<(), NotReady> {
     read.map_err(|error| Cause::Disk.because(format!("it could not save a vote: {error}")))
 }
 
-async fn probe_writes(inner: &Inner) -> Result<(), NotReady> {
+/// Returns how long a write to the log takes.
+async fn probe_writes(inner: &Inner) -> Result<Duration, NotReady> {
     // A further write would only lengthen the queue.
     if let Some(hung) = hung_disk_reason(inner) {
         return Err(hung);
@@ -92,7 +115,8 @@ async fn probe_writes(inner: &Inner) -> Result<(), NotReady> {
         )));
     }
 
-    probe_write(inner, VoteFile::Mark).await.map(drop)
+    probe_write(inner, VoteFile::Mark).await?;
+    Ok(latency)
 }
 
 /// Returns how long a write takes now.

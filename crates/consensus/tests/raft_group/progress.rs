@@ -221,3 +221,19 @@ async fn slow_disks_do_not_shrink_batches() {
         }
     }
 }
+
+/// Catches a probe that passes while writes time out, because it judges a link and a disk only separately.
+#[tokio::test(start_paused = true)]
+async fn a_probe_adds_up_a_slow_link_and_a_slow_disk() {
+    let cluster = Cluster::with_nodes(3);
+    let (_leading, followers) = start(&cluster).await;
+    let follower = &followers[0];
+    let probed_reason = async || follower.status().with_probe(follower.probe().await).not_ready.map(|why| why.reason);
+    cluster.inject(follower.node(), delay(300));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(probed_reason().await, None);
+
+    cluster.inject(follower.node(), Fault::SlowDisk { by_ms: 1800 });
+    let reason = probed_reason().await.unwrap();
+    assert!(reason.contains("a round trip to its leader took 0.6 s"), "{reason}");
+}
