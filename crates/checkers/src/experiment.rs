@@ -445,6 +445,10 @@ pub struct FaultWindow {
     /// Region for all of its nodes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cut_links: BTreeSet<(String, String)>,
+    /// The nodes and links that the fault stopped or made slow. `None` if it failed requests in another way, as an
+    /// outage does, and in histories from before version 1.10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impaired: Option<Impaired>,
     /// When the fault was injected.
     pub from_us: u64,
     /// When the fault was cleared, or `None` if it lasted until the end of the run.
@@ -490,6 +494,17 @@ impl FaultWindow {
     pub fn name(&self) -> &str {
         self.written_as.as_deref().unwrap_or(&self.kind)
     }
+}
+
+/// The parts of a cluster on which a request cannot rely during a fault. Nodes have names such as `us-east-1/2`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Impaired {
+    /// The nodes whose process, disk or timers are affected.
+    pub nodes: BTreeSet<String>,
+    /// The affected links within a Region, each as its two nodes in any order.
+    pub links: BTreeSet<(String, String)>,
+    /// The nodes whose links to clients are affected.
+    pub client_links: BTreeSet<String>,
 }
 
 /// An observation of which leader a node follows.

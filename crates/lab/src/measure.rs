@@ -14,6 +14,7 @@ pub(crate) mod metrics;
 #[cfg(test)]
 mod model_test;
 mod observations;
+mod quorum;
 mod spread;
 mod text;
 mod timeline;
@@ -361,20 +362,6 @@ pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
 pub(crate) fn is_in_region(fault: &FaultWindow, region: &str) -> bool {
     fault.region.as_deref().is_none_or(|faulty| faulty == region)
         || FaultKind::from_name(&fault.kind).is_some_and(|kind| kind.component() == Component::KeyStores)
-}
-
-/// Returns whether a Region's faults during a span all hit one node, which did not lead. If no client was served then,
-/// they were all waiting for that node.
-fn hits_one_follower(experiment: &Experiment, Span { region, period }: Span<'_>) -> bool {
-    let faults = experiment.faults.iter().filter(|fault| region.is_some_and(|region| is_in_region(fault, region)));
-    let active = faults.filter(|fault| Period::of(fault).overlaps(period.from_us, period.until_us));
-    let targets = BTreeSet::from_iter(active.map(|fault| &fault.nodes[..]));
-    let [&[node]] = Vec::from_iter(targets)[..] else { return false };
-
-    let leaders =
-        experiment.leaders.iter().filter(|seen| Some(&*seen.region) == region && seen.leader == Some(seen.node));
-    let latest = leaders.filter(|seen| seen.at_us <= period.until_us).max_by_key(|seen| seen.term);
-    latest.is_some_and(|leader| leader.node != node && leader.at_us < period.from_us)
 }
 
 /// Returns whether a kind of fault makes work take longer without ever stopping it.

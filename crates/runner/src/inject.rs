@@ -25,6 +25,7 @@ use keyrum_control::{Failure, clock, fault_tolerance, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::scenario::effect::{Effect, StopMode, cut_links};
+use keyrum_lab::scenario::impairment::impaired_by;
 use keyrum_lab::scenario::{FaultPlan, Origin};
 use keyrum_lab::script::ControlRequest;
 use keyrum_lab::seeded_rng::SeededRng;
@@ -310,6 +311,7 @@ impl ScenarioInjector {
         let ended_by_kill = self.faults_ended_by(&effects, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
         window.cut_links = cut_links(&effects, &nodes);
+        window.impaired = impaired_by(&effects, &nodes);
         let applied = self.apply(plan_index, &injector, effects, fault.is_rule).await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
         for (ended_index, effects) in ended_by_kill {

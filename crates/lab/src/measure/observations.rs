@@ -7,10 +7,11 @@ use keyrum_checkers::stale_read_ages;
 use super::cleanup::Cleanup;
 use super::failover::failovers;
 use super::latency::{BRIEF_FAULT_US, Latency, calls_in_faults, calm_calls};
+use super::quorum::leader_kept_quorum;
 use super::timeline::{RegionTimelines, STALL_US, Timeline, timelines};
 use super::{
-    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, hits_one_follower, is_in_region,
-    is_settled, is_slowdown, measured_period, percent, percentile,
+    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, is_slowdown,
+    measured_period, percent, percentile,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
 use crate::formatting::count;
@@ -224,8 +225,8 @@ impl<'e> Observations<'e> {
         let waits = spans.filter(|(_, us)| *us > outage.map_or(0, |span| span.period.length_us()) + DEADLINE_US);
         let (clients, waits_us): (BTreeSet<_>, BTreeSet<_>) = waits.unzip();
         vec![match outage.map(|span| calls.iter().filter(|call| span.has(call)).count()) {
-            _ if outage.is_some_and(|span| hits_one_follower(self.experiment, span)) => {
-                "the leader stayed, but all clients were held up by one faulty follower".to_owned()
+            _ if outage.is_some_and(|span| leader_kept_quorum(self.experiment, span)) => {
+                "the leader kept its quorum, but no client got through to it".to_owned()
             }
             _ if let Some(us) = waits_us.last() => {
                 format!("{} waited up to {:.1} s", count(clients.len(), "client", "clients"), *us as f64 / 1e6)

@@ -183,6 +183,19 @@ pub enum ClockChange {
 }
 
 impl Link {
+    /// Returns whether a node is at the far end of one of these links.
+    pub fn leads_to(&self, other: &NodeName) -> bool {
+        match &self.scope {
+            FaultScope::Nodes => *other != self.node,
+            FaultScope::OtherRegions => other.region != self.node.region,
+            // A *party* is one node, or a whole Region if it names no node.
+            FaultScope::These(parties) => {
+                parties.iter().any(|party| party.region == other.region && party.node.is_none_or(|id| id == other.id))
+            }
+            FaultScope::Clients => false,
+        }
+    }
+
     /// Returns whether all of these links lead to other Regions.
     pub fn is_between_regions(&self) -> bool {
         match &self.scope {

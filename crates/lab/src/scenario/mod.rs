@@ -33,6 +33,7 @@ pub mod fault_suggestions;
 mod fault_table;
 mod fault_targets;
 mod fault_words;
+pub mod impairment;
 mod inject_settings;
 mod injection;
 mod key_store_faults;

@@ -5,7 +5,8 @@ use std::path::Path;
 use super::{Source, Summary};
 use crate::experiment::LineValue::{self, Number, Stopped, WaitedMs};
 use crate::experiment::{
-    CallEnd, CheckResult, EXERCISED, Experiment, FaultWindow, ScriptStep, Status, StepRole, Unexpected,
+    CallEnd, CheckResult, EXERCISED, Experiment, FaultWindow, Impaired, LeaderObservation, ScriptStep, Status,
+    StepRole, Unexpected,
 };
 use crate::measure::Metric;
 use crate::measure::metrics::tests::record;
@@ -235,16 +236,30 @@ fn an_outage_names_the_client_that_waited_longer() {
     }
 }
 
-/// Catches clients that all wait for one follower, and make its Region seem to have lost its quorum.
+/// Catches clients that all wait for one follower, and make its Region seem to have lost its quorum. Also catches that
+/// excuse for a leader that is impaired, has lost its majority, or has a fault with unknown effects.
 #[test]
-fn an_outage_names_a_faulty_follower() {
+fn an_outage_says_if_the_leader_kept_its_quorum() {
     let metrics = [Metric::named("write_outage_max_ms").unwrap()];
-    for (faults, is_named) in
-        [("isolate @3", true), ("isolate @1", false), ("isolate @3, 20 4000 fault crash @2", false)]
-    {
-        let run = record(&format!("20 4000 fault {faults}, 30 3000 EnableKey fails"));
+    let name = |node: &u64| format!("us-east-1/{node}");
+    let nodes = |nodes: &[u64]| Some(Impaired { nodes: nodes.iter().map(name).collect(), ..Impaired::default() });
+    let links_to = |followers: &[u64]| {
+        Some(Impaired { links: followers.iter().map(|node| (name(node), name(&1))).collect(), ..Impaired::default() })
+    };
+
+    for (impaired, is_named) in [
+        (nodes(&[3]), true),
+        (links_to(&[3]), true),
+        (nodes(&[1]), false),
+        (nodes(&[2, 3]), false),
+        (links_to(&[2, 3]), false),
+        (None, false),
+    ] {
+        let mut run = record("20 4000 fault isolate, 30 3000 EnableKey fails");
+        run.leaders.extend([2, 3].map(|node| LeaderObservation { node, ..run.leaders[0].clone() }));
+        run.faults[0].impaired = impaired;
         let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
-        assert_eq!(answer.contains("the leader stayed"), is_named, "{answer}");
+        assert_eq!(answer.contains("the leader kept its quorum"), is_named, "{answer}");
     }
 }
 

@@ -32,6 +32,7 @@ use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::scenario::effect::{ClockChange, DiskChange, Effect, LinkChange, StopMode, StoreFiles, cut_links};
+use keyrum_lab::scenario::impairment::impaired_by;
 use keyrum_lab::scenario::{Direction, FaultPlan};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
@@ -155,7 +156,11 @@ impl Run {
         let region = injected.region;
         self.trace.line("fault", format_args!("#{fault_number} {fault}"));
         let nodes: Vec<_> = self.inventory.all().into_iter().map(cluster::node_name).collect();
-        let window = FaultWindow { cut_links: cut_links(&injected.effects, &nodes), ..fault.window(from_us) };
+        let window = FaultWindow {
+            cut_links: cut_links(&injected.effects, &nodes),
+            impaired: impaired_by(&injected.effects, &nodes),
+            ..fault.window(from_us)
+        };
         self.recording.record_fault_start(fault_number, window);
         *self.metrics.faults.entry(fault.kind.name().into()).or_default() += 1;
 

@@ -5,8 +5,8 @@
 //! `Link` of `node-1` with that scope becomes two `FaultedLink`s, to `node-2` and to `node-3`.
 
 use keyrum_lab::scenario::effect::{Effect, Link, LinkChange, cut_links};
+use keyrum_lab::scenario::impairment::impaired_by;
 use keyrum_lab::scenario::{Direction, Origin};
-use keyrum_peers::NodeName;
 use keyrum_peers::faults::FaultScope;
 
 use crate::cluster::{self, NodeLocation};
@@ -45,7 +45,10 @@ impl Run {
             let faulted = self.faulted_links(&effects, injected.fault.origin);
             if !faulted.is_empty() {
                 self.link_faults.inject(number, faulted, &self.network);
-                self.recording.edit_fault(number, |window| window.cut_links.extend(cut_links(&effects, &nodes)));
+                self.recording.edit_fault(number, |window| {
+                    window.cut_links.extend(cut_links(&effects, &nodes));
+                    window.impaired = impaired_by(&effects, &nodes);
+                });
             }
         }
     }
@@ -65,26 +68,16 @@ impl Run {
 
     /// Returns the hosts at the far ends of the links: other nodes, or clients.
     fn hosts_in_scope(&self, link: &Link) -> Vec<String> {
-        let Link { node, scope, .. } = link;
-        let is_affected = |other: NodeName| match scope {
-            FaultScope::Nodes => other != *node,
-            FaultScope::OtherRegions => other.region != node.region,
-            // A *party* is one node, or a whole Region if it names no node.
-            FaultScope::These(parties) => {
-                parties.iter().any(|party| party.region == other.region && party.node.is_none_or(|id| id == other.id))
-            }
-            FaultScope::Clients => false,
-        };
         let nodes = self
             .inventory
             .all()
             .into_iter()
-            .filter(|other| is_affected(cluster::node_name(*other)))
+            .filter(|other| link.leads_to(&cluster::node_name(*other)))
             .map(NodeLocation::host);
 
         // `link.client` counts from 1, and `None` selects all clients.
         let is_selected = |index: &usize| link.client.is_none_or(|only| only == index + 1);
-        let clients = (0..CLIENT_HOSTS).filter(|index| *scope == FaultScope::Clients && is_selected(index));
+        let clients = (0..CLIENT_HOSTS).filter(|index| link.scope == FaultScope::Clients && is_selected(index));
         nodes.chain(clients.map(client_host)).collect()
     }
 }
