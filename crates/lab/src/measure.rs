@@ -5,6 +5,11 @@
 //! to stop. A call includes its retries, as an application sees it. A call is *served* if KMS executed or rejected it.
 //! The *members* of a multi-Region key are its primary key and its replicas. The key is *settled* while it has a
 //! primary and no member is `Creating` or `Updating`.
+//!
+//! Availability is a share of time. A call, or a client's series of failed calls, that takes more than a second is
+//! unavailable for its whole length. The rest of a client's time counts for the share of its calls that were served,
+//! separately between any two *changes*: an election, or a fault's start or end. `availability_percent` covers each
+//! call and up to 200 ms of the pause after it.
 
 mod cleanup;
 mod failover;

@@ -11,6 +11,19 @@
 //! An *outage* lies between two served calls. It begins with a call that fails, or that *stalls*: it waits for an
 //! election, or for long under a fault. A Region that serves only some of its clients has no outage, but is available
 //! only for their share. `model_test` compares these rules with a known truth, so show there that a new one is needed.
+//!
+//! - A call stalls if it waits for an election, or for at least 500 ms during or just after a fault that can stop the
+//!   Region. A wait of less than a second must also be twice as long as the calls around it. Slow disks, links and key
+//!   stores, `lag`, `hold` and faults between Regions stall only a call that needed a retry.
+//! - A call is in no outage if the Region meanwhile serves later calls, or those to another node. Each moment then
+//!   counts for the share of the clients that are served within a second.
+//! - A client that is stuck in reads under a fault cannot send its next write, so they also count as stuck writes,
+//!   except under an `answer` or `store-*` fault. A stuck write counts as a stuck read only under an `outage` or
+//!   `blackout`, or in an election that reads need too.
+//! - A ReplicateKey or UpdatePrimaryRegion that fails or takes 500 ms or more may be waiting for the other Region. It
+//!   counts only under an `outage` or `blackout` of its own Region.
+//! - A pause of all clients is *unobserved* if it includes an election, lasts at least 500 ms and includes a fault's
+//!   start or end, or exceeds both 2 seconds and four times a client's median time between calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
