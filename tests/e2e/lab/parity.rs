@@ -103,7 +103,7 @@ fn simulate(text: &str, seed: u64) -> Experiment {
 }
 
 /// Catches a simulated fault that affects clients differently than the real fault does. Prints the comparison that
-/// `docs/reference/lab-results.md` summarizes. `KEYRUM_LAB_KINDS` selects some kinds, separated by spaces.
+/// `docs/development/parity.md` summarizes. `KEYRUM_LAB_KINDS` selects some kinds, separated by spaces.
 #[test]
 #[ignore = "about 40 minutes: part of make test-long"]
 fn a_simulation_predicts_real_processes() {
