@@ -39,7 +39,8 @@ run: $(if $(KEYRUM),,tools)
 dist: tools
 	packages/dist.sh $(KEYRUM)
 
-# Publishes those packages to registries on loopback, and installs them by name. Needs root. See CONTRIBUTING.md.
+# Publishes those packages to registries on loopback, and installs them by name. Needs root.
+# See docs/development/release.md.
 rehearse: dist
 	packages/release.sh rehearse
 

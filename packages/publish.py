@@ -1,6 +1,6 @@
 """Publish the packages in a directory to one destination. Run it with `release.sh publish DESTINATION DIRECTORY`.
 
-It reads the variables of GitHub Actions, and the owner's variables that CONTRIBUTING.md lists. Only a pushed tag
+It reads the variables of GitHub Actions, and the owner's variables in docs/development/release.md. Only a pushed tag
 publishes. Any other run checks the packages, and prints the commands that would publish them.
 
 A rerun finishes an interrupted release. Rebuilt packages have other checksums, and PyPI and npm never replace a
@@ -67,7 +67,7 @@ class Release:
 def variable(name: str) -> str:
     """Return an environment variable that must be set."""
     if not os.environ.get(name):
-        raise PublishError(f"{name} is not set; see 'Release' in CONTRIBUTING.md")
+        raise PublishError(f"{name} is not set; see docs/development/release.md")
     return os.environ[name]
 
 

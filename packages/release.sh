@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The steps of a release, which CONTRIBUTING.md describes. .github/workflows/release.yml calls the first three.
+# The steps of a release (docs/development/release.md). .github/workflows/release.yml calls the first three.
 set -euo pipefail
 
 usage='usage: packages/release.sh STEP

@@ -1,6 +1,6 @@
 # For a tag such as v1.0.0, builds and tests the packages, and publishes them. A manual run publishes nothing.
 #
-# This workflow has never run on GitHub. "Release" in CONTRIBUTING.md lists the owner's steps, and what `make rehearse`
+# This workflow has never run on GitHub. docs/development/release.md lists the owner's steps, and what `make rehearse`
 # cannot check. PyPI and npm trust this file by its name, so do not rename it.
 name: release
 
