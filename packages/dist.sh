@@ -87,8 +87,8 @@ wheel pack --dest-dir "$out" "$inside" >/dev/null
 
 echo 'make dist: building the tar archive'
 mkdir "$work/$name"
-cp -R "$binary" "$beside/THIRD-PARTY-LICENSES" "$beside/completions" LICENSE README.md CHANGELOG.md docs cluster-config \
-  examples "$work/$name"
+cp -R "$binary" "$beside/THIRD-PARTY-LICENSES" "$beside/completions" LICENSE "$work/$name"
+python3 packages/manual.py "$work/$name"
 tar -czf "$out/$name.tar.gz" "${nobody[@]}" -C "$work" "$name"
 (cd "$out" && "${checksum[@]}" "$name.tar.gz" >"$name.tar.gz.sha256")
 

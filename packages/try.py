@@ -17,20 +17,26 @@ import subprocess
 import sys
 import tempfile
 
+import manual
 import npm_packages
 from trial import ROOT, made, run, serve
 from try_debian import debian
 
 
 def archive(folder: pathlib.Path) -> None:
-    """Verify the archive's checksum, unpack the archive, and test its binary."""
+    """Verify the archive's checksum, unpack the archive, and test its pages' links and its binary."""
     packed = made("keyrum-*.tar.gz")
     for file in (packed, made("keyrum-*.tar.gz.sha256")):
         shutil.copy(file, folder)
     checksum = ["shasum", "-a", "256"] if sys.platform == "darwin" else ["sha256sum"]
     run(*checksum, "--check", f"{packed.name}.sha256", folder=folder)
     run("tar", "-xzf", packed.name, folder=folder)
-    serve([folder / packed.name.removesuffix(".tar.gz") / "keyrum", "dev", "--ephemeral"], folder)
+    unpacked = folder / packed.name.removesuffix(".tar.gz")
+
+    # Catches a page that links to a file which only a clone has.
+    targets = [target for page in unpacked.rglob("*.md") for target in manual.links(page)]
+    assert (unpacked / "SECURITY.md").resolve() in targets
+    serve([unpacked / "keyrum", "dev", "--ephemeral"], folder)
 
 
 def python(folder: pathlib.Path) -> None:
