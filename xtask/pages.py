@@ -27,9 +27,10 @@ A sample may omit lines. Within a line, `...` matches any text, and all runs of 
 Each page starts in an empty directory with links to the files that it uses. If Linux allows it, the script runs in a
 private network namespace, where all ports are free and no client can reach the real AWS.
 
-README.md and the tutorials must put `keyrum` on the PATH themselves. A tutorial starts where README.md leaves a
-newcomer: the cluster of `make run` is running, and the shell's variables select it. `make rehearse` also runs some
-tutorials with an installed package, and without any file of the clone.
+README.md must put `keyrum` on the PATH itself. A tutorial starts where README.md leaves a newcomer: the cluster of
+`make run` is running, and the shell's variables select it. If the tutorial links to the installation guide's setup for
+tutorials, that block runs first. `make rehearse` also runs some tutorials with an installed package, and without any
+file of the clone.
 """
 
 import fcntl
@@ -199,6 +200,15 @@ def mismatches(name: str, text: str, output: str) -> list[str]:
     return messages
 
 
+def tutorial_setup(page: pathlib.Path) -> str:
+    """Returns the installation guide's commands that set up a terminal, if the tutorial links to them."""
+    if "install.md#set-up-a-terminal-for-the-tutorials" not in page.read_text():
+        return ""
+    guide = (ROOT / "docs/guides/install.md").read_text()
+    _, section = guide.split("## Set up a terminal for the tutorials\n")
+    return section.split("```sh\n")[1].split("```")[0]
+
+
 def imitate_clone(page: pathlib.Path, folder: pathlib.Path, environment: dict[str, str]) -> str:
     """Adds the files and variables of a built clone, and returns the commands that precede the page."""
     for used in ["clients", "cluster-config", "examples"]:
@@ -221,7 +231,7 @@ def imitate_clone(page: pathlib.Path, folder: pathlib.Path, environment: dict[st
         environment["PYTHONPATH"] = f"{ROOT}/clients/python:{environment.get('PYTHONPATH', '')}"
     if "$(keyrum env" not in script(page):
         environment |= CLIENT_VARIABLES
-    return AFTER_MAKE_RUN if is_tutorial else ""
+    return AFTER_MAKE_RUN + tutorial_setup(page) if is_tutorial else ""
 
 
 def run(page: pathlib.Path, in_clone: bool = True) -> bool:
