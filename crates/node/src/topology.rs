@@ -85,7 +85,7 @@ pub struct Topology {
     /// A PEM file with the private key for `tls_cert`. Set both fields or neither.
     #[serde(default)]
     pub tls_key: Option<PathBuf>,
-    /// Marks the cluster as a test cluster, which allows `keyrum clock advance` and fault injection.
+    /// Marks the cluster as a test cluster, which allows `keyrum clock advance` and all faults.
     #[serde(default)]
     pub test_clock: bool,
     /// The read mode for requests without an `x-keyrum-consistency` header. It must not be weaker than `weakest_reads`.
