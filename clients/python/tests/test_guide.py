@@ -1,4 +1,4 @@
-"""The tests in the guides, extracted from their pages."""
+"""The tests in the guides and the README, extracted from their pages."""
 
 from __future__ import annotations
 
@@ -20,12 +20,14 @@ time.sleep = sleep
 """
 
 
-@pytest.mark.parametrize(("name", "tests"), [("consistency-failures", 6), ("migrate-moto", 3)])
-def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester, name: str, tests: int) -> None:
+@pytest.mark.parametrize(
+    ("page", "tests"),
+    [("docs/guides/consistency-failures.md", 6), ("docs/guides/migrate-moto.md", 3), ("README.md", 1)],
+)
+def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester, page: str, tests: int) -> None:
     """Catches an example that fails with the configuration that its page shows."""
-    page = f"docs/guides/{name}.md"
     # clients/test.sh runs a copy of this package, at another depth below the repository.
-    guide = next((parent / page for parent in Path(__file__).parents if (parent / page).exists()), None)
+    guide = next((parent / page for parent in Path(__file__).parents if (parent / "docs/guides").exists()), None)
     if guide is None:
         pytest.skip(f"no parent directory contains {page}")
     blocks = re.findall(r"^```python pytest\n(.*?)^```$", guide.read_text(), re.DOTALL | re.MULTILINE)
