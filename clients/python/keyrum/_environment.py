@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from ._program import KeyrumError
 from ._proxy import no_proxy_variables
 from ._role_url import kms_endpoint, plain_url, with_path
 from ._start_method import allow_fork_server, avoid_fork_server
@@ -217,6 +218,14 @@ def isolated_default_session() -> Iterator[None]:
             core._credentials = credentials
         if boto3 := sys.modules.get("boto3"):
             vars(boto3)["DEFAULT_SESSION"] = session
+
+
+def is_switched_on(variable: str) -> bool:
+    """Return the value of a variable that turns a setting on or off."""
+    value = os.environ.get(variable, "")
+    if value not in ("1", "true", "yes", "on", "", "0", "false", "no", "off"):
+        raise KeyrumError(f"{variable} is {value}: set it to 1 or 0")
+    return value in ("1", "true", "yes", "on")
 
 
 def set_variable(name: str, value: str | None) -> None:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 
 from ._environment import ROOT_KEYS, Override, client_variables, set_variable
+from ._role_url import kms_endpoint
 from ._roles import Roles
 
 
@@ -18,6 +19,8 @@ class FixtureEnvironment:
         self._original = dict(os.environ)
         self._override = Override({})
         self._endpoints: dict[str, str] = {}
+        # The endpoint that KMS clients would have without the variables.
+        self.replaced_url = ""
         # Every name and value that `point_at` has set. A value of None is a variable that it has unset.
         self._supplied: set[tuple[str, str | None]] = set()
 
@@ -30,6 +33,7 @@ class FixtureEnvironment:
         if keys != ROOT_KEYS and all(keys.values()):
             os.environ.update(keys)
         before = dict(os.environ)
+        self.replaced_url = kms_endpoint(before)
 
         variables = client_variables(endpoint, region, forwards=forwards)
         self._endpoints = {name: endpoint for name in variables if name.startswith("AWS_ENDPOINT_URL_")}

@@ -29,6 +29,7 @@ from ._fixture_environment import FixtureEnvironment
 from ._flags import ENFORCE_IAM
 from ._moto import ServiceUse, is_moto_active, warn_about_forwarding
 from ._program import KeyrumError
+from ._pytest_review import ReviewPlugin
 from ._pytest_settings import (
     USED,
     dev_flags,
@@ -59,8 +60,9 @@ class SharedFixture:
 class ClusterPlugin:
     """Starts the cluster on first use, resets it, and points AWS clients at it while a test uses it."""
 
-    def __init__(self, config: pytest.Config) -> None:
+    def __init__(self, config: pytest.Config, review: ReviewPlugin) -> None:
         self._config = config
+        self._review = review
         # The endpoints that the cluster has had. A test can stop the cluster, and the next start picks another port.
         self._endpoints: list[str] = []
         self._shared: list[SharedFixture] = []
@@ -80,6 +82,8 @@ class ClusterPlugin:
         self._test_environment: FixtureEnvironment | None = None
         # The endpoints of the user's configuration, whose KMS and STS clients are redirected.
         self._configured: set[str] = set()
+        # The AWS endpoint that the environment gave KMS clients before the variables were set.
+        self._replaced_url = ""
         # Why the cluster has failed to start for the running test.
         self.start_failure: Exception | None = None
         self._has_warned_about_forwarding = False
@@ -112,7 +116,7 @@ class ClusterPlugin:
         self.services.has_test_called_sts = False
         self._is_redirecting = self._is_prepared = self._has_environment = False
         self._test_environment = self.start_failure = None
-        self._configured = set()
+        self._configured, self._replaced_url = set(), ""
         if uses_cluster(item):
             self._redirect_test()
         yield
@@ -124,7 +128,7 @@ class ClusterPlugin:
             self.use()
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_teardown(self) -> Generator[None, object, None]:
+    def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, None]:
         """Restore the environment after all fixtures, which may still call KMS or undo their own changes to it."""
         # The test has now had its chance to set the variable that the warning names.
         if self._has_environment and self._cluster._forwards and self._sets_environment:
@@ -133,6 +137,9 @@ class ClusterPlugin:
         yield
         self._after_test.close()
         self._end_roles(self._own_roles())
+
+        is_reset_next = "keyrum_cluster" in getattr(nextitem, "fixturenames", ())
+        self._review.end_test(item, shares_faults=self._loaded in self._shared and not is_reset_next)
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, object, None]:
@@ -173,13 +180,16 @@ class ClusterPlugin:
         """Stop the cluster."""
         self._after_test.close()
         if self._endpoints:
-            self._cluster.stop()
+            self._cluster._stop()
 
     @functools.cached_property
     def _cluster(self) -> Cluster:
         setting = self._config.getini
         seeds, flags = seed_files(self._config), dev_flags(self._config)
-        return Cluster(setting("keyrum_regions"), int(setting("keyrum_nodes")), seed_files=seeds, flags=flags)
+        regions, nodes = setting("keyrum_regions"), int(setting("keyrum_nodes"))
+        cluster = Cluster(regions, nodes, seed_files=seeds, flags=flags, strict=False)
+        cluster._has_runner = True
+        return cluster
 
     @functools.cached_property
     def _default_identity(self) -> DefaultIdentity:
@@ -218,6 +228,7 @@ class ClusterPlugin:
         if self._running:
             if self._running not in self._shared:
                 self._push(self._running)
+                self._review.hand_over(self._item, self._cluster)
         elif not self._is_prepared:
             names = self._item.fixturenames
             if isolated or "keyrum_cluster" in names:
@@ -230,6 +241,7 @@ class ClusterPlugin:
                 self._load(self._shared[-1] if self._shared else None)
             self._is_prepared = self._has_test_changes = True
             vars(self._item)[USED] = self._cluster
+            self._review.hand_over(self._item, self._cluster)
         return self._cluster
 
     def _push(self, fixture: SharedFixture) -> None:
@@ -327,7 +339,7 @@ class ClusterPlugin:
         keeps_identity = keeps_client_identity(self._config)
         credentials = ClusterCredentials(self._cluster, self._default_identity, keeps_identity=keeps_identity)
         stack.enter_context(default_region(first_region(self._config)))
-        stack.enter_context(redirect_clients(endpoint, is_replaced, credentials))
+        stack.enter_context(redirect_clients(endpoint, is_replaced, credentials, lambda: self._replaced_url))
 
     def _set_environment(self) -> None:
         """Set the variables for the running test or shared fixture, until the test ends."""
@@ -354,6 +366,8 @@ class ClusterPlugin:
         cluster = self._cluster
         region = cluster.regions[0] if cluster.is_running else first_region(self._config)
         environment.point_at(self._endpoint(), region, forwards=cluster._forwards)
+        if is_aws(environment.replaced_url):
+            self._replaced_url = environment.replaced_url
 
     def _endpoint(self) -> str:
         """Return the cluster's endpoint, its last one if a test has stopped it, or a dead one after a failed start."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from . import _flags
+from ._environment import is_switched_on
 from ._program import KeyrumError
+from ._review import STRICT_VARIABLE
 
 FIXTURES = {"keyrum_cluster", "keyrum_module_cluster", "keyrum_session_cluster"}
 
@@ -19,8 +20,9 @@ FIXTURES = {"keyrum_cluster", "keyrum_module_cluster", "keyrum_session_cluster"}
 USED = "_keyrum_cluster"
 
 MARKER_HELP = (
-    "keyrum(environment=BOOL, explore=BOOL, explore_args=[ARG, ...]): whether keyrum_cluster sets the AWS environment "
-    "variables, whether --keyrum-explore explores the test, and additional arguments for `keyrum lab explore`"
+    "keyrum(environment=BOOL, strict=BOOL, explore=BOOL, explore_args=[ARG, ...]): whether keyrum_cluster sets the AWS "
+    "environment variables, whether a notice fails the test, whether --keyrum-explore explores it, and additional "
+    "arguments for `keyrum lab explore`"
 )
 
 
@@ -46,6 +48,12 @@ def add_options(parser: pytest.Parser) -> None:
     parser.addini(
         "keyrum_keep_client_identity",
         "Whether an existing client ignores a session or profile that a test puts into the environment",
+        type="bool",
+        default=None,
+    )
+    parser.addini(
+        "keyrum_strict",
+        "Whether a notice fails its test, such as that of a fault that affected nothing",
         type="bool",
         default=None,
     )
@@ -91,14 +99,12 @@ def first_region(config: pytest.Config) -> str:
 
 def keeps_client_identity(config: pytest.Config) -> bool:
     """Return the option `keyrum_keep_client_identity`, or else the value of its variable."""
-    option = config.getini("keyrum_keep_client_identity")
-    if isinstance(option, bool):
-        return option
+    return _option_or_variable(config, "keyrum_keep_client_identity", "KEYRUM_KEEP_CLIENT_IDENTITY")
 
-    value = os.environ.get("KEYRUM_KEEP_CLIENT_IDENTITY", "")
-    if value not in ("1", "true", "yes", "on", "", "0", "false", "no", "off"):
-        raise KeyrumError(f"KEYRUM_KEEP_CLIENT_IDENTITY is {value}: set it to 1 or 0")
-    return value in ("1", "true", "yes", "on")
+
+def _option_or_variable(config: pytest.Config, option: str, variable: str) -> bool:
+    value = config.getini(option)
+    return value if isinstance(value, bool) else is_switched_on(variable)
 
 
 def xdist_worker(config: pytest.Config) -> str | None:
@@ -137,6 +143,7 @@ class ItemSettings:
     """The settings of one test."""
 
     environment: bool
+    strict: bool
     explore: bool
     explore_args: Sequence[str]
 
@@ -146,12 +153,18 @@ def item_settings(item: pytest.Item) -> ItemSettings:
     config = item.config
     environment, explore = config.getini("keyrum_environment"), True
     explore_args = session_explore_args(config)
+    try:
+        strict = _option_or_variable(config, "keyrum_strict", STRICT_VARIABLE)
+    except KeyrumError as error:
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
+
     for marker in [marker for node in item.listchain() for marker in node.own_markers if marker.name == "keyrum"]:
         values = dict(marker.kwargs)
         environment = values.pop("environment", environment)
+        strict = values.pop("strict", strict)
         explore = values.pop("explore", explore)
         arguments = values.pop("explore_args", [])
         if marker.args or values or not isinstance(arguments, (list, tuple)):
             pytest.fail(f"invalid arguments for the keyrum marker. Usage: {MARKER_HELP}", pytrace=False)
         explore_args = _flags.override(explore_args, [*map(str, arguments)])
-    return ItemSettings(environment, explore, explore_args)
+    return ItemSettings(environment, strict, explore, explore_args)

@@ -35,6 +35,9 @@ AWS_HOST = re.compile(
 # The member of botocore's request context that marks a request as redirected.
 REDIRECTED = "keyrum_redirected"
 
+# The header that tells the cluster which host of AWS a request was meant for.
+REPLACED_HOST = "x-keyrum-replaced-host"
+
 # botocore's method that chooses between a client's `endpoint_url` and the configured one.
 CHOOSE_URL = "_compute_configured_endpoint_url"
 
@@ -88,9 +91,15 @@ def _patched_async(module: str, owner: str, name: str, wrap: Callable[[Any], obj
 
 @contextlib.contextmanager
 def redirect_clients(
-    endpoint: Callable[[], str], is_replaced: Callable[[str, str], bool], credentials: ClusterCredentials
+    endpoint: Callable[[], str],
+    is_replaced: Callable[[str, str], bool],
+    credentials: ClusterCredentials,
+    replaced_kms_url: Callable[[], str],
 ) -> Iterator[None]:
-    """Send the requests of `SERVICES` to `endpoint()` if `is_replaced(service, url)`."""
+    """Send the requests of `SERVICES` to `endpoint()` if `is_replaced(service, url)`.
+
+    replaced_kms_url: the URL that the cluster's has replaced in the environment.
+    """
     from botocore.args import ClientArgsCreator
     from botocore.client import BaseClient, ClientMeta
     from botocore.httpsession import ProxyConfiguration
@@ -113,6 +122,7 @@ def redirect_clients(
     def redirect(client: Any, request: Any) -> Any:
         if is_redirected(client.meta):
             target = endpoint()
+            _name_replaced_host(client.meta, request, replaced_kms_url())
             request["url"], request["context"][REDIRECTED] = f"{target}{credentials.role_path(client)}/", True
             targets.add(f"{target}/")
             request["context"].setdefault("signing", {})["request_credentials"] = credentials.for_client(client, target)
@@ -144,6 +154,16 @@ def redirect_clients(
             patches.enter_context(_patched(ClientArgsCreator, CHOOSE_URL, mark_configured_url))
         patches.enter_context(_patched_async("client", "AioBaseClient", "_convert_to_request_dict", wrap_async))
         yield
+
+
+def _name_replaced_host(meta: Any, request: Any, replaced_kms_url: str) -> None:
+    """Add the AWS host that a request would go to without Keyrum, before the request is signed."""
+    url = request["url"]
+    if not is_aws(url) and meta.service_model.service_name == "kms" and isinstance(meta._endpoint_url, ConfiguredUrl):
+        url = replaced_kms_url
+    # Whoever uses a presigned URL would have to send the header too.
+    if is_aws(url) and not request["context"].get("is_presign_request"):
+        request["headers"][REPLACED_HOST] = urllib.parse.urlsplit(url).hostname
 
 
 @contextlib.contextmanager

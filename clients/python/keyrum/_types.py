@@ -86,13 +86,19 @@ class Decision(_OptionalDecision):
     summary: list[str]
 
 
-class Call(TypedDict):
+class _OptionalCall(TypedDict, total=False):
+    message: str
+    client_kept_waiting: bool
+
+
+class Call(_OptionalCall):
     """One KMS request that the endpoint received.
 
     `key` is the key as the request names it. `status` is the HTTP status, or None if no response has been sent.
     `fault` is the number of the injected fault that affected the request. `undeclared_role` is the ARN of the
     caller's role if that role does not exist, in which case the call had the rights of the root user.
-    `decision` is None if no node has authenticated the call and responded.
+    `decision` is None if no node has authenticated the call and responded. `message` is the error's message.
+    `client_kept_waiting` is present if the client has not given up on a response that a fault withheld.
     """
 
     number: int

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import http.client
 import json
 import os
@@ -17,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 from . import _flags
 from ._attach import accept_failure, explorer_facts, require_enforcement, require_seeds, setup_calls
 from ._control import ControlApi, ControlError
-from ._environment import endpoint_variables, session_variables
-from ._faults import InjectedFaults
+from ._environment import endpoint_variables, is_switched_on, session_variables
+from ._faults import InjectedFaults, cleared_faults
 from ._moto import explain_missing_role
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
 from ._proxy import bypass_proxy
+from ._review import STRICT_VARIABLE, ask_for_lines, print_notices, strict_failure
 from ._roles import Roles, Selection
 from ._scope import FaultScope, Scope
 from ._types import ActiveFault, Call, Credentials, Facts, Node, Nodes, Snapshot, Step
@@ -60,6 +62,7 @@ class Cluster:
         flags: Sequence[str] = (),
         program: str | os.PathLike[str] | None = None,
         start_limit: float = 60,
+        strict: bool | None = None,
     ) -> None:
         """Configure a cluster. Start it with a `with` block or with `start()`.
 
@@ -73,6 +76,7 @@ class Cluster:
             effect of `as_role`.
         program: the path of the `keyrum` binary. By default, KEYRUM_BIN, this package's copy and PATH are tried.
         start_limit: the startup timeout, in seconds.
+        strict: make `stop` raise `AssertionError` if there are notices. The default is the value of KEYRUM_STRICT.
         """
         flags = [*_flags.for_seeds(seed_files, seed_parameters or {}), *_flags.with_enforcement(flags, enforce_iam)]
         self._has_seed_files = bool(seed_files)
@@ -93,6 +97,10 @@ class Cluster:
         # The generation in which each access key of `create_session` was issued.
         self._issued: dict[str, int] = {}
         self._faults = InjectedFaults()
+        self._is_strict = is_switched_on(STRICT_VARIABLE) if strict is None else strict
+        # The notices that are still to be reported, and whether a test runner does that instead of `stop`.
+        self._notices: list[str] = []
+        self._has_runner = False
 
     def __enter__(self) -> Cluster:
         """Start the cluster."""
@@ -101,16 +109,20 @@ class Cluster:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Stop the cluster, and print the end of its output if the block raised an exception."""
-        if error is not None and not self._is_attached:
-            print(f"The cluster's output ends with:\n{self.output()}", file=sys.stderr)
-        self.stop()
+        """Stop the cluster. If the block raised an exception, print its known causes and the end of the output."""
+        try:
+            if error is not None and not self._is_attached:
+                for cause in self._diagnose(error) if isinstance(error, Exception) else []:
+                    print(f"keyrum cause: {cause}", file=sys.stderr)
+                print(f"The cluster's output ends with:\n{self.output()}", file=sys.stderr)
+        finally:
+            self._review_and_stop(is_strict=self._is_strict and error is None)
 
     def start(self) -> Cluster:
         """Start the cluster and wait until it accepts requests."""
         if self.is_running:
             return self
-        self.stop()
+        self._stop()
         certificate = _flags.setting(self._flags, "--tls-cert")
         self._certificate = Path(certificate).absolute() if certificate else None
         self._forwards = bool(_flags.setting(self._flags, "--forward"))
@@ -128,12 +140,38 @@ class Cluster:
             self._expire_sessions()
             self._roles.session()
         except BaseException:
-            self.stop()
+            self._stop()
             raise
+
+        if not self._has_runner:
+            atexit.register(self._review_at_exit, os.getpid())
         return self
 
     def stop(self) -> None:
-        """Stop the cluster. Its data is deleted unless `flags` includes `--data`."""
+        """Stop the cluster. Its data is deleted unless `flags` includes `--data`.
+
+        Prints the notices, such as a fault that affected nothing, to standard error. See also `strict`.
+        """
+        self._review_and_stop(is_strict=self._is_strict)
+
+    def _review_and_stop(self, *, is_strict: bool) -> None:
+        try:
+            self._review()
+            notices = [] if self._has_runner else self._take_notices()
+            print_notices(notices)
+        finally:
+            self._stop()
+        if notices and is_strict:
+            raise AssertionError(strict_failure(notices, "Cluster(strict=False)"))
+
+    def _review_at_exit(self, owner: int) -> None:
+        # A forked child inherits the handler, but not the cluster.
+        if os.getpid() == owner:
+            self._review()
+            print_notices(self._take_notices())
+
+    def _stop(self) -> None:
+        atexit.unregister(self._review_at_exit)
         warnings = self._faults.take_warnings()
         self._roles.expire(None)
         process, self._process, self._facts = self._process, None, None
@@ -479,7 +517,7 @@ class Cluster:
         deadline = time.monotonic() + self._start_limit
         while True:
             try:
-                self._control.request("POST", "reset")
+                self._replace_state("reset")
                 break
             except ControlError as error:
                 # Retry while another reset is in progress.
@@ -496,7 +534,7 @@ class Cluster:
     def restore(self, snapshot: Snapshot) -> None:
         """Return to a saved state, and clear all faults and recorded calls. A snapshot can be restored repeatedly."""
         warnings = self._faults.take_warnings()
-        self._control.request("POST", f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
+        self._replace_state(f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
         self._expire_sessions()
         warn(warnings)
 
@@ -553,6 +591,28 @@ class Cluster:
     @property
     def _control(self) -> ControlApi:
         return ControlApi(self.endpoint, self._start_limit, self._certificate)
+
+    def _replace_state(self, route: str) -> None:
+        """Reset or restore, and keep the notices that a later review could not find."""
+        response = self._control.request("POST", route)
+        if not self._is_attached:
+            self._notices += response.get("notices", [])
+
+    def _review(self, *, ended_only: bool = False) -> None:
+        """Fetch the notices. The explorer would take them for the application's output, so its cluster has none."""
+        if self._process and self._process.is_running:
+            self._notices += ask_for_lines(self._control, "review", {"ended_only": ended_only}, "notices")
+
+    def _take_notices(self) -> list[str]:
+        notices, self._notices = self._notices, []
+        return notices
+
+    def _diagnose(self, error: BaseException | None) -> list[str]:
+        """Return what the cluster knows about the cause of a test's failure, except under the explorer."""
+        if not (self._process and self._process.is_running):
+            return []
+        ended = sorted({fault["number"] for fault in cleared_faults(error)})
+        return ask_for_lines(self._control, "diagnosis", {"faults": ended}, "causes")
 
     def _expire_sessions(self) -> None:
         self._generation += 1

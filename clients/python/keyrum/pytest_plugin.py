@@ -17,6 +17,7 @@ from ._pytest_cluster import ClusterPlugin
 from ._pytest_failures import ReportFailures, invariant_decorator
 from ._pytest_region import SupplyRegion
 from ._pytest_rerun import ExcludeFixtureCalls, configure_rerun
+from ._pytest_review import ReviewPlugin
 from ._pytest_settings import MARKER_HELP, USED, add_options
 
 if TYPE_CHECKING:
@@ -51,7 +52,9 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, object, None]:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker, and the hooks for running the explorer or for running under it."""
     config.addinivalue_line("markers", MARKER_HELP)
-    config.pluginmanager.register(ClusterPlugin(config), PLUGIN)
+    review = ReviewPlugin()
+    config.pluginmanager.register(review, "keyrum-review")
+    config.pluginmanager.register(ClusterPlugin(config, review), PLUGIN)
     try:
         explorer = explorer_facts()
     except KeyrumError as error:
@@ -108,7 +111,7 @@ def keyrum_invariant(request: pytest.FixtureRequest) -> Callable[[Callable[[], o
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    """Add the cluster's calls, faults and output to the report of a failed test."""
+    """Add the known causes and the cluster's calls, faults and output to the report of a failed test."""
     outcome = yield
     report = outcome.get_result()
     cluster = vars(item).get(USED)
@@ -119,4 +122,6 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if report.failed and cluster:
         if hint := _moto.explain_failure(error, _plugin(item.config).services, cluster):
             report.sections.append(("keyrum and moto", hint))
-        report.sections += _diagnostics.sections(cluster, error)
+        if causes := cluster._diagnose(error):
+            report.sections.insert(0, ("keyrum cause", "\n".join(causes)))
+        report.sections += _diagnostics.sections(cluster, error, causes)

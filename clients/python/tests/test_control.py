@@ -199,7 +199,7 @@ def test_calls_are_filtered_and_have_no_secrets(keyrum_cluster: keyrum.Cluster) 
     assert [call["operation"] for call in keyrum_cluster.calls(region="eu-west-1")] == ["ListKeys"]
     (call,) = keyrum_cluster.calls("Encrypt", "us-east-1")
     assert (call["key"], call["encryption_context"], call["status"]) == (key, {"tenant": "a"}, 200)
-    assert set(call) == set(keyrum.Call.__annotations__)
+    assert set(call) == keyrum.Call.__required_keys__
     with pytest.raises(keyrum.KeyrumError, match="Encrpyt"):
         keyrum_cluster.calls("Encrpyt")
 

@@ -25,7 +25,7 @@ time.sleep = sleep
     [("docs/guides/consistency-failures.md", 6), ("docs/guides/migrate-moto.md", 3), ("README.md", 1)],
 )
 def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester, page: str, tests: int) -> None:
-    """Catches an example that fails with the configuration that its page shows."""
+    """Catches an example that fails with the configuration that its page shows, or whose fault affects nothing."""
     # clients/test.sh runs a copy of this package, at another depth below the repository.
     guide = next((parent / page for parent in Path(__file__).parents if (parent / "docs/guides").exists()), None)
     if guide is None:
@@ -34,4 +34,4 @@ def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester, page: str, tests
     pytester.makeini("".join(re.findall(r"^```ini\n(.*?)^```$", guide.read_text(), re.DOTALL | re.MULTILINE)))
     pytester.makeconftest(NO_SLEEP)
     pytester.makepyfile(test_page="\n\n".join(blocks))
-    pytester.runpytest_subprocess().assert_outcomes(passed=tests)
+    pytester.runpytest_subprocess("-okeyrum_strict=true").assert_outcomes(passed=tests)

@@ -1,0 +1,38 @@
+"""The *notices* of a cluster: lines about what may have let a test pass without testing anything.
+
+The cluster decides what deserves a notice, such as a fault that affected nothing, and returns each line once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Mapping
+
+from ._control import ControlApi
+from ._program import KeyrumError
+
+STRICT_VARIABLE = "KEYRUM_STRICT"
+
+# The test runners that hide standard error, and so repeat what `print_notices` prints.
+listeners: list[Callable[[list[str]], None]] = []
+
+
+def ask_for_lines(control: ControlApi, route: str, body: Mapping[str, object], member: str) -> list[str]:
+    """Return the lines of a review or a diagnosis. A dead cluster and an older `keyrum` binary have none."""
+    with contextlib.suppress(KeyrumError):
+        return list(control.request("POST", route, body)[member])
+    return []
+
+
+def print_notices(notices: list[str]) -> None:
+    """Print the notices of a cluster that has stopped."""
+    for notice in notices:
+        print(f"keyrum: {notice}", file=sys.stderr)
+    for listener in listeners:
+        listener(notices)
+
+
+def strict_failure(notices: list[str], opt_out: str) -> str:
+    """Return the message of the failure that notices cause in strict mode."""
+    return "\n".join([*notices, f"Keyrum is strict, so this is a failure. If it is intended, use {opt_out}."])

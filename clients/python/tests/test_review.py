@@ -1,0 +1,234 @@
+"""The notices about faults that affected nothing, and the causes in the report of a failed test."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+import keyrum
+from keyrum._control import ControlApi
+from keyrum._diagnostics import sections
+
+IDLE = """
+import boto3, keyrum, pytest
+
+def idle(cluster): return cluster.answer("ThrottlingException", "Decrypt")
+
+@pytest.fixture
+def faulty(keyrum_cluster): idle(keyrum_cluster)
+
+@pytest.fixture
+def closing(keyrum_cluster):
+    yield
+    boto3.client("kms").list_keys()
+
+@pytest.fixture
+def configured(monkeypatch): monkeypatch.setenv("AWS_ENDPOINT_URL_KMS", "https://kms-fips.us-east-1.amazonaws.com")
+
+def test_idle(faulty): pass
+
+def test_reset(keyrum_cluster):
+    idle(keyrum_cluster)
+    keyrum_cluster.reset()
+
+@pytest.mark.keyrum(strict=False)
+def test_intended(faulty): pass
+
+def test_failed(faulty): assert False
+def test_skipped(faulty): pytest.skip()
+def test_met_in_teardown(keyrum_cluster, closing): keyrum_cluster.answer("slow=1ms", "ListKeys")
+
+def test_host(keyrum_cluster):
+    # Keyrum verifies the signatures of its own sessions.
+    role = boto3.client("sts").assume_role(RoleArn="arn:aws:iam::000000000000:role/app", RoleSessionName="test")
+    session = boto3.Session(*(role["Credentials"][name] for name in ("AccessKeyId", "SecretAccessKey", "SessionToken")))
+    session.client("kms", "eu-west-1", endpoint_url="https://kms.us-east-1.amazonaws.com").list_keys()
+
+def test_configured_host(configured, keyrum_cluster): boto3.client("kms", "eu-west-1").list_keys()
+
+def test_own_host(keyrum_cluster):
+    boto3.client("kms", "eu-west-1", endpoint_url="https://kms.eu-west-1.amazonaws.com").list_keys()
+    sts = boto3.client("sts", "eu-west-1", endpoint_url="https://sts.eu-west-1.amazonaws.com")
+    assert "replaced-host" not in sts.generate_presigned_url("get_caller_identity")
+
+def test_own_cluster():
+    with keyrum.Cluster(["us-east-1"], strict=False) as cluster:
+        idle(cluster)
+
+def test_stopped(faulty, keyrum_cluster): keyrum_cluster.stop()
+"""
+
+SHARED = """
+import pytest
+
+@pytest.fixture(scope="class")
+def later(keyrum_module_cluster): pass
+
+def test_inject(keyrum_module_cluster):
+    keyrum_module_cluster.answer("slow=1ms", "ListKeys")
+    keyrum_module_cluster.answer("slow=1ms", "Decrypt")
+
+def test_between(): pass
+def test_meet(keyrum_module_cluster): keyrum_module_cluster.client().list_keys()
+def test_restored(later): pass
+def test_last(later, keyrum_module_cluster): keyrum_module_cluster.answer("slow=1ms", "Sign")
+def test_plain(): pass
+"""
+
+FAILING = """
+import pytest
+from botocore.exceptions import ClientError
+
+def test_outage(keyrum_cluster):
+    print("captured")
+    kms = keyrum_cluster.client()
+    for _ in range(3):
+        with pytest.raises(ClientError):
+            kms.describe_key(KeyId="alias/missing")
+    with keyrum_cluster.outage("us-east-1"):
+        try:
+            keyrum_cluster.client("sts").get_caller_identity()
+        finally:
+            kms.list_keys()
+
+def test_unrelated(keyrum_cluster): assert False
+"""
+
+NOTICED = ["idle", "reset", "intended", "failed", "host", "configured_host", "own_cluster", "stopped"]
+
+
+@pytest.fixture(autouse=True)
+def _settings(monkeypatch: pytest.MonkeyPatch, _no_aws_configuration: None) -> None:
+    monkeypatch.delenv("KEYRUM_STRICT", raising=False)
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+
+
+def _noticed(result: pytest.RunResult) -> list[str]:
+    """Return the lines of the summary, each from the test's name on."""
+    summary = str(result.stdout).partition("= keyrum notices =")[2]
+    return re.findall(r"^\w+\.py::test_(.*)", summary, re.MULTILINE)
+
+
+def _names(lines: list[str]) -> list[str]:
+    return [line.partition(":")[0] for line in lines]
+
+
+@pytest.mark.gate
+def test_the_summary_names_each_test_that_has_a_notice(pytester: pytest.Pytester) -> None:
+    """Catches a notice that is lost, that blames another test, or that fails a suite with `-W error`."""
+    result = pytester.runpytest_subprocess(pytester.makepyfile(IDLE), "-Werror::RuntimeWarning")
+    result.assert_outcomes(passed=9, failed=1, skipped=1)
+    assert _names(_noticed(result)) == NOTICED
+    result.stdout.fnmatch_lines(["*::test_idle: fault * affected nothing: *", "*::test_host: *kms.us-east-1.amazon*"])
+
+
+def test_strict_mode_fails_the_tests_of_all_workers(pytester: pytest.Pytester) -> None:
+    """Catches a worker's lost notices, an ignored marker, and a second error for a test that has already failed."""
+    result = pytester.runpytest_subprocess(pytester.makepyfile(IDLE), "-n2", "-okeyrum_strict=true")
+    result.assert_outcomes(passed=9, failed=1, skipped=1, errors=5)
+    assert sorted(_names(_noticed(result))) == sorted(NOTICED)
+    errors = re.findall(r"ERROR at teardown of test_(\w+)", str(result.stdout))
+    assert set(errors) == set(NOTICED) - {"intended", "failed", "own_cluster"}
+
+
+def test_a_shared_fault_waits_for_its_last_test(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches a notice for a fault that a later test meets, and a lost one for a fault that no test meets."""
+    monkeypatch.setenv("KEYRUM_STRICT", "yes")
+    result = pytester.runpytest_subprocess(pytester.makepyfile(SHARED))
+    result.assert_outcomes(passed=6, errors=2)
+    first, second = _noticed(result)
+    assert re.match("meet: .*Decrypt", first)
+    assert re.match("last: .*Sign", second)
+
+
+def test_an_invalid_setting_is_an_error(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches a mistyped value that turns strict mode off, or that fails a test without Keyrum."""
+    monkeypatch.setenv("KEYRUM_STRICT", "ture")
+    with pytest.raises(keyrum.KeyrumError, match="KEYRUM_STRICT is ture"):
+        keyrum.Cluster()
+
+    result = pytester.runpytest_subprocess(pytester.makepyfile("def test_a(keyrum_cluster): pass\ndef test_b(): pass"))
+    result.assert_outcomes(passed=1, errors=1)
+    result.stdout.fnmatch_lines(["KEYRUM_STRICT is ture: set it to 1 or 0"])
+
+
+@pytest.mark.gate
+def test_a_plain_cluster_reports_when_it_stops(capsys: pytest.CaptureFixture[str]) -> None:
+    """Catches a notice that a restore loses, and a strict cluster that keeps running or hides the block's error."""
+    cluster = keyrum.Cluster(["us-east-1"], strict=True).start()
+    snapshot = cluster.snapshot()
+    cluster.answer("ThrottlingException", "Decrypt")
+    cluster.restore(snapshot)
+    with pytest.raises(AssertionError, match="affected nothing"):
+        cluster.stop()
+    assert not cluster.is_running
+    assert capsys.readouterr().err.count("affected nothing") == 1
+
+    cluster.start().answer("ThrottlingException", "Decrypt")
+    with pytest.raises(ClientError), cluster, cluster.outage("us-east-1"):
+        cluster.client().list_keys()
+    assert re.match(r"(?s)keyrum cause: The outage of us-east-1.*affected nothing", capsys.readouterr().err)
+
+
+def test_a_cluster_that_is_never_stopped_reports_at_exit(pytester: pytest.Pytester) -> None:
+    """Catches notices that need a call of `stop`."""
+    result = pytester.run(sys.executable, "-c", "import keyrum; keyrum.Cluster().start().answer('reset', 'Sign')")
+    result.stderr.fnmatch_lines(["keyrum: fault * affected nothing: *"])
+
+
+def test_an_older_binary_has_no_notices(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    """Catches an error about a route that release 1.9.0 lacks."""
+    send = ControlApi.send
+
+    def send_to_older(control: ControlApi, method: str, path: str, *more: Any) -> tuple[int, str]:
+        return send(control, method, re.sub("review|diagnosis", "unknown", path), *more)
+
+    monkeypatch.setattr(ControlApi, "send", send_to_older)
+    with keyrum.Cluster(["us-east-1"], strict=True) as cluster:
+        cluster.outage("us-east-1")
+        assert cluster._diagnose(None) == []
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.gate
+def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
+    """Catches a cause that is buried or repeated, a cause that is made up, and calls without message or count."""
+    result = pytester.runpytest_subprocess(pytester.makepyfile(FAILING), "--tb=short")
+    result.assert_outcomes(failed=2)
+    result.stdout.fnmatch_lines(
+        [
+            "*- keyrum cause -*",
+            "The outage of us-east-1 failed 2 requests, *",
+            "*- Captured stdout call -*",
+            "  1  us-east-1 DescribeKey alias/missing -> 400 NotFoundException (3 times, until call 3)",
+            "       *alias/missing is not found*",
+            "  4  us-east-1 ListKeys -> 503 *",
+        ]
+    )
+    assert [str(result.stdout).count(text) for text in ("- keyrum cause -", "sts GetCallerIdentity in")] == [1, 1]
+
+
+def test_the_explorer_sees_nothing_new(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches a notice, cause or message that the explorer would take for the application's output."""
+    monkeypatch.setenv("KEYRUM_STRICT", "1")
+    ready = pytester.path / "ready.json"
+    with keyrum.Cluster(strict=False) as cluster:
+        ready.write_text(json.dumps(cluster.facts))
+        monkeypatch.setenv("KEYRUM_EXPLORE_READY_FILE", str(ready))
+        with keyrum.Cluster() as attached:
+            attached.answer("ThrottlingException", "Decrypt")
+            attached.reset()
+            attached.outage("us-east-1")
+            for _ in range(2):
+                with pytest.raises(ClientError):
+                    attached.client().list_keys()
+            attached.answer("ThrottlingException", "Sign")
+
+            assert attached._diagnose(None) == []
+            calls = dict(sections(attached, None, []))["keyrum calls"]
+            assert [line.split()[:3] for line in calls.splitlines()] == [[n, "us-east-1", "ListKeys"] for n in "12"]
