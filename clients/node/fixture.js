@@ -49,6 +49,9 @@ const CONCURRENT =
   "and faults of the running tests: run the tests one at a time, or call useCluster({ reset: 'never' }) and give " +
   'each test its own keys';
 
+// A hook can run at the same time as the fixture's. In node:test, it can even precede the call of `useCluster`.
+patchSdk();
+
 /** A cluster that is started for a block of tests, and prepared for each of them. */
 class TestCluster {
   #environment;
@@ -99,17 +102,13 @@ class TestCluster {
     roles.withdraw();
     if (this.#environment) setEnvironment(cluster, this.#forwards);
     keepClientIdentity(this.#keepsIdentity);
-    if (process.env.KEYRUM_EXPLORE_READY_FILE) patchSdk();
     roles.export();
   }
 
   async setUp() {
-    const ready = this.start().then(async () => {
-      if (this.#needsFirstReset) await this.cluster.reset();
-      this.#needsFirstReset = false;
-    });
-    if (this.#environment) holdRequests(ready);
-    await ready;
+    await this.start();
+    if (this.#needsFirstReset) await this.cluster.reset();
+    this.#needsFirstReset = false;
   }
 
   /** Gives the cluster the state in which a test starts. */
@@ -151,11 +150,11 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   const timeout = Math.min((options?.startLimit ?? START_LIMIT) + HOOK_MARGIN, TIMEOUT_MAX);
 
   hooks.beforeAll(async () => {
-    await own.setUp();
+    await holdRequests(own.setUp());
     own.rejectConcurrency(classify());
   }, timeout);
   // An earlier hook may create what the cluster needs, such as a seed file, so only the second attempt can fail.
-  hooks.first?.('beforeAll', () => own.setUp().catch(() => {}), timeout);
+  hooks.first?.('beforeAll', () => holdRequests(own.setUp()).catch(() => {}), timeout);
 
   /** @type {Map<unknown, TestInfo & { isPrepared: boolean, end?: () => Promise<void>, causes?: string[] }>} */
   const begun = new Map();
@@ -169,7 +168,7 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
     const info = describe(context);
     if (isPrepared) {
       own.rejectConcurrency(relation);
-      await own.prepare();
+      await holdRequests(own.prepare());
       summary.begin(context, info.name, isConcurrent);
     }
 

@@ -8,10 +8,10 @@ export type Injected = {
 export type Callback = ((scope: FaultScope) => unknown) | undefined;
 export class InjectedFaults {
     /**
-     * @param {Cluster} cluster
+     * @param {Pick<Cluster, 'endpoint' | 'isRunning' | 'faults'>} cluster
      * @param {() => unknown} currentServer Returns a value that changes when the cluster is stopped or started.
      */
-    constructor(cluster: Cluster, currentServer: () => unknown);
+    constructor(cluster: Pick<Cluster, "endpoint" | "isRunning" | "faults">, currentServer: () => unknown);
     /**
      * Descriptions of the fault scopes that have ended since the last reset or restore.
      * @type {string[]}

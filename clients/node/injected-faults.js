@@ -34,7 +34,7 @@ class InjectedFaults {
   #currentServer;
 
   /**
-   * @param {Cluster} cluster
+   * @param {Pick<Cluster, 'endpoint' | 'isRunning' | 'faults'>} cluster
    * @param {() => unknown} currentServer Returns a value that changes when the cluster is stopped or started.
    */
   constructor(cluster, currentServer) {

@@ -6,12 +6,8 @@ const { after, afterEach, before, beforeEach } = require('node:test');
 
 const { fixture } = require('./fixture.js');
 const { moveToEnd, moveToStart } = require('./hook-order.js');
-const { patchSdk } = require('./sdk.js');
 
 /** @import { Hook, Hooks } from './fixture.js' */
-
-// The runner starts a top-level `before` hook at once, even one that precedes `useCluster`.
-patchSdk();
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -60,8 +56,8 @@ function surroundingHooks() {
       /** @type {Promise<void> | undefined} */
       let ready;
       own.beforeAll = register(before, () => (ready = hook()));
-      const { block } = own.beforeAll;
-      if (block?.startTime) delayBeforeHooks(block, async () => ready?.catch(() => {}));
+      const { block, entry } = own.beforeAll;
+      if (block && entry.startTime) delayBeforeHooks(block, async () => ready?.catch(() => {}));
     },
 
     beforeEach(hook) {
@@ -75,8 +71,8 @@ function surroundingHooks() {
 
     first(kind, hook) {
       const { block, entry } = own[kind];
-      // A block that has started has also started its `before` hooks.
-      if (!block || (kind === 'beforeAll' && block.startTime)) return;
+      // A top-level `before` hook may have started already.
+      if (!block || entry.startTime) return;
       const list = kind === 'beforeAll' ? block.hooks.before : block.hooks.beforeEach;
       if (list[0] !== entry) moveToStart(list, register(kind === 'beforeAll' ? before : beforeEach, hook).entry);
     },
@@ -92,7 +88,8 @@ function surroundingHooks() {
 function register(add, hook) {
   /** @type {any} */
   let entry;
-  const init = (/** @type {number} */ _, /** @type {string} */ type, /** @type {number} */ __, /** @type {object} */ resource) => {
+  /** @type {asyncHooks.HookCallbacks['init']} */
+  const init = (_id, type, _trigger, resource) => {
     if (type === 'Test') entry = resource;
   };
   const watcher = asyncHooks.createHook({ init }).enable();

@@ -12,14 +12,14 @@ export const DEAD_ENDPOINT: "http://127.0.0.1:1";
  */
 export function addHeaders(client: any, headers: Record<string, string | undefined>): void;
 /**
- * Makes requests wait until a cluster has started, or has failed to.
- * @param {Promise<unknown>} start
+ * Makes requests wait until a cluster is ready, or has failed to start. Returns its argument.
+ * @param {Promise<void>} start
  */
-export function holdRequests(start: Promise<unknown>): void;
+export function holdRequests(start: Promise<void>): Promise<void>;
 /** Patches every copy of the SDK, also one that is loaded later, before its first request. */
 export function patchSdk(): void;
 /**
- * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.
+ * Applies `choose` to the clients of every copy of the SDK. Without an argument, stops redirecting.
  * @param {Redirect} [choose]
  */
 export function redirectClients(choose?: Redirect): void;

@@ -42,7 +42,7 @@ const starts = new Set();
 let isWatching = false;
 
 /**
- * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.
+ * Applies `choose` to the clients of every copy of the SDK. Without an argument, stops redirecting.
  * @param {Redirect} [choose]
  */
 function redirectClients(choose) {
@@ -51,13 +51,14 @@ function redirectClients(choose) {
 }
 
 /**
- * Makes requests wait until a cluster has started, or has failed to.
- * @param {Promise<unknown>} start
+ * Makes requests wait until a cluster is ready, or has failed to start. Returns its argument.
+ * @param {Promise<void>} start
  */
 function holdRequests(start) {
   const release = () => starts.delete(start);
   start.then(release, release);
   starts.add(start);
+  return start;
 }
 
 /** Patches every copy of the SDK, also one that is loaded later, before its first request. */

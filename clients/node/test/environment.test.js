@@ -163,6 +163,15 @@ test('a fixture can leave the environment unchanged, and its first test sees the
   await afterAll();
 });
 
+// Catches a start that the framework's default timeout cuts short.
+test('the hooks of a fixture outlast its start limit', () => {
+  /** @type {number[]} */
+  const timeouts = [];
+  const add = (/** @type {unknown} */ _, /** @type {number} */ timeout) => void timeouts.push(timeout);
+  fixture({ startLimit: 300_000 }, { beforeAll: add, beforeEach: add, afterAll: add });
+  assert.deepEqual(timeouts.map((timeout) => timeout > 300_000), [true, true, true]);
+});
+
 test('a Region and credentials are supplied only if none are configured', (context) => {
   const HOME = temporaryDirectory(context);
   fs.mkdirSync(path.join(HOME, '.aws'));
