@@ -19,8 +19,8 @@ export function endpointVariables(endpoint: string, forwards?: boolean): Record<
  */
 export function restoreEnvironment(cluster: import("./index.js").Cluster): void;
 /**
- * Returns the environment for `keyrum dev`, which would otherwise take another cluster for the user's emulator, and send
- * the IAM requests of its init scripts there.
+ * Returns the environment for `keyrum dev`. Its init scripts inherit AWS_ENDPOINT_URL_IAM, which must not name another
+ * cluster or the dead address.
  * @returns {Environment}
  */
 export function serverEnvironment(): Environment;

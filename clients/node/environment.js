@@ -154,15 +154,14 @@ function childEndpoints(env) {
 }
 
 /**
- * Returns the environment for `keyrum dev`, which would otherwise take another cluster for the user's emulator, and send
- * the IAM requests of its init scripts there.
+ * Returns the environment for `keyrum dev`. Its init scripts inherit AWS_ENDPOINT_URL_IAM, which must not name another
+ * cluster or the dead address.
  * @returns {Environment}
  */
 function serverEnvironment() {
-  const endpoint = [...endpoints.values()].at(-1);
-  if (!endpoint) return process.env;
-  const names = [...ENDPOINT_VARIABLES.filter(namesCluster), 'KEYRUM_ENDPOINT'];
-  return { ...process.env, ...Object.fromEntries(names.map((name) => [name, endpoint])) };
+  if (!namesCluster('AWS_ENDPOINT_URL_IAM')) return process.env;
+  // With AWS_ENDPOINT_URL, which the scripts get anew, `childEndpoints` does not bring the variable back.
+  return { ...process.env, AWS_ENDPOINT_URL: [...endpoints.values()].at(-1), AWS_ENDPOINT_URL_IAM: undefined };
 }
 
 /**

@@ -9,6 +9,9 @@ const { moveToEnd, moveToStart } = require('./hook-order.js');
 
 /** @import { Hook, Hooks } from './fixture.js' */
 
+/** The tests that have skipped themselves, which their context does not show. */
+const skipped = new WeakSet();
+
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
  * @param {import('./index.js').FixtureOptions} [options]
@@ -28,7 +31,8 @@ function useCluster(options) {
     test.after(() => running.delete(test));
     // A test that skips itself runs no `afterEach` hooks.
     test.after(() => endTest(test));
-    test.after(() => (ranAfterEach.has(test) ? undefined : reviewTest(test, test.error ? 'failed' : 'skipped')));
+    watchSkip(test);
+    test.after(() => (ranAfterEach.has(test) ? undefined : reviewTest(test, outcomeOf(test))));
     if (parents.length > 0) return isConcurrent ? 'concurrent-subtest' : 'subtest';
     return isConcurrent ? 'concurrent' : 'alone';
   };
@@ -37,7 +41,7 @@ function useCluster(options) {
   const { block, entry } = register(afterEach, async (test) => {
     ranAfterEach.add(test);
     // An error skips the remaining hooks, so this one follows those of the test.
-    test.after(() => reviewTest(test, test.error ? 'failed' : 'passed'));
+    test.after(() => reviewTest(test, outcomeOf(test)));
     await endTest(test).finally(() => (test.error ? printReport(test) : undefined));
   });
   if (block) moveToStart(block.hooks.afterEach, entry);
@@ -65,7 +69,12 @@ function surroundingHooks() {
     },
 
     afterAll(hook) {
-      const { block, entry } = register(after, hook);
+      // Without `--test`, some versions of Node.js exit with status 0 after a top-level `after` hook has failed.
+      const fail = (/** @type {unknown} */ error) => {
+        process.exitCode ||= 1;
+        throw error;
+      };
+      const { block, entry } = register(after, () => hook().catch(fail));
       if (block) runLast(block, entry, hook);
     },
 
@@ -141,6 +150,21 @@ function runLast(block, entry, hook) {
       throw error;
     });
   };
+}
+
+/** @param {any} test */
+function watchSkip(test) {
+  const { skip } = test;
+  test.skip = (/** @type {string | undefined} */ message) => {
+    skipped.add(test);
+    skip.call(test, message);
+  };
+}
+
+/** @param {any} test */
+function outcomeOf(test) {
+  if (skipped.has(test)) return 'skipped';
+  return test.error ? 'failed' : 'passed';
 }
 
 /** @param {any} test */

@@ -129,7 +129,7 @@ test('an outer cluster and a proxy get no requests, even from a child with its o
   process.env = { ...copied };
 
   const directory = temporaryDirectory(context);
-  const script = `#!/bin/sh\n[ "$AWS_ENDPOINT_URL_IAM" = "$KEYRUM_ENDPOINT" ]\n`;
+  const script = `#!/bin/sh\nprintenv AWS_ENDPOINT_URL_IAM > "$0.out"\n`;
   fs.writeFileSync(path.join(directory, 'check.sh'), script, { mode: 0o755 });
   const { cluster, beforeAll, afterAll } = manualFixture({ flags: ['--init', directory] });
   await beforeAll();
@@ -137,6 +137,7 @@ test('an outer cluster and a proxy get no requests, even from a child with its o
   const printenv = (/** @type {NodeJS.ProcessEnv} */ env, /** @type {string} */ name) =>
     String(execFileSync('printenv', [name], { env })).trim();
   assert.equal(process.env.AWS_ENDPOINT_URL_IAM, cluster.endpoint);
+  assert.equal(fs.readFileSync(path.join(directory, 'check.sh.out'), 'utf8').trim(), cluster.endpoint);
   assert.equal(cluster.environment.no_proxy, 'intranet,127.0.0.1');
   assert.equal(printenv(copied, 'NO_PROXY'), 'intranet,127.0.0.1');
   for (const env of [copied, {}]) assert.equal(printenv(env, 'AWS_ENDPOINT_URL_IAM'), cluster.endpoint);
