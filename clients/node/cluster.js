@@ -27,7 +27,20 @@ const { isOn } = require('./variables.js');
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
 /** @import { FailoverOptions, Session, Workload } from './index.js' */
 
-const OPTIONS = ['regions', 'nodes', 'seedFiles', 'seedParameters', 'enforceIam', 'flags', 'program', 'startLimit', 'strict'];
+const OPTIONS = [
+  'regions',
+  'nodes',
+  'seedFiles',
+  'seedParameters',
+  'enforceIam',
+  'flags',
+  'program',
+  'startLimit',
+  'strict',
+];
+
+/** The methods that a test could mistake for a scope. */
+const WITHOUT_CALLBACK = ['advance', 'heal', 'reset', 'restart', 'restore', 'resume', 'settle', 'snapshot', 'step'];
 
 /**
  * The private parts of each cluster that its fixture drives.
@@ -971,7 +984,7 @@ class Cluster {
   }
 }
 
-rejectCallbacks(Cluster.prototype, ['advance', 'heal', 'reset', 'restart', 'restore', 'resume', 'settle', 'snapshot', 'step']);
+rejectCallbacks(Cluster.prototype, WITHOUT_CALLBACK);
 
 /**
  * Returns an optional argument by name. A caller can pass its value, or an object in place of Python's keywords.

@@ -129,7 +129,7 @@ test('an outer cluster and a proxy get no requests, even from a child with its o
   process.env = { ...copied };
 
   const directory = temporaryDirectory(context);
-  const script = `#!/bin/sh\nprintenv AWS_ENDPOINT_URL_IAM > "$0.out"\n`;
+  const script = `#!/bin/sh\necho "\${AWS_ENDPOINT_URL_IAM:-$AWS_ENDPOINT_URL}" > "$0.out"\n`;
   fs.writeFileSync(path.join(directory, 'check.sh'), script, { mode: 0o755 });
   const { cluster, beforeAll, afterAll } = manualFixture({ flags: ['--init', directory] });
   await beforeAll();
