@@ -44,7 +44,7 @@ pub(crate) struct Pacer {
     /// `Duration::MAX` before the first call.
     latency: Duration,
     timeout_factor: u32,
-    /// When a call last exceeded its base timeout.
+    /// When a call last exceeded the timeout of an empty batch.
     slow_call_at: Option<Instant>,
     /// Whether the last batch took long enough to affect the batch size.
     was_batch_slow: bool,
@@ -120,17 +120,16 @@ impl Pacer {
         // Connecting must not count as latency.
         peer.ensure_connected().await?;
 
-        let base_timeout = timeout + transmit_allowance(bytes);
-        let timeout = base_timeout * self.timeout_factor;
+        let limit = (timeout + transmit_allowance(bytes)) * self.timeout_factor;
         let started = Instant::now();
-        let response = peer.call(kind, batch, timeout).await;
+        let response = peer.call(kind, batch, limit).await;
         let elapsed = started.elapsed();
 
-        // Double the timeout after it has expired, and reset it once calls fit the base timeout again.
-        if elapsed >= timeout {
+        // Double the timeout after it has expired, and reset it once even a small batch would not need that.
+        if elapsed >= limit {
             self.timeout_factor = self.timeout_factor.saturating_mul(2);
         }
-        if elapsed >= base_timeout {
+        if elapsed >= timeout {
             self.slow_call_at = Some(Instant::now());
         } else if self.slow_call_at.is_some_and(|at| at.elapsed() < SLOW_CALL_MEMORY) {
             self.timeout_factor = self.timeout_factor.min(REMEMBERED_FACTOR_MAX);
