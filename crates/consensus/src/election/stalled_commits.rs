@@ -9,21 +9,23 @@
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
 //! silence from lost messages, so only liveness depends on this module. The leader's lease expires as in a partition.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyrum_types::LogIndex;
+use futures_util::future::join_all;
+use keyrum_peers::{Purpose, RpcKind};
 use keyrum_types::planted::{self, Bug};
+use keyrum_types::{LogIndex, NodeId, UnixMillis};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::hung_disk::ask_for_quorum;
 use crate::group::Inner;
-use crate::membership::connectivity::Connectivity;
 use crate::membership::probed_node::ProbedNode;
+use crate::rpc::pacer::transmit_allowance;
 
 /// How often a leader checks its commit index. Counting checks, and not time, makes a paused process harmless.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +38,12 @@ const STALLED_CHECKS: u32 = 10;
 
 /// The length of the first silence, in election timeouts. It covers the messages in flight and two elections.
 const SILENT_TIMEOUTS: u32 = 6;
+
+/// The size of the request that tests a link's bandwidth. It passes at 1 Mbit/s, and fails at 128 kbit/s.
+const TEST_BATCH_BYTES: usize = 16 << 10;
+
+/// The longest supported round trip, whatever the election timeout.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// Watches this node's commits until the node closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
@@ -116,13 +124,28 @@ async fn others_do_better(inner: &Inner) -> bool {
     let mut followers = inner.voters();
     followers.remove(&me);
 
-    let (quorum, own_probe) = tokio::join!(ask_for_quorum(inner, &followers), inner.probe(followers.clone()));
+    let (quorum, own_probe) = tokio::join!(ask_for_quorum(inner, &followers), inner.probe(BTreeSet::new()));
     let Some(quorum) = quorum else {
         return false;
     };
 
-    let nodes = quorum.into_iter().map(|node| (node, ProbedNode::UNPROBED)).chain([(me, own_probe.into())]);
-    !Connectivity::from_iter(nodes).commits(&inner.voter_sets(), me)
+    let test_link = |node| async move { carries_entries(inner, node).await.then_some(node) };
+    let mut usable = BTreeSet::from_iter(join_all(quorum.into_iter().map(test_link)).await.into_iter().flatten());
+    if ProbedNode::from(own_probe).can_acknowledge {
+        usable.insert(me);
+    }
+    !inner.voter_sets().is_quorum(|node| usable.contains(&node))
+}
+
+/// Returns whether the link to a node is wide enough for a batch of entries, beside those that are in flight.
+async fn carries_entries(inner: &Inner, node: NodeId) -> bool {
+    let peer = inner.directory.dedicated_client(node, Purpose::Requests);
+    let limit = inner.config.timing.response_timeout().min(ROUND_TRIP_MAX) + transmit_allowance(TEST_BATCH_BYTES);
+
+    // Every version ignores the body of this request.
+    let padding = vec![0_u8; TEST_BATCH_BYTES];
+    let call = peer.call::<_, UnixMillis>(RpcKind::Clock, &padding, limit);
+    peer.ensure_connected().await.is_ok() && call.await.is_ok()
 }
 
 /// Sends no heartbeats or entries of `term`, until this node learns of another election or `limit` has passed.
@@ -131,9 +154,11 @@ async fn fall_silent(inner: &Inner, term: u64, limit: Duration) {
         "this leader cannot commit, but other nodes can, so it is pausing its messages until they elect a leader");
     inner.directory.silent_term.store(term, Ordering::Relaxed);
 
-    // The successor may not reach this node, which then learns of it only from the response to a heartbeat.
+    // The successor may not reach this node, which then learns of it only from a voter's rejection. A voter that has
+    // stopped rejects everything, so that counts only once the others have had time for an election.
+    let elected_by = Instant::now() + limit / 2;
     let superseded = async {
-        while inner.leads() && !inner.is_rejected_by_a_voter().await {
+        while inner.leads() && !(Instant::now() >= elected_by && inner.is_rejected_by_a_voter().await) {
             sleep(INTERVAL).await;
         }
     };

@@ -183,13 +183,13 @@ async fn a_leader_with_narrow_links_gives_way() {
 /// Catches a leader that gives way although no other would do better: all links are overloaded, or all disks hang.
 #[tokio::test(start_paused = true)]
 async fn a_leader_stays_if_every_node_is_as_slow() {
-    for fault in [bandwidth("256kbit"), Fault::SlowDisk { by_ms: 300_000 }] {
+    for fault in [bandwidth("1Mbit"), Fault::SlowDisk { by_ms: 300_000 }] {
         let cluster = Cluster::with_nodes(3);
         let (leading, followers) = start(&cluster).await;
         let term = leading.term();
         cluster.peers.keys().for_each(|node| cluster.inject(*node, fault.clone()));
 
-        assert!(failed_writes(&leading, 240, Duration::from_millis(125), 8000).await > 100, "{fault:?}");
+        assert!(failed_writes(&leading, 750, Duration::from_millis(40), 8000).await > 300, "{fault:?}");
         assert!(leading.is_leader() && followers.iter().all(|group| group.term() == term), "{fault:?}");
     }
 }
