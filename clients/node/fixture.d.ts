@@ -3,10 +3,13 @@ export type Hook = (context?: any) => Promise<void>;
  * A framework's functions that register a hook, with a timeout in milliseconds.
  *
  * `afterAll` must run its hook after the block's other hooks. `first` registers a hook ahead of those of its kind that
- * precede the fixture's, and does nothing if there are none.
+ * precede the fixture's, and does nothing if there are none. `postpone` runs a step after the clean-up that follows all
+ * hooks, and returns whether it will.
  */
 export type Hooks = Record<"beforeAll" | "beforeEach" | "afterAll", (hook: Hook, timeout: number) => void> & {
     first?: (kind: "beforeAll" | "beforeEach", hook: Hook, timeout: number) => void;
+} & {
+    postpone?: (step: () => Promise<void>) => boolean;
 };
 /**
  * The steps after a test. Each takes the argument of the test's `beforeEach` hook.

@@ -20,9 +20,11 @@ const { isOn } = require('./variables.js');
  * A framework's functions that register a hook, with a timeout in milliseconds.
  *
  * `afterAll` must run its hook after the block's other hooks. `first` registers a hook ahead of those of its kind that
- * precede the fixture's, and does nothing if there are none.
+ * precede the fixture's, and does nothing if there are none. `postpone` runs a step after the clean-up that follows all
+ * hooks, and returns whether it will.
  * @typedef {Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: Hook, timeout: number) => void>
- *   & { first?: (kind: 'beforeAll' | 'beforeEach', hook: Hook, timeout: number) => void }} Hooks
+ *   & { first?: (kind: 'beforeAll' | 'beforeEach', hook: Hook, timeout: number) => void }
+ *   & { postpone?: (step: () => Promise<void>) => boolean }} Hooks
  */
 
 /**
@@ -122,7 +124,6 @@ class TestCluster {
   }
 
   async tearDown() {
-    await this.parts.tests.reportLateErrors();
     this.parts.roles.withdraw();
     restoreEnvironment(this.cluster);
     await this.cluster.stop();
@@ -192,7 +193,9 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   hooks.first?.('beforeEach', beginFirst, timeout);
 
   hooks.afterAll(async () => {
-    await own.tearDown();
+    await tests.reportLateErrors();
+    // Only a hook can fail the block for a notice, so the last review does not wait.
+    await (hooks.postpone?.(() => own.tearDown()) ? review.collect() : own.tearDown());
     summary.print();
   }, timeout);
 

@@ -4,4 +4,4 @@
  * @returns {import('./index.js').Cluster}
  */
 export function useCluster(options?: import("./index.js").FixtureOptions): import("./index.js").Cluster;
-export type SuiteHooks = Record<"beforeAll" | "afterAll" | "beforeEach" | "afterEach", Function[]>;
+export type SuiteHooks = Record<"beforeAll" | "afterAll" | "beforeEach" | "afterEach" | "aroundAll", Function[]>;

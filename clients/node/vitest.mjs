@@ -5,11 +5,12 @@ import { fixture } from './fixture.js';
 
 /** @import { Hook, Hooks } from './fixture.js' */
 
-/** @typedef {Record<'beforeAll' | 'afterAll' | 'beforeEach' | 'afterEach', Function[]>} SuiteHooks */
+/** @typedef {Record<'beforeAll' | 'afterAll' | 'beforeEach' | 'afterEach' | 'aroundAll', Function[]>} SuiteHooks */
 
-// Vitest 4.1 has moved these functions. A literal would fail the import analysis in a version without this module.
-const FORMER_MODULE = 'vitest/suite';
-const runner = Reflect.get(vitest, 'TestRunner') ?? (await import(FORMER_MODULE));
+// Vitest 4.1 has moved these exports. A literal would fail the import analysis in a version without these modules.
+const FORMER_MODULES = { functions: 'vitest/suite', runners: 'vitest/runners' };
+const runner = Reflect.get(vitest, 'TestRunner') ?? (await import(FORMER_MODULES.functions));
+const Runner = Reflect.get(vitest, 'TestRunner') ?? (await import(FORMER_MODULES.runners)).VitestTestRunner;
 
 /** @type {(suite: unknown) => SuiteHooks} */
 const hooksOf = runner.getSuiteHooks ?? runner.getHooks;
@@ -66,6 +67,10 @@ function surroundingHooks(forTask) {
   const create = (kind, hook, timeout) =>
     createEntry(collector, kind, kind === 'beforeEach' ? forTask(hook) : () => hook(), timeout);
 
+  /** @type {import('vitest').RunnerTestSuite | undefined} */
+  let runningSuite;
+  /** @type {(() => Promise<void>) | undefined} */
+  let tearDown;
   const own = new Set();
   /** @type {(kind: keyof SuiteHooks, hook: Hook, timeout: number) => void} */
   const register = (kind, hook, timeout) => {
@@ -79,10 +84,10 @@ function surroundingHooks(forTask) {
     beforeEach: (hook, timeout) => register('beforeEach', hook, timeout),
 
     afterAll(hook, timeout) {
-      let isDeferred = false;
-      register('afterAll', async () => (isDeferred ? undefined : hook()), timeout);
+      tearDown = async () => (runningSuite ? undefined : hook());
+      register('afterAll', tearDown, timeout);
       const defer = (/** @type {import('vitest').RunnerTestSuite} */ suite) => {
-        isDeferred = true;
+        runningSuite = suite;
         return runAfterTeardown(suite, hook);
       };
       // The entry of a `beforeAll` hook has the timeout of its clean-up function.
@@ -93,6 +98,17 @@ function surroundingHooks(forTask) {
     first(kind, hook, timeout) {
       const entry = create(kind, hook, timeout);
       withHooks(collector, (hooks) => own.has(hooks[kind][0]) || hooks[kind].unshift(entry));
+
+      // In Vitest 4.1, `aroundAll` hooks precede all others, which do not run if one of them fails.
+      if (kind !== 'beforeAll' || !('aroundAll' in vitest)) return;
+      const surround = (/** @type {() => Promise<void>} */ runSuite) => hook().then(runSuite).finally(tearDown);
+      const around = createEntry(collector, 'aroundAll', surround, timeout);
+      withHooks(collector, ({ aroundAll }) => aroundAll.length > 0 && aroundAll.unshift(around));
+    },
+
+    postpone(step) {
+      if (runningSuite) runAfterSuite(runningSuite, step);
+      return Boolean(runningSuite);
     },
   };
 }
@@ -110,7 +126,7 @@ function createEntry(collector, kind, hook, timeout) {
   let entry = hook;
   collector.on = (/** @type {string} */ _, /** @type {Function} */ created) => (entry = created);
   try {
-    vitest[kind](hook, timeout);
+    Reflect.get(vitest, kind)(hook, timeout);
   } finally {
     collector.on = on;
   }
@@ -171,6 +187,25 @@ function runAfterTeardown(suite, hook) {
     beforeAll[index] = Object.assign(setUp, entry);
   });
   return count('cleanUp', () => {});
+}
+
+/**
+ * Runs a step once a suite has ended. No hook follows the clean-up of its `aroundAll` hooks and file-scoped fixtures.
+ * @param {import('vitest').RunnerTestSuite} suite
+ * @param {() => Promise<void>} step
+ */
+function runAfterSuite(suite, step) {
+  const { prototype } = Runner;
+  const { onAfterRunSuite } = prototype;
+  /** @type {(this: unknown, ended: unknown) => Promise<void>} */
+  const patched = async function (ended) {
+    if (ended === suite) {
+      if (prototype.onAfterRunSuite === patched) prototype.onAfterRunSuite = onAfterRunSuite;
+      await step();
+    }
+    return onAfterRunSuite.call(this, ended);
+  };
+  prototype.onAfterRunSuite = patched;
 }
 
 /** @param {import('vitest').RunnerTestCase} task */

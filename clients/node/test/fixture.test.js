@@ -57,6 +57,7 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
       assert.match(started.output, new RegExp(`earlier ${hook} reached the cluster`));
       assert.match(started.output, new RegExp(`later ${hook} reached the cluster`));
     }
+    if (name === 'Vitest') assert.match(started.output, /a file's fixture reached the cluster/);
 
     const failed = await run(process.execPath, args, { HOOKS: '1', KEYRUM_REGIONS: 'nowhere' });
     assert.equal(failed.status, 1, failed.output);

@@ -43,7 +43,11 @@ function hooks(useCluster, { test, forgetModules, hasCleanUps, ...framework }) {
   const cluster = useCluster();
   register('later');
 
-  test('has the keys of both beforeEach hooks', async () => {
+  // Vitest requires a fixture to destructure its argument.
+  const fileFixture = async ({ task }, use) => use(task).then(() => probe("a file's fixture"));
+  const extended = hasCleanUps ? test.extend({ shared: [fileFixture, { scope: 'file', auto: true }] }) : test;
+
+  extended('has the keys of both beforeEach hooks', async () => {
     assert.equal((await cluster.calls('CreateKey')).length, 2);
     forgetModules?.();
     await probe('the test');
