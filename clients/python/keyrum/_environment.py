@@ -36,6 +36,8 @@ CREDENTIAL_SETTINGS = (
 # The access keys for a process that has no credentials. They act as the root user.
 ROOT_KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 
+REGION_VARIABLES = ("AWS_REGION", "AWS_DEFAULT_REGION")
+
 # Settings with which an SDK ignores or rejects an endpoint URL.
 CONFLICTING_SETTINGS = ("ignore_configured_endpoint_urls", "use_dualstack_endpoint", "use_fips_endpoint")
 
@@ -73,13 +75,18 @@ def endpoint_variables(endpoint: str, *, forwards: bool) -> dict[str, str]:
 def child_proxy_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that exempt the cluster from the proxy of a child, which the test may have set itself."""
     endpoint = kms_endpoint(environment)
-    return no_proxy_variables(endpoint, environment) if plain_url(endpoint) in _own_endpoints else {}
+    return no_proxy_variables(endpoint, environment) if is_own_endpoint(endpoint) else {}
+
+
+def is_own_endpoint(url: str) -> bool:
+    """Return whether a URL belongs to a cluster that this process has pointed clients at."""
+    return plain_url(url) in _own_endpoints
 
 
 def _is_keyrum(url: str) -> bool:
     """Return whether a URL belongs to a cluster of this process, or to that of `keyrum env` or `keyrum dev --`."""
     outer = os.environ.get("KEYRUM_ENDPOINT", "")
-    return plain_url(url) in _own_endpoints or with_path(url, "").rstrip("/") == with_path(outer, "").rstrip("/")
+    return is_own_endpoint(url) or with_path(url, "").rstrip("/") == with_path(outer, "").rstrip("/")
 
 
 def keyrum_iam_endpoint() -> str | None:
@@ -108,16 +115,21 @@ def client_variables(endpoint: str, region: str, *, forwards: bool = False) -> d
         **endpoint_variables(endpoint, forwards=forwards),
         # A client can select another profile, which has this setting.
         "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+        **region_variables(region, os.environ),
     }
-    profile = profile_settings()
-    if not (os.environ.get("AWS_DEFAULT_REGION") or profile.get("region")):
-        # boto3 reads only AWS_DEFAULT_REGION, and most other SDKs read only AWS_REGION.
-        variables["AWS_REGION"] = variables["AWS_DEFAULT_REGION"] = os.environ.get("AWS_REGION") or region
     has_keys = os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY")
     if not (has_keys or selects_identity(os.environ)):
         variables |= ROOT_KEYS
         variables |= {name: None for name in ["AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"] if name in os.environ}
     return variables
+
+
+def region_variables(region: str, environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that give an environment a Region, unless it or its profile has one."""
+    if environment.get("AWS_DEFAULT_REGION") or profile_settings(environment).get("region"):
+        return {}
+    # boto3 reads only AWS_DEFAULT_REGION, and most other SDKs read only AWS_REGION.
+    return dict.fromkeys(REGION_VARIABLES, environment.get("AWS_REGION") or region)
 
 
 def selects_identity(environment: Mapping[str, str]) -> bool:

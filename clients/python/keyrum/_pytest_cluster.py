@@ -166,7 +166,7 @@ class ClusterPlugin:
 
         self._running = outer
         if suspended:
-            self._set_environment()
+            self._set_environment(is_early=not self._has_environment)
         if fixture:
             roles = [role for role in self._own_roles() if role not in earlier_roles]
             self._shared_roles += roles
@@ -212,7 +212,7 @@ class ClusterPlugin:
                 # Keyrum's fixture tries again and reports the error, unless this fixture skips the test.
                 with contextlib.suppress(Exception, pytest.fail.Exception):
                     self._prepare()
-            self._set_environment()
+            self._set_environment(is_early=True)
 
     def _own_roles(self) -> list[Selection]:
         """Return the roles that the running test or fixture has selected. The first selection is that of the flags."""
@@ -341,7 +341,7 @@ class ClusterPlugin:
         stack.enter_context(default_region(first_region(self._config)))
         stack.enter_context(redirect_clients(endpoint, is_replaced, credentials, lambda: self._replaced_url))
 
-    def _set_environment(self) -> None:
+    def _set_environment(self, *, is_early: bool = False) -> None:
         """Set the variables for the running test or shared fixture, until the test ends."""
         if not self._sets_environment:
             return
@@ -350,22 +350,22 @@ class ClusterPlugin:
             self._point_at_cluster(self._open_environment(self._after_test))
         else:
             self._test_environment = self._test_environment or self._open_environment(self._after_test)
-            self._point_at_cluster(self._test_environment)
+            self._point_at_cluster(self._test_environment, is_early=is_early)
 
     def _open_environment(self, stack: contextlib.ExitStack) -> FixtureEnvironment:
         # A wider fixture may have configured an endpoint since the test began.
         self._configured |= configured_endpoints()
         environment = FixtureEnvironment(self._cluster._roles)
         stack.callback(environment.close)
-        stack.enter_context(complete_child_environments(self._default_identity, environment.missing_endpoints))
+        stack.enter_context(complete_child_environments(self._default_identity, environment.missing_variables))
         stack.enter_context(prefer_selected_identity(self._default_identity))
         stack.enter_context(isolated_default_session())
         return environment
 
-    def _point_at_cluster(self, environment: FixtureEnvironment) -> None:
+    def _point_at_cluster(self, environment: FixtureEnvironment, *, is_early: bool = False) -> None:
         cluster = self._cluster
         region = cluster.regions[0] if cluster.is_running else first_region(self._config)
-        environment.point_at(self._endpoint(), region, forwards=cluster._forwards)
+        environment.point_at(self._endpoint(), region, forwards=cluster._forwards, is_early=is_early)
         if is_aws(environment.replaced_url):
             self._replaced_url = environment.replaced_url
 

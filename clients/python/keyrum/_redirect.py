@@ -168,14 +168,14 @@ def _name_replaced_host(meta: Any, request: Any, replaced_kms_url: str) -> None:
 
 @contextlib.contextmanager
 def complete_child_environments(
-    default: DefaultIdentity, missing_endpoints: Callable[[Mapping[str, str]], Mapping[str, str]]
+    default: DefaultIdentity, missing_variables: Callable[[Mapping[str, str]], Mapping[str, str]]
 ) -> Iterator[None]:
     """Give each child process the cluster and the selected identity, even if the test has edited its environment."""
 
     def changes(environment: Mapping[str, str]) -> dict[str, str | None]:
-        endpoints = missing_endpoints(environment)
-        pointed = {**environment, **endpoints}
-        changed = {**endpoints, **child_variables(pointed), **child_proxy_variables(pointed)}
+        missing = missing_variables(environment)
+        pointed = {**environment, **missing}
+        changed = {**missing, **child_variables(pointed), **child_proxy_variables(pointed)}
         is_hidden = default.hides_selection(_changed(environment, changed))
         return {**changed, **dict.fromkeys(ROOT_KEYS if is_hidden else ())}
 

@@ -76,6 +76,26 @@ def test_cleared(keyrum_cluster, monkeypatch):
         url = subprocess.check_output("echo $AWS_ENDPOINT_URL_KMS", shell=True, text=True, env=env)
         assert url.strip() == keyrum_cluster.endpoint
 
+@pytest.fixture
+def choosing(monkeypatch):
+    assert subprocess.getoutput("echo $AWS_REGION") == "us-east-1"
+    monkeypatch.setenv("AWS_DEFAULT_REGION", os.environ.get("AWS_DEFAULT_REGION", "eu-west-1"))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:4")
+    return boto3.client("iam").meta.endpoint_url
+
+@pytest.fixture
+def no_emulator(monkeypatch):
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    monkeypatch.setattr("importlib.util.find_spec", lambda name: name != "moto")
+
+def test_chosen(no_emulator, choosing, keyrum_cluster):
+    assert (choosing, boto3.client("kms").meta.region_name) == ("http://127.0.0.1:4", "eu-west-1")
+
+def test_stray_child(keyrum_cluster):
+    for stray in ("https://kms.us-east-1.amazonaws.com", os.environ["KEYRUM_ENDPOINT"]):
+        url = subprocess.check_output("echo $AWS_ENDPOINT_URL_KMS", shell=True, env={"AWS_ENDPOINT_URL_KMS": stray})
+        assert url.decode().strip() == keyrum_cluster.endpoint
+
 def test_untouched(child_url):
     assert (child_url, variables()) == ("", BEFORE)
 
@@ -250,9 +270,10 @@ def _project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, _no_aws
 
 
 @pytest.mark.gate
-def test_the_order_of_fixtures_does_not_matter(pytester: pytest.Pytester) -> None:
+def test_the_order_of_fixtures_does_not_matter(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """Catches an earlier fixture without the variables, a wider fixture with them, and variables that stay behind."""
-    pytester.runpytest_subprocess(pytester.makepyfile(ORDER)).assert_outcomes(passed=5)
+    monkeypatch.setenv("KEYRUM_ENDPOINT", "http://127.0.0.1:5")
+    pytester.runpytest_subprocess(pytester.makepyfile(ORDER)).assert_outcomes(passed=7)
 
 
 def test_a_failed_start_leaves_a_dead_endpoint(pytester: pytest.Pytester) -> None:
