@@ -1,7 +1,8 @@
 //! Sends random requests to a store, interrupts many with a power loss, and compares its contents with a model.
 //!
 //! An acknowledged request must have taken effect, and an interrupted one may have. Damage to a closed store must cause
-//! an error or change nothing.
+//! an error or change nothing. Only the history may lose rows, if the store reports that and a peer or a replay of the
+//! log can restore them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -423,10 +424,22 @@ impl Trial {
                 && let Ok(actual) = Contents::read(&store)
             {
                 let mut expected = self.model.clone();
-                // A deleted patch leaves a gap, which the node fills again.
-                if prefix == Some("history") {
-                    expected.missing = actual.missing.clone();
+                let is_reported = !store.history_damage().is_empty();
+                if is_reported && !damage.contains("history") {
+                    return Err(format!("{damage} is reported as damage to the history"));
+                }
+
+                // A deleted patch or a damaged segment leaves a gap, which the node fills again.
+                if prefix == Some("history") || is_reported {
+                    actual.missing.as_slice().iter().for_each(|gap| expected.missing.insert(*gap));
                     expected.history.retain(|index, _| actual.missing.range_containing(*index).is_none());
+                }
+                // A replay of the log adds the rows after the snapshot, but none before the history's last one.
+                if is_reported {
+                    let replayed_after = actual.snapshot.as_ref().map(|latest| latest.index).max(store.history_last());
+                    expected
+                        .history
+                        .retain(|index, _| Some(*index) <= replayed_after || actual.history.contains_key(index));
                 }
                 if let Some(part) = actual.unexpected_part(&expected, &expected, self.history_end) {
                     return Err(format!("{damage} has changed {part}, without any error"));
