@@ -174,6 +174,16 @@ impl Group {
         store.history_was_trimmed_early().then(|| store.history_begins())
     }
 
+    /// Returns the size of the records in this node's Raft log.
+    pub fn log_bytes(&self) -> u64 {
+        self.inner.store.log_bytes_from(0)
+    }
+
+    /// Returns the size of this node's latest snapshot, or 0.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.inner.store.snapshot_bytes()
+    }
+
     /// Returns the log index from which this node's history has no gap.
     pub fn history_begins(&self) -> LogIndex {
         self.inner.store.history_ranges().last().map_or(0, |(from, _)| from)

@@ -17,9 +17,8 @@ use crate::mutex::lock;
 pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
 /// On a nearly full disk, a snapshot is due once the log has grown by this much since the last one.
 const LOG_BYTES_MIN: u64 = 4 << 20;
-/// A snapshot can be postponed until the log has grown by this much since the last one.
-const POSTPONED_LOG_BYTES_MAX: u64 = 1 << 30;
-const _: () = assert!(LOG_BYTES_MIN <= LOG_BYTES_MAX && LOG_BYTES_MAX <= POSTPONED_LOG_BYTES_MAX);
+/// A snapshot can be postponed until the log has grown by this many times its greatest limit since the last one.
+const POSTPONED_LOG_FACTOR: u64 = 16;
 /// Lack of space never trims the history below this size or 1/32 of the file system, whichever is smaller.
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 
@@ -84,6 +83,10 @@ impl Budget {
         measured.snapshot_bytes = snapshot_bytes.unwrap_or(measured.snapshot_bytes);
     }
 
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        lock(&self.measured).snapshot_bytes
+    }
+
     /// Returns the space that will be free once the next snapshot has been written next to the latest one.
     pub(crate) fn spare_bytes(&self) -> u64 {
         let Measurement { space, snapshot_bytes } = *lock(&self.measured);
@@ -118,14 +121,14 @@ impl Budget {
     /// Returns the size from which a part of the log is worth replacing with a snapshot. A snapshot that is larger than
     /// the log would use more space than it frees.
     pub(crate) fn snapshot_due_bytes(&self) -> u64 {
-        self.log_bytes_max().max(lock(&self.measured).snapshot_bytes)
+        self.log_bytes_max().max(self.snapshot_bytes())
     }
 
     /// Returns how urgently a log of `log_bytes` after the latest snapshot requires another snapshot.
     pub(crate) fn log_pressure(&self, log_bytes: u64) -> LogPressure {
         if log_bytes < self.snapshot_due_bytes() {
             LogPressure::Low
-        } else if log_bytes < self.spare_bytes().min(POSTPONED_LOG_BYTES_MAX) {
+        } else if log_bytes < self.spare_bytes().min(POSTPONED_LOG_FACTOR * self.log_bytes_max) {
             LogPressure::High
         } else {
             LogPressure::Critical

@@ -481,11 +481,23 @@ impl Store {
         first_index_to_keep(shared.log.sizes(snapshot), shared.budget.log_bytes_max() / 2).unwrap_or(0)
     }
 
-    /// Returns the first log index from which the rest of the log is no larger than its limit or the latest snapshot. A
-    /// follower that needs earlier entries is better served by a snapshot.
-    pub fn first_log_index_worth_sending(&self) -> LogIndex {
-        let shared = &self.inner.shared;
-        first_index_to_keep(shared.log.sizes(LogIndex::MAX), shared.budget.snapshot_due_bytes()).unwrap_or(0)
+    /// Returns the size of the log's records from this index on, without the space that is preallocated for later ones.
+    pub fn log_bytes_from(&self, index: LogIndex) -> u64 {
+        self.inner.shared.log.bytes_from(index)
+    }
+
+    /// Returns the size of the latest snapshot, or 0.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.inner.shared.budget.snapshot_bytes()
+    }
+
+    /// Returns the first log index from which the rest of the log exceeds its limit or the latest snapshot by at most
+    /// `backlog_bytes`, as far as the disk allows. A follower that needs earlier entries is better served by a snapshot.
+    pub fn first_log_index_worth_sending(&self, backlog_bytes: u64) -> LogIndex {
+        let (log, budget) = (&self.inner.shared.log, &self.inner.shared.budget);
+        // The log can grow by as much again while the follower catches up.
+        let bytes_max = budget.snapshot_due_bytes() + backlog_bytes.min(budget.spare_bytes() / 3);
+        first_index_to_keep(log.sizes(LogIndex::MAX), bytes_max).unwrap_or(0)
     }
 
     /// Returns the free space that remains after reserving space for the next snapshot, or `u64::MAX` if it is unknown.

@@ -388,7 +388,7 @@ fn warn_of_history_damage(config: &GroupConfig, store: &Store) {
     let missing = store.history_missing();
     let gaps = Vec::from_iter(missing.as_slice().iter().map(|(from, through)| format!("{from} to {through}")));
     let effect = if gaps.is_empty() {
-        "the node rebuilds the lost events from its Raft log".to_owned()
+        "no event is lost".to_owned()
     } else {
         format!("it lacks the events of log entries {}, unless another node has them", gaps.join(", "))
     };

@@ -15,6 +15,7 @@
 //! - The leader requests no further purge meanwhile, so a follower that lags steadily gets past the postponed one.
 //! - If the entries that the follower lacks outgrow both the log's limit and the snapshot, the leader fails its appends.
 //!   openraft then purges the log, and sends the snapshot. No quorum is waiting for those entries: they are committed.
+//!   After a transfer, the follower may also lack what was written meanwhile. It would otherwise never catch up.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -57,6 +58,8 @@ pub(crate) struct Compaction {
     /// The last entry of the latest purge that was triggered.
     purge_through: Option<LogIndex>,
     next_backlog_check: Option<Instant>,
+    /// How much more of the log a follower may lack after a transfer, in bytes. Only a transfer raises it.
+    transfer_backlog: u64,
 }
 
 impl Compaction {
@@ -74,7 +77,12 @@ impl Compaction {
         } else if let Some(snapshot) = latest
             && latest != self.purged_for_snapshot
         {
-            self.purged_for_snapshot = latest;
+            let previous = std::mem::replace(&mut self.purged_for_snapshot, latest);
+            let written = inner.store.log_bytes_from(previous.map_or(0, |index| index + 1));
+            let transfers = &inner.directory.snapshot_transfers;
+            let follows_transfer = transfers.is_running() || transfers.has_just_ended();
+            self.transfer_backlog = if follows_transfer { written } else { written.min(self.transfer_backlog) };
+
             // Keep the last entries that the snapshot covers, as far as they fit the disk budget.
             let first_kept_by_count =
                 (snapshot + 1).saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
@@ -105,7 +113,7 @@ impl Compaction {
         self.next_backlog_check = Some(now + BACKLOG_INTERVAL);
 
         // openraft starts no append within a triggered purge, so it never retries one that fails here.
-        let first_sent = inner.store.first_log_index_worth_sending().min(through + 1);
+        let first_sent = inner.store.first_log_index_worth_sending(self.transfer_backlog).min(through + 1);
         inner.directory.first_sent_index.send_if_modified(|index| std::mem::replace(index, first_sent) != first_sent);
     }
 }
@@ -133,7 +141,7 @@ impl Inner {
         let has_many_entries = entries_since_snapshot >= interval;
         let has_many_bytes = entries_since_snapshot > 0 && pressure >= LogPressure::High;
 
-        // After its transfer, a follower would not be sent a log of many bytes anyway.
+        // A log of many bytes does not wait after a transfer. Its purge does, while the follower catches up.
         let transfers = &self.directory.snapshot_transfers;
         let is_postponed = || transfers.is_running() || (transfers.has_just_ended() && !has_many_bytes);
         (has_many_entries || has_many_bytes) && (is_urgent || !is_postponed())

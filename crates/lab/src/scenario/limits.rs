@@ -20,7 +20,8 @@ pub struct NodeLimits {
     /// The most messages in one delivery to another Region. Default: `256`.
     #[serde(default)]
     pub delivery_messages: Option<NonZeroUsize>,
-    /// The size of the log after the latest snapshot at which another one is due. Default: 64 MiB.
+    /// The size of the log after the latest snapshot at which another one is due. While a follower receives a
+    /// snapshot, the log may grow to 16 times that size. Default: 64 MiB.
     #[serde(default)]
     pub log_bytes: Option<NonZeroUsize>,
     /// The size of the cache for the newest log entries. Default: 16 KiB, or the production size of 1 MiB in a run that
