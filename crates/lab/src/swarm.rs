@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Feature};
 
 use crate::formatting::list;
+use crate::scenario::LivenessPhase;
 use crate::seeded_rng::SeededRng;
 use crate::workload::WorkloadKind;
 use clients::Clients;
@@ -41,6 +42,12 @@ const LIMITS: [(&str, [u64; 3]); 5] = [
     ("segment_bytes", [4_096, 16_384, 65_536]),
     ("sync_ms", [1, 2, 8]),
 ];
+
+/// A limit of the log, and a size of its files, that a short run can exceed.
+const SMALL_LOG_BYTES: u64 = 16_384;
+
+/// The size of a real node's cache of log entries.
+const REAL_LOG_CACHE_BYTES: u64 = 1 << 20;
 
 /// How often an upgrade raises the feature level by only one, as most real ones do.
 const PREVIOUS_LEVEL_PERCENT: u64 = 40;
@@ -106,19 +113,37 @@ impl Swarm {
         }
 
         swarm.text += "\n[limits]\n";
-        for (name, values) in LIMITS {
-            if rng.percent(60) {
-                swarm.set(name, rng.pick(&values));
-            }
-        }
+        swarm.draw_limits(rng, focus, &schedule);
         if let Focus::Upgrade { restarts_before, .. } = focus {
             swarm.set("feature_level", draw_old_level(rng).into());
             swarm.set("restarts_before_upgrade", restarts_before);
         }
 
+        if let Some(LivenessPhase { at, write_bytes }) = schedule.liveness_phase {
+            swarm.text += &format!("\n[liveness]\nat = \"{}ms\"\nwrite_bytes = {write_bytes}\n", at.as_millis());
+        }
+
         swarm.text += &clients.tables;
         swarm.text.extend(schedule.faults.iter().map(ToString::to_string));
         swarm
+    }
+
+    fn draw_limits(&mut self, rng: &mut SeededRng, focus: Focus, schedule: &Schedule) {
+        if schedule.needs_small_log_limit {
+            self.set("log_bytes", SMALL_LOG_BYTES);
+            self.set("segment_bytes", SMALL_LOG_BYTES);
+        }
+        // The manual's limits hold for real batches and caches. A simulated slow disk also delays each read of the log.
+        if let Focus::Slowness(_) = focus {
+            self.set("log_cache_bytes", REAL_LOG_CACHE_BYTES);
+            return;
+        }
+
+        for (name, values) in LIMITS {
+            if rng.percent(60) {
+                self.set(name, rng.pick(&values));
+            }
+        }
     }
 
     /// Adds a number to the file's last table, and to the choices.

@@ -9,6 +9,7 @@
 
 mod blueprint;
 mod domain_key;
+mod probe;
 mod raft_events;
 mod restore;
 mod test_read;
@@ -45,6 +46,7 @@ use crate::tuning::Tuning;
 use blueprint::LastStart;
 use raft_events::RaftEvents;
 
+pub(crate) use probe::Probe;
 pub(crate) use test_read::TestRead;
 
 /// A simulated machine. It survives the crashes of its node.
@@ -173,6 +175,8 @@ pub(crate) enum AdminAction {
     Propose(Box<Command>),
     /// Makes a read, and checks that it is not stale.
     Read(TestRead),
+    /// Makes a write and a read, and reports whether they succeed.
+    Probe(Probe),
 }
 
 impl Machine {
@@ -333,6 +337,10 @@ impl Machine {
                 }
                 AdminAction::Read(read) => {
                     keyrum_runtime::spawn(read.perform(group));
+                    continue;
+                }
+                AdminAction::Probe(probe) => {
+                    keyrum_runtime::spawn(probe.perform(group, self.clock.now()));
                     continue;
                 }
                 AdminAction::AdvanceClock { by_ms } => {

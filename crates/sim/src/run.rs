@@ -27,6 +27,7 @@ mod health;
 mod inject;
 mod lagging_follower;
 mod liveness;
+mod liveness_phase;
 mod membership;
 mod multi_region;
 mod node_checks;
@@ -199,6 +200,8 @@ pub(crate) struct Run {
     health: Option<HealthChecks>,
     /// The extra reads and recoveries of a scenario with `stress = true`, during the fault phase.
     stress: Option<stress::Stress>,
+    /// The checks of the scenario's liveness phase, while that lasts.
+    liveness_phase: Option<liveness_phase::LivenessChecks>,
     /// Extra time to heal for a cluster with long timeouts or slow links.
     pub(crate) settling_allowance_ms: u64,
     /// For each Region, the event histories of its removed nodes.
@@ -277,7 +280,7 @@ impl Run {
             self.run_due_fault_actions();
             // Do what the script has asked for since the last step, such as injecting a fault.
             self.serve_script();
-            match self.step().and_then(|()| self.apply_stress()) {
+            match self.step().and_then(|()| self.apply_stress()).and_then(|()| self.run_liveness_phase()) {
                 Err(finding) if outlasts_violations => self.add_violation(finding),
                 result => result?,
             }
@@ -289,6 +292,7 @@ impl Run {
     fn end_fault_phase(&mut self) {
         // With a script, the end of the phase was unknown until now.
         self.faults_until_ms = self.faults_until_ms.min(self.time.ms());
+        self.end_liveness_phase();
         self.schedule.clear();
         let active: Vec<usize> = self.active_faults().map(|(number, _)| number).collect();
         for number in active {
@@ -359,16 +363,20 @@ impl Run {
             checked = checked.and(Err(finding));
         }
 
-        // The liveness checks must also see a fault that is shorter than their interval, so they run as well if a fault
-        // began in this step or just before it.
-        let has_new_fault = self.active_faults().any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
-        if has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
+        if self.is_liveness_check_due() {
             checked = checked.and(self.check_liveness());
         }
 
         self.poll_membership_changes();
         self.measure_recovery();
         checked
+    }
+
+    /// Returns whether the liveness checks run after this step. They must also see a fault that is shorter than their
+    /// interval, so they run as well if a fault began in this step or just before it.
+    fn is_liveness_check_due(&self) -> bool {
+        let has_new_fault = self.active_faults().any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
+        has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS)
     }
 }
 

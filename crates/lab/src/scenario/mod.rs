@@ -38,6 +38,7 @@ mod inject_settings;
 mod injection;
 mod key_store_faults;
 mod limits;
+mod liveness;
 mod overrides;
 mod planner;
 mod question;
@@ -77,6 +78,7 @@ pub(crate) use fault_words::ParsedFault;
 pub use key_store_faults::StoreFault;
 pub use keyrum_peers::faults::{Direction, Rate};
 pub use limits::NodeLimits;
+pub use liveness::LivenessPhase;
 pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use question::Question;
@@ -132,6 +134,9 @@ pub struct Scenario {
     /// Internal limits of the nodes, such as batch sizes.
     #[serde(default)]
     limits: Option<Spanned<NodeLimits>>,
+    /// A phase in which a majority must keep serving, however slow the other nodes are.
+    #[serde(default)]
+    liveness: Option<Spanned<LivenessPhase>>,
     /// Latency and packet loss between pairs of Regions for the whole run, each in a `[[link]]` table.
     #[serde(default, rename = "link")]
     links: Vec<Spanned<LinkPlan>>,
@@ -463,6 +468,11 @@ impl Scenario {
         self.limits.as_ref().map(|limits| *limits.get_ref()).unwrap_or_default()
     }
 
+    /// Returns the `[liveness]` table.
+    pub fn liveness_phase(&self) -> Option<LivenessPhase> {
+        self.liveness.as_ref().map(|phase| *phase.get_ref())
+    }
+
     /// Returns the faults of the `[[fault]]` tables.
     pub fn faults(&self) -> impl Iterator<Item = &FaultPlan> {
         self.faults.iter()
@@ -502,6 +512,10 @@ impl Scenario {
         if let Some(limits) = self.limits.as_ref().filter(|_| execution_mode != ExecutionMode::Simulation) {
             let message = "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
             return Err((limits.span().start, message.to_owned()));
+        }
+        if let Some(phase) = self.liveness.as_ref().filter(|_| execution_mode != ExecutionMode::Simulation) {
+            let message = "only a simulation has a liveness phase; remove [liveness], or use `keyrum lab sim`";
+            return Err((phase.span().start, message.to_owned()));
         }
 
         self.topology.check()?;

@@ -17,6 +17,8 @@ pub struct DeliveryCheck {
     oldest: Option<(u64, u64)>,
     /// The link's highest latency since the channel was last empty. The sender's timeouts have adapted to it.
     latency_ms: u64,
+    /// The greatest allowance since the oldest message could have arrived.
+    allowance_ms: u64,
 }
 
 /// The state of the link between two Regions.
@@ -26,7 +28,7 @@ pub struct LinkState {
     pub latency_ms: u64,
     /// Whether another fault may keep messages from arriving.
     pub is_disrupted: bool,
-    /// Extra time for the scenario's settings.
+    /// Extra time for the scenario's settings, and for Regions that have faults of their own.
     pub allowance_ms: u64,
 }
 
@@ -44,15 +46,16 @@ impl DeliveryCheck {
         }
 
         self.oldest.take_if(|(number, _)| *number <= cursor);
+        self.allowance_ms = link.allowance_ms.max(self.oldest.map_or(0, |_| self.allowance_ms));
         let (number, since_ms) = *self.oldest.get_or_insert((cursor + 1, now_ms));
         let waited_ms = now_ms - since_ms;
-        let limit_ms = limit_ms(self.latency_ms) + link.allowance_ms;
+        let limit_ms = limit_ms(self.latency_ms) + self.allowance_ms;
         if waited_ms <= limit_ms {
             return Ok(());
         }
 
         let message = format!(
-            "message {number} from {} has not reached {} for {waited_ms} ms, although both Regions are healthy; with \
+            "message {number} from {} has not reached {} for {waited_ms} ms, although both have a quorum; with \
              {} ms of latency, the limit is {limit_ms} ms",
             from.region(),
             to.region(),

@@ -7,7 +7,7 @@ use keyrum_types::{LogIndex, NodeId};
 
 use super::Finding;
 
-const CHECK: &str = "log-size";
+pub(super) const CHECK: &str = "log-size";
 
 /// The maximum number of entries that a node keeps behind its snapshot.
 const KEPT_ENTRIES_MAX: u64 = 1_000;
@@ -17,13 +17,13 @@ const KEYS_PER_ENTRY: u64 = 4;
 
 /// How long a node may take to purge excess entries. It includes the 3 s for which a leader postpones its next snapshot
 /// after it has sent one to a follower.
-const PURGE_MS_MAX: u64 = 8_000;
+pub(super) const PURGE_MS_MAX: u64 = 8_000;
 
 /// The number of disk latencies that are added to `PURGE_MS_MAX`, to allow for a slow disk.
-const DISK_WAITS: u64 = 10;
+pub(super) const DISK_WAITS: u64 = 10;
 
 /// How long an RPC to an unreachable follower can keep a leader from compacting its log: the longest RPC timeout.
-const RPC_MS_MAX: u64 = 25_000;
+pub(super) const RPC_MS_MAX: u64 = 25_000;
 
 /// The state of a leader's slowest follower, which can justify late log compaction. The variants are ordered by the
 /// delay that they justify. A node that is not the leader always has `CaughtUp`.

@@ -15,6 +15,7 @@ pub mod exercised;
 pub mod families;
 pub mod healed;
 pub mod integrity;
+pub mod log_bytes;
 pub mod log_size;
 pub mod one_history;
 
@@ -23,6 +24,7 @@ pub mod no_self_stop;
 
 pub mod deletion_waits;
 pub mod digests;
+pub mod progress;
 pub mod served;
 
 pub use keyrum_checkers::Finding;

@@ -3,7 +3,8 @@
 //!
 //! The check reads the nodes' state and not the clients' responses, because a client can fail for reasons that do not
 //! concern the quorum, such as its own partition. Trade-off: the check does not measure how soon clients find a new
-//! leader, and it does not run on real processes.
+//! leader, and it does not run on real processes. In a liveness phase, [`progress`](super::progress) adds a rule about
+//! responses, which also covers slow faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +82,9 @@ impl ServedCheck {
             return Ok(());
         }
 
-        let connected = connected_quorums(nodes);
+        let connected = connected_quorums(&Vec::from_iter(nodes.keys().copied()), |one, other| {
+            nodes[&one].reaches.contains(&other)
+        });
         self.unserved_since_ms.retain(|group, _| connected.contains(group));
         for group in connected {
             self.unserved_since_ms.entry(group).or_insert(now_ms);
@@ -103,16 +106,19 @@ impl ServedCheck {
     }
 }
 
-/// Returns every minimal quorum whose nodes all reach each other. Enumerating them is cheap, because a Region has few
-/// nodes.
-fn connected_quorums(nodes: &BTreeMap<NodeId, NodeProgress>) -> BTreeSet<BTreeSet<NodeId>> {
+/// Returns every minimal quorum in which each node `reaches` itself and the others. Enumerating them is cheap, because a
+/// Region has few nodes.
+pub(super) fn connected_quorums(
+    nodes: &[NodeId],
+    reaches: impl Fn(NodeId, NodeId) -> bool,
+) -> BTreeSet<BTreeSet<NodeId>> {
     // Grow the groups by one node per round, in ascending order of node IDs, until they have the size of a quorum.
     let mut groups = BTreeSet::from([BTreeSet::new()]);
     for _ in 0..nodes.len() / 2 + 1 {
         let mut larger = BTreeSet::new();
         for group in &groups {
-            for (node, progress) in nodes {
-                let reached = |other: &NodeId| progress.reaches.contains(other);
+            for node in nodes {
+                let reached = |other: &NodeId| reaches(*node, *other);
                 if group.last().is_none_or(|last| node > last) && reached(node) && group.iter().all(reached) {
                     let mut group = group.clone();
                     group.insert(*node);

@@ -29,7 +29,25 @@ pub(super) enum Focus {
     Certificates,
     /// A situation that takes several faults in the right order.
     Situation(Situation),
+    /// Slow faults that last for a whole liveness phase.
+    Slowness(Slowness),
 }
+
+/// Which part of a Region is slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Slowness {
+    /// The leader, whose heartbeats only just return in time.
+    Leader,
+    /// One follower, which cannot keep up with the writes.
+    Follower,
+    /// The leader's way to a quorum, so that it commits little or nothing.
+    Commits,
+    /// Any minority, to any degree, and the other nodes as far as the manual supports it.
+    Anywhere,
+}
+
+/// These take turns.
+const SLOW_PARTS: [Slowness; 3] = [Slowness::Leader, Slowness::Follower, Slowness::Commits];
 
 /// What the patterns of faults reach too rarely by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,13 +119,15 @@ fn draw_cluster_for(rng: &mut SeededRng, kinds: [FaultKind; 2]) -> Cluster {
 impl Focus {
     pub(super) fn of(seed: u64) -> Self {
         match seed % PERIOD {
-            1 | 6 | 10 | 15 | 19 | 24 => Self::Conformance,
+            1 | 6 | 10 | 15 | 19 => Self::Conformance,
+            24 => Self::Slowness(SLOW_PARTS[(seed / PERIOD % 3) as usize]),
             2 | 11 | 20 => Self::Contention,
             // Every ninth seed, so that the quotient counts them.
             8 | 17 | 26 => Self::Procedure(PROCEDURES[(seed / 9 % 6) as usize]),
             0 | 9 | 18 => Self::Situation(SITUATIONS[(seed / 9 % 11) as usize]),
             16 if (seed / PERIOD).is_multiple_of(2) => Self::Situation(Situation::PartitionedLearners),
-            4 | 16 => Self::Outages,
+            16 => Self::Slowness(Slowness::Anywhere),
+            4 => Self::Outages,
             5 => {
                 Self::Upgrade { restarts_before: seed / PERIOD % 2, has_straggler: !(seed / PERIOD).is_multiple_of(3) }
             }
@@ -130,6 +150,9 @@ impl Focus {
             Self::Outages => rng.pick(&[(1, 3), (2, 2), (2, 2)]),
             Self::Situation(Situation::HalfConnectedLeader) => (1, 5),
             Self::Situation(Situation::Detours) => (3, 1),
+            Self::Slowness(Slowness::Leader | Slowness::Commits) => rng.pick(&[(1, 3), (1, 5)]),
+            Self::Slowness(Slowness::Follower) => (1, 3),
+            Self::Slowness(Slowness::Anywhere) => rng.pick(&[(1, 3), (1, 3), (1, 5), (2, 3)]),
             Self::Contention | Self::ForgetfulDisk | Self::Certificates | Self::Situation(_) => (1, 3),
             // The other nodes must be a quorum.
             Self::Upgrade { has_straggler: true, .. } => rng.pick(&[(1, 3), (1, 3), (2, 3)]),

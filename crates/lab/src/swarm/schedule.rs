@@ -11,19 +11,22 @@
 //!
 //! Short faults hide a Region that is stuck, because the next fault or the healing frees it. Many steady seeds
 //! therefore end with a *liveness phase*, as in TigerBeetle's simulator. It leaves a quorum healthy, and keeps faults in
-//! place around it for longer than the checks `served`, `ready` and `delivery` wait for progress.
+//! place around it for longer than the checks `served`, `ready` and `delivery` wait for progress. The seeds of the
+//! submodule `slow` consist of such a phase, with slow faults.
 
 mod companions;
 mod focused;
+mod slow;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::fault::{Cluster, Fault, long_tail};
 use super::focus::Focus;
 use super::kinds::{BETWEEN_REGIONS, WITHIN_REGION};
 use crate::formatting::list;
 use crate::scenario::FaultKind::{self, *};
-use crate::scenario::{Event, NodeChoice};
+use crate::scenario::{Event, LivenessPhase, NodeChoice};
 use crate::seeded_rng::SeededRng;
 use crate::state_checks::{delivery, readiness};
 use crate::workload::WorkloadKind;
@@ -47,6 +50,9 @@ pub(super) struct Schedule {
     pub(super) end_ms: u64,
     /// Whether a node is to fall so far behind that it needs a snapshot.
     pub(super) needs_short_log: bool,
+    /// Whether the log is to exceed its limit in bytes, while a quorum is fast enough to stay within it.
+    pub(super) needs_small_log_limit: bool,
+    pub(super) liveness_phase: Option<LivenessPhase>,
     pattern: String,
     cluster: Cluster,
     rng: SeededRng,
@@ -75,6 +81,8 @@ impl Schedule {
             faults: Vec::new(),
             end_ms: FROM_MS + 12_000,
             needs_short_log: false,
+            needs_small_log_limit: false,
+            liveness_phase: None,
             pattern: "steady".to_owned(),
             cluster,
             rng: SeededRng::new(seed, "swarm faults"),
@@ -93,8 +101,9 @@ impl Schedule {
             Focus::ForgetfulDisk => schedule.add_forgetful_disk(),
             Focus::Certificates => schedule.add_expiry(),
             Focus::Situation(situation) => schedule.add_situation(situation),
+            Focus::Slowness(slowness) => schedule.add_slowness(slowness),
         }
-        if !matches!(focus, Focus::ForgetfulDisk | Focus::Conformance) {
+        if !matches!(focus, Focus::ForgetfulDisk | Focus::Conformance | Focus::Slowness(_)) {
             schedule.add_companions(workloads);
         }
         if has_liveness_phase {
@@ -300,6 +309,12 @@ impl Schedule {
             let for_ms = readiness::LIMIT_MS + long_tail(&mut self.rng, 1_500).min(20_000);
             (for_ms, self.faults_around_quorum(region))
         };
+        self.hold_in_place(faults, at_ms, for_ms, 0);
+    }
+
+    /// Ends the schedule with a liveness phase, during all of which these faults last.
+    fn hold_in_place(&mut self, faults: Vec<Fault>, at_ms: u64, for_ms: u64, write_bytes: usize) {
+        self.liveness_phase = Some(LivenessPhase { at: Duration::from_millis(at_ms), write_bytes });
         self.end_ms = at_ms + for_ms;
         for fault in faults {
             self.add(at_ms, fault.lasting(for_ms));

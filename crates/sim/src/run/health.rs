@@ -130,19 +130,21 @@ impl Run {
             return BTreeSet::new();
         }
 
-        // A half-open fault ends at once, but each connection stays dead until a node has used it and given it up.
-        let has_just_lost_data = |node: &NodeLocation| {
-            let last_loss_ms = self.network.last_half_open_loss_ms(&node.host(), &leader.host());
-            last_loss_ms.is_some_and(|at_ms| at_ms + CHECK_EVERY_MS >= self.time.ms())
-        };
         let is_healthy = |node: &NodeLocation| {
             self.has_working_disk(*node)
-                && !has_just_lost_data(node)
+                && !self.has_just_lost_data(*node, leader)
                 && self.disk_latency_ms(*node) == 0
                 && !self.has_clock_rate_fault(*node)
                 && self.link_faults.between(&node.host(), &leader.host()).count() == 0
         };
         statuses.keys().copied().filter(is_healthy).map(|node| node.node).collect()
+    }
+
+    /// Returns whether a half-open connection between two nodes has lost data since the last check. That fault ends at
+    /// once, but each connection stays dead until a node has used it and given it up.
+    pub(super) fn has_just_lost_data(&self, one: NodeLocation, other: NodeLocation) -> bool {
+        let last_loss_ms = self.network.last_half_open_loss_ms(&one.host(), &other.host());
+        last_loss_ms.is_some_and(|at_ms| at_ms + CHECK_EVERY_MS >= self.time.ms())
     }
 
     /// Returns whether a fault changes the rate of a node's monotonic clock.
@@ -172,14 +174,18 @@ impl Run {
             _ => 0,
         });
 
-        // Any other fault than a delay between Regions counts as a disruption, even if it is in a third Region.
+        // Any other fault than a delay between Regions counts as a disruption, even if it is in a third Region. In a
+        // liveness phase, one that leaves both Regions a core only extends the limit.
         let has_other_fault = self
             .active_faults()
             .any(|(_, injected)| !matches!(injected.between_regions, Some(LinkChange::Delay { .. })));
+        let window_ms = if has_other_fault { self.delivery_window_ms(from, to) } else { Some(0) };
         LinkState {
             latency_ms: latencies.max().unwrap_or(0),
-            is_disrupted: has_other_fault || self.check_membership_settled().is_err() || self.instability().is_some(),
-            allowance_ms: self.settling_allowance_ms,
+            is_disrupted: window_ms.is_none()
+                || self.check_membership_settled().is_err()
+                || self.instability().is_some(),
+            allowance_ms: self.settling_allowance_ms + window_ms.unwrap_or(0),
         }
     }
 

@@ -56,7 +56,7 @@ impl Run {
 
     /// Returns whether a Region's certificates have expired. Its nodes can then open no connection, which an election
     /// needs.
-    fn has_expired_certificates(&self, region: usize) -> bool {
+    pub(super) fn has_expired_certificates(&self, region: usize) -> bool {
         self.active_faults()
             .filter(|(_, injected)| injected.region == region)
             .flat_map(|(_, injected)| &injected.effects)
@@ -129,13 +129,7 @@ impl Run {
         }
 
         // Any link fault other than a delay makes the RPC unreliable.
-        let mut latency_ms = 0;
-        for fault in self.link_faults.between(&one.host(), &other.host()) {
-            let LinkFault::Slow { by_ms, jitter_ms } = fault else {
-                return None;
-            };
-            latency_ms = latency_ms.max(by_ms + jitter_ms);
-        }
+        let latency_ms = self.pure_delay_ms(one, other)?;
         // The request and the response each cross the link.
         let delay_ms = 2 * latency_ms + self.disk_latency_ms(one).max(self.disk_latency_ms(other));
 
@@ -151,7 +145,7 @@ impl Run {
     fn log_statuses(&self, statuses: &Statuses) -> BTreeMap<NodeId, LogStatus> {
         statuses
             .iter()
-            .filter(|(member, _)| self.has_working_disk(**member) && !self.machine(**member).disk_latency.is_hung())
+            .filter(|(member, _)| self.has_responsive_disk(**member))
             .map(|(member, status)| (member.node, self.log_status(*member, status, statuses)))
             .collect()
     }
@@ -213,6 +207,11 @@ impl Run {
     /// Returns whether a node's disk is neither failing nor damaged. It may be slow.
     pub(super) fn has_working_disk(&self, location: NodeLocation) -> bool {
         !self.failing_disks.contains_key(&location) && !self.damaged_disks.contains_key(&location)
+    }
+
+    /// Returns whether a node's disk works, and does not hang.
+    pub(super) fn has_responsive_disk(&self, location: NodeLocation) -> bool {
+        self.has_working_disk(location) && !self.machine(location).disk_latency.is_hung()
     }
 
     /// Returns the latency that a fault adds to a node's disk.

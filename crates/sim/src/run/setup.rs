@@ -168,6 +168,7 @@ impl Run {
                 .collect(),
             health: Some(Default::default()),
             stress: setup.scenario.is_some_and(Scenario::has_stress).then(|| super::stress::Stress::new(setup.seed)),
+            liveness_phase: None,
             seeded: Default::default(),
             interrupted: Vec::new(),
             metrics: RunMetrics::default(),

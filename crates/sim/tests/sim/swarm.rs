@@ -84,6 +84,30 @@ fn extended_a_hundred_seeds_find_a_stale_caller() {
     });
 }
 
+/// Catches a liveness phase that passes because it demands nothing.
+#[test]
+fn extended_a_slow_leader_must_serve_its_probes() {
+    let seed = (1..).find(|seed| Swarm::draw(*seed).choices["pattern"].starts_with("slow leader")).unwrap();
+    let trace = Run::swarm(seed).start(WITH_TRACE).pass().trace;
+    assert_eq!(trace.find("probes had to succeed").len(), 1);
+    assert!(trace.find(": 0 probes had to succeed").is_empty());
+}
+
+/// Catches slow faults that are too mild or too short for the rules of a liveness phase, and rules that excuse them.
+#[test]
+fn extended_two_hundred_seeds_find_each_loss_of_progress() {
+    for (name, pattern) in [
+        ("lapsed-lease-rejects", "slow leader"),
+        ("slow-follower-pins-log", "slow follower"),
+        ("stalled-leader-stays", "slow commits"),
+    ] {
+        for first in [1, 1_000_000, 2_000_000] {
+            let seeds = (first..first + 200).filter(|seed| Swarm::draw(*seed).choices["pattern"].starts_with(pattern));
+            search(name, seeds, |seed| Run { plant: Some(name.to_owned()), ..Run::swarm(seed) });
+        }
+    }
+}
+
 /// Searches 100 seeds for a planted bug, from each of three first seeds. To save time, simulates only the seeds that
 /// `can_show` it.
 fn search_hundreds(name: &str, can_show: impl Fn(&Swarm) -> bool) {

@@ -1,0 +1,120 @@
+//! The faults of the seeds that hold slow faults in place, for longer than the checks of a liveness phase wait.
+
+use super::{FROM_MS, Schedule};
+use crate::scenario::FaultKind::{self, *};
+use crate::scenario::NodeChoice;
+use crate::state_checks::progress::Delays;
+use crate::state_checks::{delivery, log_bytes};
+use crate::swarm::fault::Fault;
+use crate::swarm::focus::Slowness;
+
+/// The longest one-way delay and the slowest sync with which every write must succeed, under the default timeouts.
+const DELAY_MS_MAX: u64 = 300;
+const SYNC_MS_MAX: u64 = 1_250;
+
+/// For how long the faults last after the checks could first fail.
+const MARGIN_MS: u64 = 8_000;
+
+/// The faults of a liveness phase.
+struct Phase {
+    faults: Vec<Fault>,
+    /// How long the checks wait.
+    limit_ms: u64,
+    write_bytes: usize,
+}
+
+impl Schedule {
+    pub(super) fn add_slowness(&mut self, slowness: Slowness) {
+        let (pattern, phase) = match slowness {
+            Slowness::Leader => ("slow leader", self.slow_leader()),
+            Slowness::Follower => ("slow follower", self.slow_follower()),
+            Slowness::Commits => ("slow commits", self.slow_commits()),
+            Slowness::Anywhere => ("slow anywhere", self.slow_anywhere()),
+        };
+        self.pattern = format!("{pattern}, with a liveness phase from {FROM_MS} ms");
+        self.hold_in_place(phase.faults, FROM_MS, phase.limit_ms + MARGIN_MS, phase.write_bytes);
+    }
+
+    /// Draws a fault of any strength on a node of the first Region. It spares the clients.
+    fn slow_fault(&mut self, kind: FaultKind, node: NodeChoice) -> Fault {
+        self.fault(kind, self.cluster.regions[0]).on(node).without("clients").without("between_regions")
+    }
+
+    fn latency(&mut self, kind: FaultKind, node: NodeChoice, ms: u64) -> Fault {
+        self.slow_fault(kind, node).without("direction").with("latency", format!("{ms}ms"))
+    }
+
+    fn narrow_link(&mut self, node: NodeChoice) -> Fault {
+        let kbit = self.rng.between(32, 64);
+        self.slow_fault(Bandwidth, node).without("direction").with("rate", format!("{kbit}kbit"))
+    }
+
+    fn slow_leader(&mut self) -> Phase {
+        let delay_ms = self.rng.between(DELAY_MS_MAX * 7 / 8, DELAY_MS_MAX);
+        Phase {
+            faults: vec![self.latency(Slow, NodeChoice::Leader, delay_ms)],
+            limit_ms: Delays { round_trip_ms: 2 * delay_ms, sync_ms: 0 }.settling_ms(),
+            write_bytes: 0,
+        }
+    }
+
+    fn slow_follower(&mut self) -> Phase {
+        self.needs_small_log_limit = true;
+        Phase {
+            faults: vec![self.narrow_link(NodeChoice::FOLLOWER)],
+            limit_ms: log_bytes::LIMIT_MS,
+            write_bytes: 8_000,
+        }
+    }
+
+    /// Gives the leader of three nodes too narrow a link. The leader of five reaches two followers, of which one cannot
+    /// store entries in time.
+    fn slow_commits(&mut self) -> Phase {
+        let limit_ms = Delays::default().window_ms();
+        if self.cluster.nodes == 3 {
+            // The backlog needs some seconds to outlast a request.
+            let faults = vec![self.narrow_link(NodeChoice::Leader)];
+            return Phase { faults, limit_ms: limit_ms + MARGIN_MS, write_bytes: 8_000 };
+        }
+
+        let region = self.cluster.regions[0];
+        let cut = self.slow_fault(CutPair, NodeChoice::Leader);
+        let cuts = [1, 2].map(|nth| cut.clone().with("to", format!("{region}/{}", NodeChoice::Follower(nth))));
+        let disk = if self.rng.percent(50) {
+            self.slow_fault(HungDisk, NodeChoice::Follower(3))
+        } else {
+            let sync_ms = self.rng.between(6_000, 10_000);
+            self.latency(SlowDisk, NodeChoice::Follower(3), sync_ms)
+        };
+        Phase { faults: [disk].into_iter().chain(cuts).collect(), limit_ms, write_bytes: 0 }
+    }
+
+    fn slow_anywhere(&mut self) -> Phase {
+        let mut roles = self.cluster.roles();
+        roles.rotate_left(usize::from(self.rng.percent(50)));
+        let (outsiders, quorum) = roles.split_at((roles.len() - 1) / 2);
+
+        let mut faults = Vec::new();
+        for node in outsiders {
+            let kind = self.rng.pick(&[Slow, SlowDisk, Lose, Bandwidth]);
+            faults.push(self.slow_fault(kind, *node));
+        }
+
+        let mut delays = Delays::default();
+        match self.rng.below(3) {
+            0 => {
+                let delay_ms = self.rng.between(DELAY_MS_MAX / 2, DELAY_MS_MAX);
+                delays.round_trip_ms = 2 * delay_ms;
+                faults.extend(quorum.iter().map(|node| self.latency(Slow, *node, delay_ms)));
+            }
+            1 => {
+                delays.sync_ms = self.rng.between(SYNC_MS_MAX / 2, SYNC_MS_MAX);
+                faults.extend(quorum.iter().map(|node| self.latency(SlowDisk, *node, delays.sync_ms)));
+            }
+            _ => self.needs_small_log_limit = true,
+        }
+
+        let delivery_ms = if self.cluster.is_multi_region() { delivery::limit_ms(0) + delays.settling_ms() } else { 0 };
+        Phase { faults, limit_ms: delays.window_ms() + delivery_ms, write_bytes: self.rng.pick(&[0, 4_000]) }
+    }
+}
