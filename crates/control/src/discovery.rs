@@ -10,6 +10,7 @@ pub mod confirm;
 pub mod ephemeral;
 mod identities;
 pub mod leader;
+pub mod no_proxy;
 pub mod run_file;
 
 use std::collections::BTreeMap;

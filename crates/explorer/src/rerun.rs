@@ -35,6 +35,7 @@ pub(crate) fn restore_variables(command: &mut Command, environment: &ClientEnvir
         let is_needed = match name {
             // These lead `keyrum` commands to the explorer's cluster.
             DATA_VARIABLE | ENDPOINT_VARIABLE => true,
+            "NO_PROXY" | "no_proxy" => true,
             "AWS_REGION" | "AWS_DEFAULT_REGION" | "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS" => false,
             // An endpoint that the normal run had too, as under `keyrum dev -- pytest`, now leads to the explorer.
             _ if name.starts_with("AWS_ENDPOINT_URL") => original.is_some(),

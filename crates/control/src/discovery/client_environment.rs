@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use keyrum_types::Region;
 use tokio::process::Command;
 
+use super::no_proxy::no_proxy_variables;
 use crate::role_session::RoleSession;
 
 /// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
@@ -83,6 +84,8 @@ impl ClientEnvironment {
         urls.push(ENDPOINT_VARIABLE);
         let mut variables = Vec::from_iter(urls.into_iter().map(|name| (name, Some(OsString::from(&self.endpoint)))));
         variables.push((DATA_VARIABLE, self.data.clone().map(OsString::from)));
+        variables
+            .extend(no_proxy_variables(&self.endpoint).into_iter().map(|(name, hosts)| (name, Some(hosts.into()))));
 
         for name in REGION_VARIABLES {
             // A variable that is not set follows the other one, so that all clients use the same Region.

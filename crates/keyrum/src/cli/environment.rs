@@ -17,9 +17,10 @@ const PREFIX: &str = "KEYRUM_";
 
 /// The variables that have the prefix but are not flags, so they cause no warning. They belong to the binary, to the
 /// processes that it starts, or to its tests. An entry that ends in `_` matches every name that starts with it.
-const NON_FLAG_VARIABLES: [&str; 19] = [
+const NON_FLAG_VARIABLES: [&str; 20] = [
     "OUTAGE_KMS_ONLY",
     "RESET_SUBTESTS",
+    "STRICT",
     "KEEP_CLIENT_IDENTITY",
     "SESSION_KEY",
     "LOG",

@@ -9,6 +9,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Mutex;
 
 use keyrum_control::discovery::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE};
+use keyrum_control::discovery::no_proxy::no_proxy_variables;
 use keyrum_runtime::lock;
 use keyrum_terminal::output;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -162,7 +163,12 @@ async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) ->
         for suffix in ["", "_KMS", "_STS"] {
             command.env(format!("AWS_ENDPOINT_URL{suffix}"), endpoint);
         }
+        // IAM may belong to another emulator, but not to a cluster that was selected earlier.
+        if std::env::var_os("AWS_ENDPOINT_URL_IAM") == std::env::var_os(ENDPOINT_VARIABLE) {
+            command.env_remove("AWS_ENDPOINT_URL_IAM");
+        }
         command.env(ENDPOINT_VARIABLE, endpoint);
+        command.envs(no_proxy_variables(endpoint));
         // Always set this variable. An inherited value could name another cluster, and would take precedence over the
         // endpoint.
         command.env(DATA_VARIABLE, data);
