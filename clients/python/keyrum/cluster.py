@@ -113,7 +113,7 @@ class Cluster:
         try:
             if error is not None and not self._is_attached:
                 for cause in self._diagnose(error) if isinstance(error, Exception) else []:
-                    print(f"keyrum cause: {cause}", file=sys.stderr)
+                    print(f"keyrum likely cause: {cause}", file=sys.stderr)
                 print(f"The cluster's output ends with:\n{self.output()}", file=sys.stderr)
         finally:
             self._review_and_stop(is_strict=self._is_strict and error is None)

@@ -123,5 +123,5 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         if hint := _moto.explain_failure(error, _plugin(item.config).services, cluster):
             report.sections.append(("keyrum and moto", hint))
         if causes := cluster._diagnose(error):
-            report.sections.insert(0, ("keyrum cause", "\n".join(causes)))
+            report.sections.insert(0, ("keyrum likely cause", "\n".join(causes)))
         report.sections += _diagnostics.sections(cluster, error, causes)

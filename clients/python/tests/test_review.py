@@ -172,7 +172,7 @@ def test_a_plain_cluster_reports_when_it_stops(capsys: pytest.CaptureFixture[str
     cluster.start().answer("ThrottlingException", "Decrypt")
     with pytest.raises(ClientError), cluster, cluster.outage("us-east-1"):
         cluster.client().list_keys()
-    assert re.match(r"(?s)keyrum cause: The outage of us-east-1.*affected nothing", capsys.readouterr().err)
+    assert re.match(r"(?s)keyrum likely cause: The outage of us-east-1.*affected nothing", capsys.readouterr().err)
 
 
 def test_a_cluster_that_is_never_stopped_reports_at_exit(pytester: pytest.Pytester) -> None:
@@ -202,7 +202,7 @@ def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
     result.assert_outcomes(failed=2)
     result.stdout.fnmatch_lines(
         [
-            "*- keyrum cause -*",
+            "*- keyrum likely cause -*",
             "The outage of us-east-1 failed 2 requests, *",
             "*- Captured stdout call -*",
             "  1  us-east-1 DescribeKey alias/missing -> 400 NotFoundException (3 times, until call 3)",
@@ -210,7 +210,7 @@ def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
             "  4  us-east-1 ListKeys -> 503 *",
         ]
     )
-    assert [str(result.stdout).count(text) for text in ("- keyrum cause -", "sts GetCallerIdentity in")] == [1, 1]
+    assert [str(result.stdout).count(text) for text in ("- keyrum likely cause -", "sts GetCallerIdentity in")] == [1, 1]
 
 
 def test_the_explorer_sees_nothing_new(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:

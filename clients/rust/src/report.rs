@@ -58,7 +58,7 @@ impl Cluster {
     /// the cluster's output. A failed query is reported in the text.
     pub fn report(&self) -> String {
         let causes = self.causes();
-        let mut report = if causes.is_empty() { String::new() } else { section("Cause", &causes) };
+        let mut report = if causes.is_empty() { String::new() } else { section("Likely causes", &causes) };
 
         let calls = self.query("calls", |mut log: CallLog| {
             log.missed_waits.retain(|line| !causes.contains(line));

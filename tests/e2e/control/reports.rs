@@ -58,8 +58,11 @@ async fn check_counts(cluster: &ControlledCluster) {
     assert_lines(&review(cluster).await, &["affected nothing: it matched none of the calls during it (ListKeys in"]);
     assert_lines(&review(cluster).await, &[]);
 
+    // A node that is down at the injection has no count to lose.
+    cluster.run("fault kill us-east-1/follower").await;
+    cluster.run("fault hold").await;
     cluster.run("fault store-garbage").await;
-    assert_lines(&lines(cluster, "reset", "notices").await, &["reached a mock key store"]);
+    assert_lines(&lines(cluster, "reset", "notices").await, &["no replica, rotation", "reached a mock key store"]);
     assert_lines(&review(cluster).await, &[]);
 }
 

@@ -38,7 +38,7 @@ async fn a_panic_prints_calls_and_faults() {
     assert_eq!(code, Some(101), "expected a panic: {output}");
     let first_line = |title| output.lines().skip_while(|line| *line != title).nth(1);
     for (title, expected) in [
-        ("Cause:", "no KMS request reached another Region"),
+        ("Likely causes:", "no KMS request reached another Region"),
         ("KMS calls:", "times: us-east-1 ListKeys: 503"),
         ("Active faults:", "lag"),
         ("Faults of scopes that have ended:", "outage"),

@@ -10,6 +10,9 @@ use serde_json::json;
 /// How many different failed calls are explained. An earlier failure is more likely one that the test expected.
 const EXPLAINED_MAX: usize = 2;
 
+/// How many encryption contexts a line lists.
+const LISTED_CONTEXTS_MAX: usize = 3;
+
 /// The operations that return a ciphertext. ReEncrypt does too, but the log lacks its new encryption context.
 const ENCRYPTING: [&str; 5] = [
     "Encrypt",
@@ -71,14 +74,15 @@ pub(super) fn explain(call: &LoggedCall, calls: &[LoggedCall], regions: Option<&
 }
 
 fn foreign_arn(call: &LoggedCall) -> Option<String> {
-    let named = Arn::parse(call.key.as_deref()?)?.region;
+    let key = call.key.as_deref()?;
+    let named = Arn::parse(key)?.region;
     let region = call.region.as_ref()?;
-    (named != region.as_str()).then(|| {
-        format!(
-            "its ARN names {named}, but a Region serves only its own ARNs. Use the key's ID, an alias, or the ARN of \
-             its replica in {region}."
-        )
-    })
+    let advice = if key.contains(":key/mrk-") {
+        format!(" Use the key's ID, an alias, or the ARN of its replica in {region}.")
+    } else {
+        String::new()
+    };
+    (named != region.as_str()).then(|| format!("its ARN names {named}, but a Region serves only its own ARNs.{advice}"))
 }
 
 /// Describes a ciphertext that is rejected with an encryption context under which the test has not encrypted.
@@ -87,21 +91,32 @@ fn other_context(call: &LoggedCall, calls: &[LoggedCall]) -> Option<String> {
         return None;
     }
     let key_id = key_id_of(call)?;
-    let context_of = |call: &LoggedCall| json!(call.encryption_context.clone().unwrap_or_default());
+    let context_of = |call: &LoggedCall| json!(call.encryption_context.clone().unwrap_or_default()).to_string();
 
     let encryptions = Vec::from_iter(calls.iter().filter(|other| {
         let has_encrypted = other.status == Some(200) && ENCRYPTING.contains(&&*other.operation);
         has_encrypted && other.number < call.number && key_id_of(other) == Some(key_id)
     }));
-    let last = encryptions.last()?;
-    let context = context_of(call);
-    if encryptions.iter().any(|other| context_of(other) == context) {
+    let is_destination = |other: &LoggedCall| {
+        let destination = other.decision.as_ref().and_then(|decision| decision.destination_key_arn.as_ref());
+        destination.is_some_and(|arn| arn.ends_with(key_id))
+    };
+    if calls.iter().any(is_destination) {
         return None;
     }
+
+    let context = context_of(call);
+    let used = BTreeSet::from_iter(encryptions.into_iter().map(context_of));
+    if used.is_empty() || used.contains(&context) {
+        return None;
+    }
+
+    // Keyrum does not know which of the calls made this ciphertext.
+    let mut listed = Vec::from_iter(used.iter().take(LISTED_CONTEXTS_MAX).map(String::as_str));
+    listed.extend((used.len() > LISTED_CONTEXTS_MAX).then_some("others"));
     Some(format!(
-        "its encryption context is {context}, but {} used {} with this key. Both must be equal.",
-        last.title(),
-        context_of(last)
+        "its encryption context is {context}, but the test encrypted with this key only under {}. It must be the same.",
+        listed.join(" and ")
     ))
 }
 

@@ -48,8 +48,12 @@ fn another_encryption_context_is_named() {
     let encrypt = |tenant| call("GenerateDataKey", None, context(tenant));
     let decrypt = call("Decrypt", Some("InvalidCiphertextException"), context("b"));
 
-    let lines = diagnose([encrypt("a"), decrypt.clone()], None);
-    assert!(lines[0].contains(r#"is {"tenant":"b"}, but GenerateDataKey in us-east-1 (call 1) used {"tenant":"a"}"#));
+    let lines = diagnose([encrypt("a"), encrypt("c"), decrypt.clone()], None);
+    assert!(lines[0].contains(r#"is {"tenant":"b"}, but"#), "{lines:?}");
+    assert!(lines[0].contains(r#"only under {"tenant":"a"} and {"tenant":"c"}"#), "{lines:?}");
+
+    let re_encrypt = call("ReEncrypt", None, json!({ "decision": { "destination_key_arn": KEY } }));
+    assert!(diagnose([encrypt("a"), re_encrypt, decrypt.clone()], None).is_empty());
     assert!(diagnose([encrypt("b"), encrypt("a"), decrypt], None).is_empty());
 }
 

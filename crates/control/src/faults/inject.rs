@@ -205,7 +205,7 @@ impl Injection<'_> {
         }
 
         let injected = self.describe_fault(number, LedgerKind::Nodes, self.describe(&parts));
-        Ok(self.record(InjectedFault { nodes: nodes_of(&parts), ..injected }).await)
+        Ok(self.record(InjectedFault { nodes: nodes_of(&parts_now), ..injected }).await)
     }
 
     /// Injects `fault` into the nodes of one Region, or of all Regions for `None`. With `api_fault`, also
@@ -234,7 +234,7 @@ impl Injection<'_> {
         let number = self.injector.allocate_number(&parts).await?;
         self.injector.reserve(number).await;
         let mut injected = self.describe_fault(number, LedgerKind::Nodes, self.describe(&all_parts));
-        injected.nodes = nodes_of(&all_parts);
+        injected.nodes = nodes_of(&parts);
         let target = region.map(|region| NodeOrRegion { region, node: None });
         let rule = self.rule(number, vec![(target, fault)]);
 
