@@ -90,13 +90,35 @@ async fn call_iam(url: &str, form: &str) -> RawResponse {
 /// Catches a release whose nodes cannot work with nodes of the previous release, or lose their data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_upgraded_one_after_the_other() {
+    upgrade_under_load(None).await;
+}
+
+/// Catches a leader that sends a slow follower messages which the previous release cannot read.
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_are_upgraded_beside_a_slow_follower() {
+    upgrade_under_load(Some(3)).await;
+}
+
+/// Runs `keyrum fault` with these words.
+fn inject_fault(dir: &Path, words: &[&str]) {
+    let output = Command::new(keyrum()).arg("fault").args(words).arg("--data").arg(dir.join("data")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Upgrades three nodes under load. The disk of `slow_node` is slow whenever that node has caught up.
+async fn upgrade_under_load(slow_node: Option<u64>) {
     let Some(previous_binary) = std::env::var_os("KEYRUM_FORMER_BIN").map(PathBuf::from) else {
         keyrum_prerequisites::Prerequisite::Released.skip();
         return;
     };
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    create_cluster(&previous_binary, dir, TOPOLOGY).await;
+    create_cluster(&previous_binary, dir, &format!("test_clock = {}\n{TOPOLOGY}", slow_node.is_some())).await;
+    let slow_down = |id: u64| {
+        if slow_node == Some(id) {
+            inject_fault(dir, &["slow-disk", "80ms", &format!("{FIRST_REGION}/{id}")]);
+        }
+    };
 
     let start = |program: &Path, id: u64| {
         let id = id.to_string();
@@ -118,6 +140,8 @@ async fn nodes_are_upgraded_one_after_the_other() {
         wait::until_true("acknowledged writes", wait::LONG, enough).await;
     };
     wait_for_writes().await;
+    (1..=3).for_each(slow_down);
+
     // Each node misses enough writes to need a snapshot: the first gets it from an old leader, and the old node that
     // restarts last gets it from a new one.
     let mut nodes: BTreeMap<_, _> = (1..).zip(nodes).collect();
@@ -130,7 +154,11 @@ async fn nodes_are_upgraded_one_after_the_other() {
         nodes.insert(id, start(program, id));
         let caught_up = async || applied(id) >= Some(peer_index);
         wait::until_true("catch-up of the restarted node", wait::LONG, caught_up).await;
+
+        slow_down(id);
         wait_for_writes().await;
+        let peer_index = wait::until("status of a peer", wait::LONG, async || applied(peer)).await;
+        wait::until_true("progress of the restarted node", wait::LONG, async || applied(id) >= Some(peer_index)).await;
     }
     let histories = writers.stop().await;
     let violations = writers::check(&kms[0], &histories).await;
@@ -210,11 +238,6 @@ async fn a_users_writes_keep_old_and_new_nodes_equal() {
     let start = |program: &Path, region, id: &str| {
         Process::start(program, dir, &["node", "--region", region, "--node", id], &format!("{region}-{id}"))
     };
-    let fault = |words: &[&str]| {
-        let output =
-            Command::new(keyrum()).arg("fault").args(words).arg("--data").arg(dir.join("data")).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    };
 
     // Node 1 is upgraded first, and receives all requests.
     let _second_region = start(&previous_binary, SECOND_REGION, "1");
@@ -255,7 +278,7 @@ async fn a_users_writes_keep_old_and_new_nodes_equal() {
     let is_delivered = |node| status(dir, node).is_some_and(|status| status["channels"][0]["waiting"] == 0);
     wait::until_true("the replica", wait::LONG, async || is_delivered("eu-west-1/1") && is_delivered("us-east-1/1"))
         .await;
-    fault(&["hung-disk", "eu-west-1/1"]);
+    inject_fault(dir, &["hung-disk", "eu-west-1/1"]);
     let moved = kms("UpdatePrimaryRegion", json!({"KeyId": key, "PrimaryRegion": SECOND_REGION})).await;
     assert_eq!(moved.header("x-keyrum-outcome"), Some("unknown"), "{}", moved.text());
 
@@ -267,7 +290,7 @@ async fn a_users_writes_keep_old_and_new_nodes_equal() {
         assert_eq!(kms("CreateKey", json!({})).await.status, 200);
     }
 
-    fault(&["heal"]);
+    inject_fault(dir, &["heal"]);
     wait::until_true("the move and the new feature level", wait::LONG, async || {
         let status = agreed_status(dir).await;
         let described = kms("DescribeKey", json!({"KeyId": key})).await.text();
