@@ -15,10 +15,12 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::Signal;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::Failure;
 use crate::process::{ChildGuard, POLL_INTERVAL, signal};
+use crate::{Failure, relay};
 
 /// The command that installs etcd.
 pub(crate) const INSTALL: &str = "apt-get install etcd-server";
@@ -76,6 +78,8 @@ impl EtcdBinary {
 pub(crate) struct EtcdCluster {
     members: Vec<Member>,
     leader: usize,
+    /// The relays between the members, if the cluster has any.
+    _relays: JoinSet<()>,
 }
 
 struct Member {
@@ -90,6 +94,24 @@ impl EtcdCluster {
         dir: &Path,
         election_timeout_ms: Option<u64>,
     ) -> Result<Self, Failure> {
+        Self::start_members(binary, dir, election_timeout_ms, None).await
+    }
+
+    /// Works like [`start`](Self::start), but the members reach each other through relays with this one-way delay.
+    pub(crate) async fn start_behind_relays(
+        binary: &EtcdBinary,
+        dir: &Path,
+        delay: &watch::Receiver<Duration>,
+    ) -> Result<Self, Failure> {
+        Self::start_members(binary, dir, None, Some(delay)).await
+    }
+
+    async fn start_members(
+        binary: &EtcdBinary,
+        dir: &Path,
+        election_timeout_ms: Option<u64>,
+        delay: Option<&watch::Receiver<Duration>>,
+    ) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir)?;
         let mut addrs = Vec::new();
         // The listeners stay open until all ports are chosen, so that no port is chosen twice.
@@ -99,9 +121,20 @@ impl EtcdCluster {
             addrs.push((client.local_addr()?, peer.local_addr()?));
             listeners.extend([client, peer]);
         }
+
+        let mut relays = JoinSet::new();
+        let mut advertised = Vec::from_iter(addrs.iter().map(|(_, peer)| *peer));
+        if let Some(delay) = delay {
+            for peer in &mut advertised {
+                let listener = TcpListener::bind("127.0.0.1:0").await?;
+                let target = std::mem::replace(peer, listener.local_addr()?);
+                relays.spawn(relay::serve(listener, target, delay.clone()));
+            }
+        }
         drop(listeners);
+
         let initial_cluster: Vec<String> =
-            addrs.iter().enumerate().map(|(index, (_, peer))| format!("member{index}=http://{peer}")).collect();
+            advertised.iter().enumerate().map(|(index, peer)| format!("member{index}=http://{peer}")).collect();
         let mut members = Vec::new();
         for (index, (client, peer)) in addrs.iter().enumerate() {
             let log = File::create(dir.join(format!("member{index}.log")))?;
@@ -113,7 +146,7 @@ impl EtcdCluster {
                 .args(["--listen-client-urls", &format!("http://{client}")])
                 .args(["--advertise-client-urls", &format!("http://{client}")])
                 .args(["--listen-peer-urls", &format!("http://{peer}")])
-                .args(["--initial-advertise-peer-urls", &format!("http://{peer}")])
+                .args(["--initial-advertise-peer-urls", &format!("http://{}", advertised[index])])
                 .args(["--initial-cluster", &initial_cluster.join(",")])
                 .args(["--initial-cluster-state", "new", "--logger", "zap"])
                 .stdin(Stdio::null())
@@ -125,7 +158,7 @@ impl EtcdCluster {
             }
             members.push(Member { process: ChildGuard::start(&mut command)?, client_addr: client.to_string() });
         }
-        let mut etcd = Self { members, leader: 0 };
+        let mut etcd = Self { members, leader: 0, _relays: relays };
         etcd.wait_until_ready()
             .await
             .map_err(|error| format!("etcd did not become ready ({error}); see {}", dir.display()))?;
@@ -165,6 +198,11 @@ impl EtcdCluster {
         signal(self.members[self.leader].process.pid(), Signal::KILL);
         let remaining = self.members.iter().enumerate();
         remaining.filter(|(index, _)| *index != self.leader).map(|(_, member)| member.client_addr.clone()).collect()
+    }
+
+    /// Returns the client addresses of the members.
+    pub(crate) fn client_addrs(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.client_addr.clone()).collect()
     }
 
     /// Returns the process IDs of the members.

@@ -20,6 +20,7 @@ mod load;
 mod machine;
 mod parts;
 mod process;
+mod relay;
 mod report;
 mod results;
 mod row;

@@ -54,7 +54,8 @@ pub(crate) enum Via {
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     compare(settings, None, report).await?;
-    compare(settings, Some(COMMON_ELECTION_TIMEOUT_MS), report).await
+    compare(settings, Some(COMMON_ELECTION_TIMEOUT_MS), report).await?;
+    super::slow_leader::run(settings, report).await
 }
 
 /// Compares Keyrum with etcd. Without an election timeout, each has its default.

@@ -18,5 +18,6 @@ pub(crate) mod other_emulators;
 pub(crate) mod security_overhead;
 pub(crate) mod sim;
 mod sim_search;
+mod slow_leader;
 pub(crate) mod test_fixture;
 mod waiting_writes;
