@@ -44,8 +44,8 @@ impl Schedule {
         self.slow_fault(kind, node).without("direction").with("latency", format!("{ms}ms"))
     }
 
-    fn narrow_link(&mut self, node: NodeChoice) -> Fault {
-        let kbit = self.rng.between(32, 64);
+    fn narrow_link(&mut self, node: NodeChoice, least_kbit: u64) -> Fault {
+        let kbit = self.rng.between(least_kbit, least_kbit + 32);
         self.slow_fault(Bandwidth, node).without("direction").with("rate", format!("{kbit}kbit"))
     }
 
@@ -58,10 +58,11 @@ impl Schedule {
         }
     }
 
+    /// Gives a follower a link that carries less than the writes, but on which no append times out.
     fn slow_follower(&mut self) -> Phase {
         self.needs_small_log_limit = true;
         Phase {
-            faults: vec![self.narrow_link(NodeChoice::FOLLOWER)],
+            faults: vec![self.narrow_link(NodeChoice::FOLLOWER, 96)],
             limit_ms: log_bytes::LIMIT_MS,
             write_bytes: 8_000,
         }
@@ -73,7 +74,7 @@ impl Schedule {
         let limit_ms = Delays::default().window_ms();
         if self.cluster.nodes == 3 {
             // The backlog needs some seconds to outlast a request.
-            let faults = vec![self.narrow_link(NodeChoice::Leader)];
+            let faults = vec![self.narrow_link(NodeChoice::Leader, 32)];
             return Phase { faults, limit_ms: limit_ms + MARGIN_MS, write_bytes: 8_000 };
         }
 
