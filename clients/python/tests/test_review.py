@@ -210,7 +210,8 @@ def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
             "  4  us-east-1 ListKeys -> 503 *",
         ]
     )
-    assert [str(result.stdout).count(text) for text in ("- keyrum likely cause -", "sts GetCallerIdentity in")] == [1, 1]
+    for text in ("- keyrum likely cause -", "sts GetCallerIdentity in"):
+        assert str(result.stdout).count(text) == 1
 
 
 def test_the_explorer_sees_nothing_new(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
