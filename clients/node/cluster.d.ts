@@ -460,9 +460,9 @@ export class Cluster {
      * @template T
      * @param {() => T | Promise<T>} condition
      * @param {number} [within] The timeout in milliseconds (default: 10,000).
-     * @returns {Promise<Exclude<T, false | 0 | '' | null | undefined>>}
+     * @returns {Promise<T>}
      */
-    waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<Exclude<T, false | 0 | "" | null | undefined>>;
+    waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<T>;
     /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
     output(): string;
     /**

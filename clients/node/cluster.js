@@ -934,7 +934,7 @@ class Cluster {
    * @template T
    * @param {() => T | Promise<T>} condition
    * @param {number} [within] The timeout in milliseconds (default: 10,000).
-   * @returns {Promise<Exclude<T, false | 0 | '' | null | undefined>>}
+   * @returns {Promise<T>}
    */
   async waitFor(condition, within = 10_000) {
     // Unlike `Date`, this clock keeps running under a test framework's fake timers.

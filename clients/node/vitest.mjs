@@ -9,11 +9,12 @@ import { fixture } from './fixture.js';
 
 // Vitest 4.1 has moved these exports. A literal would fail the import analysis in a version without these modules.
 const FORMER_MODULES = { functions: 'vitest/suite', runners: 'vitest/runners' };
-const runner = Reflect.get(vitest, 'TestRunner') ?? (await import(FORMER_MODULES.functions));
-const Runner = Reflect.get(vitest, 'TestRunner') ?? (await import(FORMER_MODULES.runners)).VitestTestRunner;
+const importFormer = (/** @type {string} */ name) => import(name).catch(() => undefined);
+const runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_MODULES.functions));
+const Runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_MODULES.runners))?.VitestTestRunner;
 
 /** @type {(suite: unknown) => SuiteHooks} */
-const hooksOf = runner.getSuiteHooks ?? runner.getHooks;
+const hooksOf = runner?.getSuiteHooks ?? runner?.getHooks;
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -53,8 +54,22 @@ export function useCluster(options) {
     };
   };
 
-  const steps = fixture(options, surroundingHooks(forTask), classify, describeTest);
+  const hooks = runner && Runner ? surroundingHooks(forTask) : plainHooks(forTask);
+  const steps = fixture(options, hooks, classify, describeTest);
   return steps.cluster;
+}
+
+/**
+ * Returns hooks that run in the order of their registration, for a Vitest that does not expose its runner.
+ * @param {(hook: Hook) => (context: import('vitest').TestContext) => Promise<void>} forTask Adapts a `beforeEach` hook.
+ * @returns {Hooks}
+ */
+function plainHooks(forTask) {
+  return {
+    beforeAll: (hook, timeout) => vitest.beforeAll(() => hook(), timeout),
+    beforeEach: (hook, timeout) => vitest.beforeEach(forTask(hook), timeout),
+    afterAll: (hook, timeout) => vitest.afterAll(() => hook(), timeout),
+  };
 }
 
 /**

@@ -3,7 +3,6 @@ import { Cluster, KeyrumError } from '../index.js';
 
 await using cluster: Cluster = await Cluster.start();
 
-export const found: string = await cluster.waitFor(async () => ['a'].find(Boolean));
 export const killed: string = await cluster.kill('us-east-1/leader');
 export const results: number[] = [
   await cluster.kill('us-east-1/leader', () => 1),
