@@ -160,7 +160,7 @@ function childEndpoints(env) {
  */
 function serverEnvironment() {
   if (!namesCluster('AWS_ENDPOINT_URL_IAM')) return process.env;
-  // With AWS_ENDPOINT_URL, which the scripts get anew, `childEndpoints` does not bring the variable back.
+  // AWS_ENDPOINT_URL keeps `childEndpoints` from restoring IAM's variable. `keyrum dev` replaces it for its scripts.
   return { ...process.env, AWS_ENDPOINT_URL: [...endpoints.values()].at(-1), AWS_ENDPOINT_URL_IAM: undefined };
 }
 
