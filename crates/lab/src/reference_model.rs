@@ -3,8 +3,8 @@
 //! The workloads race under faults, so their checkers must allow many responses, and they use few options. This client
 //! does the opposite. It makes one call at a time, each through a random node, and so knows the one right response. It
 //! draws every option, wrong inputs and callers without permission, and after each write it reads the changed object
-//! back. The only fault is a follower that misses the write: see `lag`. Only `races` and `revocations` make concurrent
-//! calls.
+//! back. Its only faults are a follower that misses the write (`lag`), held messages (`transient`) and silent Regions
+//! (`time_limits`). Only `races` and `revocations` make concurrent calls.
 //!
 //! The calls come in *rounds*. Between two rounds, the simulator carries out an [`Interlude`]: it restarts the nodes or
 //! lets time pass. The calls are not recorded, and use an account of their own.
@@ -33,6 +33,8 @@ mod replicas;
 mod requests;
 mod revocations;
 mod statement;
+mod time_limits;
+mod transient;
 mod uses;
 mod xml;
 
@@ -70,6 +72,9 @@ const STEPS_PER_ROUND_WITH_FOLLOWERS: usize = 50;
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = UnixMillis::DAY_MS;
+
+/// How late an automatic rotation may be, and still keep its key's schedule.
+pub(crate) const PUNCTUAL_ROTATION_MS: u64 = HOUR_MS;
 
 /// How long a change takes at most to reach other Regions of one node, or the scheduler to do what has become due.
 const SETTLING_TIME: Duration = Duration::from_millis(150);
@@ -124,6 +129,10 @@ pub struct Model {
     next_target: Option<(NodeLocation, ReadMode)>,
     /// The last round in which a follower was to catch up from a snapshot.
     snapshot_round: usize,
+    /// The number of calls so far whose result no read mode may change.
+    mode_turns: usize,
+    /// The key in a transient state, on which all steps act while its messages are held.
+    held_key: Option<indexes::KeyIndex>,
 
     /// Every key, including the deleted ones.
     keys: Vec<key::Key>,
@@ -169,6 +178,8 @@ impl Model {
             lag: None,
             next_target: None,
             snapshot_round: 0,
+            mode_turns: 0,
+            held_key: None,
             keys: Vec::new(),
             aliases: BTreeMap::new(),
             grants: Vec::new(),
@@ -198,6 +209,7 @@ impl Model {
         }
         self.race_iam_writes().await?;
         self.race_revocation().await?;
+        self.check_time_limit().await?;
         Ok(Some(self.draw_interlude()))
     }
 
@@ -205,7 +217,12 @@ impl Model {
         if self.keys.iter().filter(|key| key.exists()).count() < 3 {
             return self.create_key().await;
         }
-        match self.rng.pick(&self.topics) {
+        let topic = self.rng.pick(&self.topics);
+        self.step_in(topic).await
+    }
+
+    async fn step_in(&mut self, topic: Topic) -> Step {
+        match topic {
             Topic::Lifecycle => self.change_key().await,
             Topic::Uses => self.use_key().await,
             Topic::Aliases => self.change_alias().await,

@@ -31,7 +31,7 @@ use crate::scenario::LivenessPhase;
 use crate::seeded_rng::SeededRng;
 use crate::workload::WorkloadKind;
 use clients::Clients;
-use focus::Focus;
+use focus::{Focus, Situation};
 use schedule::Schedule;
 
 /// The fields of `[limits]`, each with the values that a seed may give it.
@@ -89,7 +89,7 @@ impl Swarm {
         swarm.choices.insert("workloads".to_owned(), list(workloads.iter().map(|kind| kind.name())));
         match focus {
             Focus::Procedure(disaster) => swarm.set_text("disaster", &disaster.to_string()),
-            Focus::Conformance => swarm.text += "conformance = true\n",
+            Focus::Conformance(_) => swarm.text += "conformance = true\n",
             _ => {}
         }
 
@@ -99,8 +99,8 @@ impl Swarm {
         // The reference model writes so much that more frequent snapshots would take most of its time. Its lagging follower
         // needs a snapshot only if the log is short.
         let snapshot_every = match focus {
-            Focus::Conformance if cluster.nodes > 1 => 100,
-            Focus::Conformance => rng.pick(&[100, 10_000, 10_000]),
+            Focus::Conformance(_) if cluster.nodes > 1 => 100,
+            Focus::Conformance(_) => rng.pick(&[100, 10_000, 10_000]),
             _ => rng.pick(&[10, 30, 100, 10_000, 10_000]),
         };
         swarm.set("snapshot_every", if schedule.needs_short_log { 5 } else { snapshot_every });
@@ -108,7 +108,7 @@ impl Swarm {
             swarm.set_text("propagation_delay", rng.pick(&["100ms", "1s"]));
         }
         let has_transient_states = cluster.is_multi_region() || workloads.contains(&WorkloadKind::KeyStores);
-        if has_transient_states && focus != Focus::Conformance && rng.percent(15) {
+        if has_transient_states && !focus.is_conformance() && rng.percent(15) {
             swarm.set_text("hold_transient", "200ms");
         }
 
@@ -140,7 +140,10 @@ impl Swarm {
         }
 
         for (name, values) in LIMITS {
-            if rng.percent(60) {
+            // A delivery must end between two queued messages.
+            if name == "delivery_messages" && focus == Focus::Situation(Situation::Deployments) {
+                self.set(name, 1);
+            } else if rng.percent(60) {
                 self.set(name, rng.pick(&values));
             }
         }

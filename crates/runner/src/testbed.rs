@@ -151,6 +151,7 @@ impl<'a> Testbed<'a> {
             phase: Rc::new(Cell::new(Phase::Load)),
             leader_of: Rc::new(move |region| observations.leader(&regions[region])),
             has_wrong_wall_clocks: false,
+            has_fast_clocks: false,
             is_upgrade: false,
         }
     }

@@ -61,6 +61,7 @@ use std::time::Duration;
 use keyrum_consensus::{Group, ReadMode};
 use keyrum_runtime::World;
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, KeyRef, State, command};
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, Region, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -249,6 +250,7 @@ impl Scheduler {
         let mut faults = self.faults.fault_changes();
         let mut evict_at = Instant::now();
         let mut was_suspended = false;
+        let mut was_leader = false;
 
         loop {
             applied.borrow_and_update();
@@ -271,6 +273,7 @@ impl Scheduler {
                     system clock, or run `keyrum clock accept REGION` if it is right");
             }
             was_suspended = is_suspended;
+            let has_taken_over = !std::mem::replace(&mut was_leader, group.is_leader());
 
             // Unless it is suspended, the leader proposes the due work and computes when to check again.
             if is_suspended {
@@ -284,6 +287,9 @@ impl Scheduler {
 
                 // Do not hold a view of the state while sleeping, because it would keep deleted data in memory.
                 let due = due_in_ms(&group.state(), self.world.clock.now());
+                if planted::is(Bug::InheritedWorkDelayed) && has_taken_over && due == Some(0) {
+                    sleep(Duration::from_millis(POLL_MS_MAX)).await;
+                }
                 let next_poll_ms = match due {
                     Some(0) => match self.run_due_work().await {
                         // Nothing happened, because the work is not due yet by the clocks of a majority.
@@ -414,10 +420,9 @@ impl Scheduler {
     async fn wait_until_settled(&self, before: &State, after: &State) -> Result<(), ServiceError> {
         let group = &self.group;
         for region in after.peer_regions() {
-            if after.channel(region).sent > before.channel(region).sent {
-                let sent = group.state().channel(region).sent;
-                self.replication.wait_until_received(region, sent).await;
-            }
+            let sent = after.outbox_after(region, before.channel(region).sent);
+            let keys = Vec::from_iter(sent.filter_map(|(_, message)| message.key()));
+            self.replication.wait_until_received(region, &keys).await;
         }
         let mut applied = group.applied();
         loop {

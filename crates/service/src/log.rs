@@ -12,6 +12,7 @@ use std::time::Duration;
 use keyrum_consensus::{Group, ProposalResult, ReadMode};
 use keyrum_runtime::{Span, World};
 use keyrum_state::{Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State, decide};
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, Mechanism};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -126,8 +127,8 @@ impl LogClient {
         ctx: &RequestContext,
         grant_tokens: &[String],
     ) -> Result<Arc<State>, ServiceError> {
-        let mode = if grant_tokens.is_empty() { ctx.mode } else { ReadMode::Linearizable };
-        self.read_with_mode(ctx, mode).await
+        let has_token = !grant_tokens.is_empty() && !planted::is(Bug::GrantTokenIgnored);
+        self.read_with_mode(ctx, if has_token { ReadMode::Linearizable } else { ctx.mode }).await
     }
 
     /// Decides a command on the latest state, without changing anything. This rejects a request before slow or external

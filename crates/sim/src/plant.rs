@@ -31,7 +31,7 @@ pub enum PlantedBug {
 }
 
 /// Every planted bug, with its name. A new `Bug` needs a row here, or else `PlantedBug::name` panics for it.
-const NAMES: [(&str, PlantedBug); 31] = [
+const NAMES: [(&str, PlantedBug); 41] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
     ("digest-skipped", in_code(Bug::DigestSkipped)),
@@ -62,6 +62,16 @@ const NAMES: [(&str, PlantedBug); 31] = [
     ("lapsed-lease-rejects", in_code(Bug::LapsedLeaseRejects)),
     ("slow-follower-pins-log", in_code(Bug::SlowFollowerPinsLog)),
     ("stalled-leader-stays", in_code(Bug::StalledLeaderStays)),
+    ("replica-wait-renumbered", in_code(Bug::ReplicaWaitRenumbered)),
+    ("identity-wait-partial", in_code(Bug::IdentityWaitPartial)),
+    ("inherited-work-delayed", in_code(Bug::InheritedWorkDelayed)),
+    ("wait-from-deletion", in_code(Bug::WaitFromDeletion)),
+    ("overdue-keeps-schedule", in_code(Bug::OverdueKeepsSchedule)),
+    ("grant-token-ignored", in_code(Bug::GrantTokenIgnored)),
+    ("updating-key-disabled", in_code(Bug::UpdatingKeyDisabled)),
+    ("slow-unreachable-error", in_code(Bug::SlowUnreachableError)),
+    ("late-node-awaited", in_code(Bug::LateNodeAwaited)),
+    ("rotation-reported-briefly", in_code(Bug::RotationReportedBriefly)),
     ("damaged-snapshots", in_code(Bug::DamagedSnapshots)),
 ];
 
@@ -97,7 +107,13 @@ impl PlantedBug {
                 | Bug::ReconcileOnlyResends
                 | Bug::FixedDeliveryTimeout
                 | Bug::IdentitiesReordered
-                | Bug::LogLossUnrecorded,
+                | Bug::LogLossUnrecorded
+                | Bug::ReplicaWaitRenumbered
+                | Bug::IdentityWaitPartial
+                | Bug::WaitFromDeletion
+                | Bug::UpdatingKeyDisabled
+                | Bug::SlowUnreachableError
+                | Bug::LateNodeAwaited,
             ) => 3,
             _ => 1,
         }

@@ -73,10 +73,30 @@ pub enum Bug {
     SlowFollowerPinsLog,
     /// A leader that cannot commit keeps leading, although other nodes could serve.
     StalledLeaderStays,
+    /// An IAM write waits for only one of the other Regions.
+    IdentityWaitPartial,
+    /// A new leader waits a minute before it does the scheduled work that was due when it took over.
+    InheritedWorkDelayed,
+    /// A primary key's waiting period starts at its last replica's deletion, even if it learns of that much later.
+    WaitFromDeletion,
+    /// A grant token does not make a weak read linearizable.
+    GrantTokenIgnored,
+    /// DisableKey accepts a key that is Updating.
+    UpdatingKeyDisabled,
+    /// A request that needs an unreachable Region fails only at the end of its whole deadline.
+    SlowUnreachableError,
+    /// A courier waits for a silent node until its call times out, although another node would respond.
+    LateNodeAwaited,
+    /// An on-demand rotation is reported as in progress for only half of the documented time.
+    RotationReportedBriefly,
+    /// ReplicateKey waits for the number that its message had at first, although a later change has renumbered it.
+    ReplicaWaitRenumbered,
+    /// A key that rotates long after its date keeps its old schedule, and so may rotate again days later.
+    OverdueKeepsSchedule,
 }
 
 impl Bug {
-    const fn bit(self) -> u32 {
+    const fn bit(self) -> u64 {
         1 << self as u32
     }
 }
@@ -101,7 +121,7 @@ const _: () = assert!(!is(Bug::LeaderRestored));
 /// A guard that keeps bugs enabled on the current thread. Dropping it restores the previous set of bugs.
 #[derive(Debug)]
 pub struct PlantedGuard {
-    previous: u32,
+    previous: u64,
     /// Makes the guard `!Send`, because the switches are thread-local.
     _not_send: std::marker::PhantomData<*const ()>,
 }
@@ -123,12 +143,12 @@ impl Drop for PlantedGuard {
 
 /// Replaces the current thread's set of enabled bugs, and returns the previous set.
 #[cfg(debug_assertions)]
-fn set(bits: u32) -> Option<u32> {
+fn set(bits: u64) -> Option<u64> {
     Some(switches::PLANTED.replace(bits))
 }
 
 #[cfg(not(debug_assertions))]
-fn set(_: u32) -> Option<u32> {
+fn set(_: u64) -> Option<u64> {
     None
 }
 
@@ -137,7 +157,7 @@ mod switches {
     use std::cell::Cell;
 
     thread_local! {
-        pub(super) static PLANTED: Cell<u32> = const { Cell::new(0) };
+        pub(super) static PLANTED: Cell<u64> = const { Cell::new(0) };
     }
 }
 

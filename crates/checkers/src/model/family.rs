@@ -1,9 +1,10 @@
 //! The model of what a Region knows about a multi-Region key's *family*: the primary Region, and which Regions have a
 //! *member*, that is, the primary or a replica. Each is a register.
 
-use super::super::spec::{Spec, UNOBSERVED};
+use super::super::spec::{Effect, Spec, UNOBSERVED};
 use super::call_fields::{array_field, string_field};
 use super::history_index::Key;
+use super::key_state::EXISTING;
 use super::translator::Translator;
 use super::{Property, Values};
 
@@ -42,10 +43,12 @@ impl Translator<'_> {
         }
     }
 
+    /// Adds the writes of ReplicateKey, which returns once the replica's Region has the replica.
     pub(super) fn join_family(&mut self, key: Key<'_>) {
         if let Some(region) = string_field(&self.call.input, "ReplicaRegion") {
             let effect = self.write_of(Some(MEMBER));
             self.add_shared(key, Property::Member(region.to_owned()), effect);
+            self.add_promised(region, key.object(Property::State), Effect::observe(EXISTING));
         }
         self.read_family(key, "ReplicaKeyMetadata");
     }

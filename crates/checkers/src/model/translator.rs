@@ -241,6 +241,13 @@ impl<'t> Translator<'t> {
         self.push(region, id, effect, true);
     }
 
+    /// Adds what a successful call promises about another Region: it has happened there before the response.
+    pub(super) fn add_promised(&mut self, region: &str, id: ObjectId, effect: Effect) {
+        if self.call.outcome.response().is_some() {
+            self.push(region, id, effect, false);
+        }
+    }
+
     /// Adds a change of a property that the primary of a multi-Region key replicates.
     pub(super) fn add_shared(&mut self, key: Key<'_>, property: Property, effect: Effect) {
         for region in key.other_regions() {

@@ -55,6 +55,7 @@ impl Errors {
         match outcome {
             Outcome::Done(response) if !self.must_fail => Ok(Some(response)),
             Outcome::Refused { error, .. } if self.allowed.contains(&&*error) => Ok(None),
+            Outcome::NotDone(cause) if self.allowed.iter().any(|error| cause.starts_with(error)) => Ok(None),
             _ if self.must_fail => Err(format!("expected {}", self.allowed.join(" or "))),
             _ => Err("expected success".to_owned()),
         }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::expectation::{Errors, date};
 use super::indexes::{KeyIndex, RegionIndex};
 use super::statement::Statement;
-use super::{ACCOUNT, DAY_MS};
+use super::{ACCOUNT, PUNCTUAL_ROTATION_MS};
 
 /// An encryption context.
 pub(super) type Context = BTreeMap<&'static str, &'static str>;
@@ -161,15 +161,20 @@ impl Key {
     /// Adds the errors of an operation that needs an enabled key.
     pub(super) fn require_enabled(&self, errors: &mut Errors) {
         errors.when(self.state == Some(Disabled), "DisabledException");
-        errors.when(self.is_pending_deletion() || self.state == Some(PendingImport), INVALID_STATE);
+        errors.when(self.is_pending_deletion() || matches!(self.state, Some(PendingImport | Creating)), INVALID_STATE);
+    }
+
+    /// Adds the errors of an operation that changes what a family shares. No member may do that during a move.
+    pub(super) fn require_settled(&self, errors: &mut Errors) {
+        self.require_enabled(errors.when(self.state == Some(Updating), INVALID_STATE));
     }
 
     /// Returns the times at which the key changes by itself, or would if it were enabled.
     pub(super) fn deadlines(&self) -> Vec<u64> {
         let mut deadlines = Vec::from_iter((self.state == Some(PendingDeletion)).then_some(self.deletion));
         deadlines.extend(self.versions.iter().chain(&self.pending).filter_map(|version| version.expires));
-        if let Some(Schedule { days, next }) = self.schedule {
-            deadlines.extend((0..50).map(|periods| next + periods * days * DAY_MS));
+        if let Some(Schedule { next, .. }) = self.schedule {
+            deadlines.extend([next, next + PUNCTUAL_ROTATION_MS]);
         }
         let token_expiry = self.import_parameters.as_ref().and_then(|token| token["ParametersValidTo"].as_f64());
         deadlines.extend(token_expiry.map(|seconds| (seconds * 1000.0) as u64));
@@ -181,6 +186,7 @@ impl Key {
         let (spec, usage) = self.key_type.spec_and_usage();
         let expiry = self.versions.iter().filter_map(|version| version.expires).min();
         let has_expiration = self.is_imported && self.has_all_material();
+        let current = if self.state == Some(Creating) { None } else { self.versions.last() };
         json!({
             "AWSAccountId": ACCOUNT,
             "KeyId": self.id,
@@ -195,7 +201,7 @@ impl Key {
             "Enabled": self.state == Some(Enabled),
             "DeletionDate": (self.state == Some(PendingDeletion)).then(|| date(self.deletion)),
             "PendingDeletionWindowInDays": (self.state == Some(PendingReplicaDeletion)).then_some(self.wait_days),
-            "CurrentKeyMaterialId": self.versions.last().map(|version| &version.id),
+            "CurrentKeyMaterialId": current.map(|version| &version.id),
             "ExpirationModel": has_expiration.then(|| expiration_model(expiry)),
             "ValidTo": expiry.filter(|_| has_expiration).map(date),
             "MultiRegion": self.is_multi_region(),

@@ -9,10 +9,10 @@ use super::expectation::{Errors, sorted, text};
 use super::indexes::{KeyIndex, RegionIndex};
 use super::key::{Key, NOT_FOUND, Rotation, RotationType, Schedule, Version, tag_list};
 use super::requests::Request;
-use super::{DAY_MS, Model, ROUNDS, SETTLING_TIME, Step};
+use super::{DAY_MS, Model, PUNCTUAL_ROTATION_MS, ROUNDS, SETTLING_TIME, Step};
 
-/// How often the model looks again for a rotation. The scheduler does not start an overdue one at once.
-const ROTATION_POLLS_MAX: u32 = 15;
+/// How often the model looks again for an automatic rotation, which the scheduler starts within 200 ms.
+const ROTATION_POLLS_MAX: u32 = 2;
 
 impl Model {
     pub(super) fn keys_where(&self, condition: impl Fn(&Key) -> bool) -> Vec<KeyIndex> {
@@ -21,6 +21,9 @@ impl Model {
 
     /// Returns a key that suits a request, except sometimes or if there is none.
     pub(super) fn pick_key(&mut self, suits: impl Fn(&Key) -> bool) -> KeyIndex {
+        if let Some(held) = self.held_key {
+            return held;
+        }
         let suitable = self.keys_where(|key| key.exists() && suits(key));
         let chosen = self.rng.pick_recent(&suitable).filter(|_| self.rng.percent(88));
         chosen.unwrap_or_else(|| KeyIndex(self.rng.index(self.keys.len())))
@@ -36,7 +39,14 @@ impl Model {
     }
 
     pub(super) fn metadata(&self, key: KeyIndex) -> Value {
-        self.keys[key].metadata(&self.members(key))
+        let mut metadata = self.keys[key].metadata(&self.members(key));
+        // The members disagree about their family while its messages are held.
+        if self.held_key.is_some()
+            && let Some(members) = metadata.as_object_mut()
+        {
+            members.remove("MultiRegionConfiguration");
+        }
+        metadata
     }
 
     /// Waits until a change has reached the other members of a key, if it has any.
@@ -97,6 +107,9 @@ impl Model {
 
     /// Checks the state and the material of a key in all Regions, after a change that may concern them all.
     pub(super) async fn check_family(&mut self, key: KeyIndex) -> Step {
+        if self.held_key.is_some() {
+            return self.check_metadata(key).await;
+        }
         self.wait_for_family(key).await;
         self.pass_deadlines().await?;
         for member in self.family(key) {
@@ -172,8 +185,8 @@ impl Model {
         // A key that was disabled on its date rotates once, as soon as it is enabled.
         for key in self.keys_where(|key| key.state == Some(Enabled) && !key.is_replica) {
             if let Some(Schedule { days, next }) = self.keys[key].schedule.filter(|schedule| schedule.next <= now) {
-                let periods = (now - next) / (days * DAY_MS) + 1;
-                self.set_schedule(key, Some(Schedule { days, next: next + periods * days * DAY_MS }));
+                let period_start = if now - next > PUNCTUAL_ROTATION_MS { now } else { next };
+                self.set_schedule(key, Some(Schedule { days, next: period_start + days * DAY_MS }));
                 self.add_generated_version(key, RotationType::Automatic).await?;
             }
         }
@@ -188,7 +201,7 @@ impl Model {
 
     /// Learns the ID of the material that a rotation has made current.
     pub(super) async fn add_generated_version(&mut self, key: KeyIndex, kind: RotationType) -> Step {
-        let mut attempts = 0..ROTATION_POLLS_MAX;
+        let mut attempts = 0..if kind == RotationType::Automatic { ROTATION_POLLS_MAX } else { 0 };
         let id = loop {
             self.wait_for_family(key).await;
             let region = self.keys[key].region;

@@ -29,12 +29,18 @@ const READ_BACK_PERCENT: u64 = 20;
 /// How often the follower catches up from a snapshot if the probe allows it, at most once in a round.
 const SNAPSHOT_PERCENT: u64 = 6;
 
-/// What the model asks the simulator to do with a follower. The simulator serves these requests in order.
+/// What the model asks the simulator to hold back. The simulator serves these requests in order.
 pub enum LagRequest {
     /// Waits until all nodes of the Region with this index have caught up, holds the traffic between one follower and its
     /// peers, and returns that follower. Drops the sender if the Region cannot do without one.
     Hold(usize, oneshot::Sender<NodeLocation>),
-    /// Ends the hold.
+    /// Once all messages are delivered, holds the traffic between these nodes and the other Regions, and drops the sender.
+    HoldRemoteTraffic(Vec<NodeLocation>, oneshot::Sender<()>),
+    /// Once all messages are delivered, injects the `hold` fault into all Regions, and drops the sender.
+    HoldMessages(oneshot::Sender<()>),
+    /// Ends every kind of hold, and drops the sender once all messages are delivered.
+    ReleaseAndDeliver(oneshot::Sender<()>),
+    /// Ends the hold of a follower.
     Release,
     /// Ends the hold once a request that is sent now has reached the follower.
     ReleaseAfterRequest,
@@ -59,10 +65,11 @@ impl LagControl {
         follower.await.ok()
     }
 
-    async fn release_after_purge(&self, follower: NodeLocation) {
-        let (reply, caught_up) = oneshot::channel();
-        self.send(LagRequest::ReleaseAfterPurge(follower, reply));
-        let _ = caught_up.await;
+    /// Sends a request, and waits until the simulator has carried it out.
+    pub(super) async fn complete(&self, request: impl FnOnce(oneshot::Sender<()>) -> LagRequest) {
+        let (reply, done) = oneshot::channel();
+        self.send(request(reply));
+        let _ = done.await;
     }
 }
 
@@ -106,14 +113,24 @@ impl Model {
 
     /// Returns a random node of a Region, other than the `avoided` one.
     pub(super) fn draw_node(&mut self, region: RegionIndex, avoided: Option<NodeLocation>) -> NodeLocation {
-        let nodes =
-            self.host.cluster.nodes_of(region.0).into_iter().map(|node| NodeLocation { region: region.0, node });
+        let nodes = self.nodes_of(region).into_iter();
         self.rng.pick(&Vec::from_iter(nodes.filter(|node| Some(*node) != avoided)))
+    }
+
+    pub(super) fn nodes_of(&self, region: RegionIndex) -> Vec<NodeLocation> {
+        self.host.cluster.nodes_of(region.0).into_iter().map(|node| NodeLocation { region: region.0, node }).collect()
     }
 
     /// Returns a read mode that promises current data.
     pub(super) fn draw_read_mode(&mut self) -> ReadMode {
         self.rng.pick(&[ReadMode::Linearizable, ReadMode::Lease])
+    }
+
+    /// Returns each read mode in turn, for a call that must be current in all of them.
+    pub(super) fn next_read_mode(&mut self) -> ReadMode {
+        const MODES: [ReadMode; 4] = [ReadMode::Local, ReadMode::Linearizable, ReadMode::Eventual, ReadMode::Lease];
+        self.mode_turns += 1;
+        MODES[self.mode_turns % MODES.len()]
     }
 
     /// Evaluates something on the objects as the follower knows them.
@@ -161,7 +178,7 @@ impl Model {
             self.snapshot_round = self.rounds;
             self.next_target = Some((lag.follower, ReadMode::Local));
             self.send_probe(&probe, old).await?;
-            self.lag_control.release_after_purge(lag.follower).await;
+            self.lag_control.complete(|reply| LagRequest::ReleaseAfterPurge(lag.follower, reply)).await;
         } else {
             self.lag_control.send(LagRequest::ReleaseAfterRequest);
         }

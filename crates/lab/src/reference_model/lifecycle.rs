@@ -150,7 +150,8 @@ impl Model {
 
     /// Makes one random change to a key.
     pub(super) async fn change_key(&mut self) -> Step {
-        let has_room = self.keys.iter().filter(|key| key.exists() && !key.is_replica).count() < KEYS_MAX;
+        let primaries = self.keys.iter().filter(|key| key.exists() && !key.is_replica).count();
+        let has_room = primaries < KEYS_MAX && self.held_key.is_none();
         match self.rng.weighted(CHANGE_WEIGHTS) {
             KeyChange::Create if has_room => self.create_key().await,
             KeyChange::Create | KeyChange::Enable => self.set_enabled(true).await,
@@ -188,7 +189,9 @@ impl Model {
         let days = days.unwrap_or(30);
 
         let mut request = self.admin_request(key, ScheduleKeyDeletion, input);
-        request.errors.when(self.keys[key].is_pending_deletion(), INVALID_STATE);
+        request
+            .errors
+            .when(self.keys[key].is_pending_deletion() || self.keys[key].state == Some(Updating), INVALID_STATE);
         request.errors.when(!(7..=30).contains(&days), VALIDATION);
         if let Some(response) = self.send(request).await? {
             let waits_for_replicas = !self.keys[key].is_replica && self.family(key).len() > 1;
@@ -293,7 +296,7 @@ impl Model {
 
         let mut request = self.admin_request(key, if enables { EnableKeyRotation } else { DisableKeyRotation }, input);
         let target = &self.keys[key];
-        target.require_enabled(&mut request.errors);
+        target.require_settled(&mut request.errors);
         request.errors.when(target.is_imported || target.is_replica || enables && !target.is_symmetric(), UNSUPPORTED);
         if self.send(request).await?.is_some() {
             // Only a new period restarts the schedule.
@@ -315,7 +318,7 @@ impl Model {
                 |version: &&Version| matches!(version.rotation, Some(Rotation { kind: RotationType::OnDemand, .. }));
             let has_pending =
                 |member: &KeyIndex| self.keys[*member].pending.as_ref().is_some_and(|new| !new.is_missing);
-            target.require_enabled(&mut request.errors);
+            target.require_settled(&mut request.errors);
             request
                 .errors
                 .when(target.is_replica || !target.is_symmetric(), UNSUPPORTED)

@@ -15,7 +15,7 @@ use super::expectation::Errors;
 use super::indexes::{EntityIndex, KeyIndex, RegionIndex};
 use super::key::{Context, INVALID_STATE, KeyType, arn_prefix};
 use super::lag::Lag;
-use super::requests::Action;
+use super::requests::{Action, has_grant_token};
 use super::uses::INVALID_USAGE;
 use super::{Model, Step};
 
@@ -24,6 +24,9 @@ const SAMPLE_SIZE: usize = 40;
 
 /// How often a probe names its key by an alias, if it can.
 const ALIAS_PERCENT: u64 = 50;
+
+/// How often a use of a key has a grant token, if the key has had a grant.
+const GRANT_TOKEN_PERCENT: u64 = 50;
 
 /// How often the root user makes a probe of a changed key.
 const ROOT_PERCENT: u64 = 25;
@@ -115,7 +118,8 @@ impl Probe {
 
     /// Returns whether a `local` read gives this result without the leader. A node confirms some errors with it.
     pub(super) fn is_served_locally(&self, result: &Prediction) -> bool {
-        matches!(self.action(), Action::Kms(operation) if operation.is_read_only()) && !result.errors.may_fail()
+        let is_read = matches!(self.action(), Action::Kms(operation) if operation.is_read_only());
+        is_read && !has_grant_token(&self.input) && !result.errors.may_fail()
     }
 }
 
@@ -218,6 +222,13 @@ impl Model {
         }
         if !context.is_empty() {
             input["EncryptionContext"] = json!(context);
+        }
+
+        let newest_grant = self.grants.iter().rfind(|grant| grant.key == key);
+        if let Some(grant) = newest_grant
+            && self.rng.percent(GRANT_TOKEN_PERCENT)
+        {
+            input["GrantTokens"] = json!([grant.token]);
         }
 
         let mut alias = None;

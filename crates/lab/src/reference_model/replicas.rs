@@ -8,6 +8,13 @@ use super::indexes::{KeyIndex, RegionIndex};
 use super::key::{INVALID_STATE, Key, UNSUPPORTED, VALIDATION, tag_list};
 use super::lifecycle::Settings;
 use super::{Model, Step};
+use crate::state_checks::Finding;
+
+/// The keys that a request has put into a transient state.
+type Changed = Result<Vec<KeyIndex>, Finding>;
+
+/// How often the model acts on the keys in their transient states, instead of waiting for the change to end.
+const HOLD_PERCENT: u64 = 30;
 
 impl Model {
     /// Replicates a key or moves its primary, usually to a Region for which that can succeed.
@@ -19,26 +26,35 @@ impl Model {
         let existing = self.family(key).into_iter().find(|member| self.keys[*member].region == region);
 
         let should_succeed = self.rng.percent(88);
-        if existing.is_none() == should_succeed {
-            self.replicate(key, region, existing).await?;
+        let is_held = self.held_key.is_none() && self.rng.percent(HOLD_PERCENT);
+        if is_held {
+            self.hold_messages().await;
+        }
+
+        let (changed, transient_state) = if existing.is_none() == should_succeed {
+            (self.replicate(key, region, existing).await?, Creating)
         } else {
-            self.move_primary(key, region, existing).await?;
+            (self.move_primary(key, region, existing).await?, Updating)
+        };
+        if is_held {
+            self.act_until_released(&changed, transient_state).await?;
         }
         self.check_family(key).await
     }
 
-    async fn replicate(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Step {
+    /// Returns the new replica, if there is one.
+    async fn replicate(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Changed {
         let mut input = json!({ "ReplicaRegion": region.name().as_str() });
         let Settings { description, tags, policy } = self.draw_settings(&mut input);
         let mut request = self.root_request(key, ReplicateKey, input);
         let primary = self.keys[key].clone();
-        primary.require_enabled(&mut request.errors);
+        primary.require_settled(&mut request.errors);
         request
             .errors
             .when(!primary.is_multi_region() || primary.is_replica, UNSUPPORTED)
             .when(region == primary.region, VALIDATION)
             .when(existing.is_some(), "AlreadyExistsException");
-        let Some(response) = self.send(request).await? else { return Ok(()) };
+        let Some(response) = self.send(request).await? else { return Ok(Vec::new()) };
 
         let mut replica = Key {
             region,
@@ -73,13 +89,15 @@ impl Model {
             KeyIndex(self.keys.len() - 1)
         };
 
-        self.wait_for_family(key).await;
+        // The response promises that the replica exists.
         self.check_tags(index).await?;
         self.check_policy(index).await?;
-        self.check_grants(index).await
+        self.check_grants(index).await?;
+        Ok(vec![index])
     }
 
-    async fn move_primary(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Step {
+    /// Returns the old and the new primary, if they differ.
+    async fn move_primary(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Changed {
         let input = json!({ "PrimaryRegion": region.name().as_str() });
         let mut request = self.root_request(key, UpdatePrimaryRegion, input);
         let primary = &self.keys[key];
@@ -89,16 +107,17 @@ impl Model {
             .when(primary.is_replica, INVALID_STATE)
             .when(existing.is_none(), VALIDATION);
         if let Some(member) = existing.filter(|member| *member != key) {
-            primary.require_enabled(&mut request.errors);
+            primary.require_settled(&mut request.errors);
             self.keys[member].require_enabled(&mut request.errors);
         }
 
         if self.send(request).await?.is_some()
-            && let Some(member) = existing
+            && let Some(member) = existing.filter(|member| *member != key)
         {
             self.keys[key].is_replica = true;
             self.keys[member].is_replica = false;
+            return Ok(vec![key, member]);
         }
-        Ok(())
+        Ok(Vec::new())
     }
 }

@@ -123,10 +123,13 @@ impl Model {
         let behind = self.lag.as_ref().map(|lag| lag.follower);
         let (node, reads) =
             self.next_target.take().unwrap_or_else(|| (self.draw_node(region, behind), self.draw_read_mode()));
+        // A weak read mode may use stale credentials, but no stale key for a write or for a request with a grant token.
+        let is_always_current = caller.credentials().is_none() && (action.is_write() || has_grant_token(input));
+        let reads = if is_always_current { self.next_read_mode() } else { reads };
         let outcome = action.call(&mut self.api, node, input, reads).await;
 
         let text = format!(
-            "{action} {} by {} {place} {node}, which was {}",
+            "{action} {} by {} {place} {node} with {reads:?} reads, which was {}",
             summary(input),
             self.describe(caller),
             result_of(&outcome)
@@ -254,6 +257,10 @@ impl Model {
         }
         Err(self.finding("the list does not end"))
     }
+}
+
+pub(super) fn has_grant_token(input: &Value) -> bool {
+    !input["GrantTokens"].is_null()
 }
 
 /// Returns an outcome for a message, without its response.

@@ -42,9 +42,11 @@ pub enum Event {
     VoteCast,
     /// A node has started again after a crash.
     NodeRestarted,
+    /// A leader has applied an entry after which a deletion, an expiry or an automatic rotation is due.
+    WorkDue,
 }
 
-const NAMES: [(Event, &str); 12] = [
+const NAMES: [(Event, &str); 13] = [
     (Event::VoteWon, "vote-won"),
     (Event::LearnerAdded, "learner-added"),
     (Event::MembershipChange, "membership-change"),
@@ -57,6 +59,7 @@ const NAMES: [(Event, &str); 12] = [
     (Event::FamilyRotates, "family-rotates"),
     (Event::VoteCast, "vote-cast"),
     (Event::NodeRestarted, "node-restarted"),
+    (Event::WorkDue, "work-due"),
 ];
 
 impl Event {
@@ -81,6 +84,7 @@ impl Event {
                 | Self::SnapshotInstall
                 | Self::VoteCast
                 | Self::NodeRestarted
+                | Self::WorkDue
         )
     }
 

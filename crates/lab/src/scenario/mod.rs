@@ -490,7 +490,7 @@ impl Scenario {
     /// Returns whether the scenario may inject an [`effect::Effect::Service`].
     pub fn has_service_faults(&self) -> bool {
         let scripted = self.script().into_iter().flat_map(|script| script.fault_kinds());
-        scripted.chain(self.fault_kinds()).any(|kind| kind.component() == Component::Api)
+        self.has_conformance() || scripted.chain(self.fault_kinds()).any(|kind| kind.component() == Component::Api)
     }
 
     /// Returns the `[[workload]]` tables.

@@ -267,6 +267,7 @@ impl Planner {
                 self.add(at_ms, self.default_fault(FaultKind::PurgeNow, region, NO_DURATION));
                 self.replace_member(rng, region, at_ms + 300);
             }
+            Event::WorkDue => self.add(at_ms + 100, self.default_fault(FaultKind::TimePasses, region, NO_DURATION)),
             _ => {}
         }
     }

@@ -1,8 +1,8 @@
 //! The `waits` check of deletion waiting periods across Regions.
 //!
-//! A primary key in the state `PendingReplicaDeletion` starts its own waiting period only after its last replica was
-//! deleted, by the clocks of both Regions. Otherwise the key could be deleted shortly after data that it encrypted was
-//! still in use.
+//! A primary key in the state `PendingReplicaDeletion` starts its own waiting period when it learns that its last replica
+//! was deleted, and not before that deletion by the other Region's clock. Otherwise the key could be deleted shortly
+//! after data that it encrypted was still in use, or before its owner could cancel the deletion.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,13 @@ const CHECK: &str = "waits";
 struct ReplicaDeletionNotice {
     /// The resulting version of the record that the primary shares with its replicas.
     stamp: Stamp,
+    /// When the notification arrived, by the clock of the primary's Region.
+    at: UnixMillis,
     /// The primary's deletion time and waiting period in days, if the notification scheduled its deletion.
     due: Option<(UnixMillis, u8)>,
 }
 
-/// Checks that each primary's deletion is due at least a full waiting period after the deletion of its last replica.
+/// Checks that each primary's deletion is due one waiting period after its last replica's deletion and its notice.
 /// Requires each Region's complete event history.
 pub fn check<'h, H>(histories: BTreeMap<Region, H>) -> Vec<Finding>
 where
@@ -52,7 +54,7 @@ where
                         });
                         let stamp = family.stamp;
                         let key_notices = notices.entry((region.clone(), *key)).or_default();
-                        key_notices.push(ReplicaDeletionNotice { stamp, due });
+                        key_notices.push(ReplicaDeletionNotice { stamp, at: entry.at, due });
                     }
                     _ => {}
                 }
@@ -67,13 +69,13 @@ where
         // notifications across Regions.
         key_notices.sort_by_key(|notice| notice.stamp);
         let deletion_times = deletions.remove(&(region.clone(), key)).unwrap_or_default();
-        for (ReplicaDeletionNotice { due, .. }, deleted_at) in key_notices.into_iter().zip(deletion_times) {
+        for (ReplicaDeletionNotice { at, due, .. }, deleted_at) in key_notices.into_iter().zip(deletion_times) {
             let Some((due, days)) = due else { continue };
-            if due < deleted_at.plus_days(days.into()) {
+            let expected = at.max(deleted_at).plus_days(days.into());
+            if due != expected {
                 let message = format_args!(
-                    "primary key {}: its replica in {region} was deleted at {deleted_at}, but the \
-                     primary's deletion is scheduled for {due}, before the waiting period of \
-                     {days} days has passed",
+                    "primary key {}: its replica in {region} was deleted at {deleted_at}, and it learned of that at \
+                     {at}, so its waiting period of {days} days ends at {expected}, but its deletion is due at {due}",
                     key.id
                 );
                 findings.push(Finding::new(CHECK, message));
@@ -94,9 +96,9 @@ mod tests {
         HistoryEntry { index: 0, at: UnixMillis(at), caller: None, command: String::new(), events, origin: None }
     }
 
-    /// Catches a check that overlooks a waiting period that started too early, because the primary's clock was behind.
+    /// Catches a check that overlooks a waiting period that started too late, or too early by a clock that is behind.
     #[test]
-    fn a_waiting_period_that_starts_too_early_is_detected() {
+    fn a_waiting_period_with_a_wrong_start_is_detected() {
         let [primary_region, replica_region] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
         let key = KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::multi_region([1; 16]) };
         // The primary's clock is 8 days behind the replica's.
@@ -134,5 +136,6 @@ mod tests {
         };
         assert_eq!(finding_count(deleted_at.plus_days(7)), 0);
         assert_eq!(finding_count(primary_now.plus_days(7)), 1);
+        assert_eq!(finding_count(deleted_at.plus_days(8)), 1);
     }
 }

@@ -7,6 +7,7 @@
 pub mod ballots;
 pub mod channels;
 pub mod delivery;
+pub mod due_work;
 pub mod elections;
 pub mod identity_order;
 pub mod readiness;

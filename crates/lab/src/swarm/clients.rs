@@ -21,6 +21,10 @@ pub(super) fn draw_kinds(rng: &mut SeededRng, seed: u64, focus: Focus, cluster: 
         return vec![rng.pick(&[KeyLifecycle, KeyLifecycle, KeyRaces, KeyRaces, AliasMoves, PolicyRaces, Grants])];
     }
 
+    if focus == Focus::Situation(Situation::Deployments) {
+        return vec![Families, Identities];
+    }
+
     let mut kinds = if focus == Focus::Situation(Situation::Detours) {
         vec![PrimaryMoves]
     } else if cluster.is_multi_region() {
@@ -28,7 +32,7 @@ pub(super) fn draw_kinds(rng: &mut SeededRng, seed: u64, focus: Focus, cluster: 
     } else {
         vec![rng.pick(&[Sessions, Sessions, Sessions, KeyRaces, KeyLifecycle])]
     };
-    if focus == Focus::Conformance {
+    if focus.is_conformance() {
         return kinds;
     }
 
@@ -64,6 +68,7 @@ impl Clients {
             Focus::Contention => rng.pick(&[90, 150]),
             // Only a change to a multi-Region key sends a message that a cut between Regions can stop.
             Focus::Situation(Situation::Detours) => rng.pick(&[150, 300, 450]),
+            Focus::Situation(Situation::Deployments) => 150,
             _ => (schedule.end_ms * kinds.len() as u64 / rng.pick(&[30, 60, 120])).clamp(150, 2_000),
         };
 
@@ -71,7 +76,7 @@ impl Clients {
         let has_lag = schedule.has(FaultKind::Lag);
         let watched = kinds.iter().find(|kind| kind.shares_keys()).filter(|_| has_lag || rng.percent(30));
         let is_eventual = has_lag || rng.percent(50);
-        let allows_delay = !kinds.contains(&Identities) && focus != Focus::Conformance;
+        let allows_delay = !kinds.contains(&Identities) && !focus.is_conformance();
         let has_propagation_delay = watched.is_some() && is_eventual && allows_delay && rng.percent(50);
 
         let mut tables = String::new();

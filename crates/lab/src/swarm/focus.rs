@@ -14,8 +14,8 @@ pub(super) enum Focus {
     Faults([FaultKind; 2]),
     /// Many clients on one key, which notice a read that is stale by milliseconds.
     Contention,
-    /// The comparisons with reference models, after a short time with faults.
-    Conformance,
+    /// The comparisons with reference models after a short time with faults, on this many Regions and nodes in each.
+    Conformance((usize, NodeId)),
     /// Outages that last longer than a write may take, so that its outcome is unknown.
     Outages,
     /// An operator's procedure, after a short time with faults.
@@ -68,6 +68,8 @@ pub(super) enum Situation {
     Detours,
     /// A partition begins while a node is a learner, once on the leader's side and once on the other.
     PartitionedLearners,
+    /// Keys get two replicas at once while identities change, over slow links on which their messages queue up.
+    Deployments,
 }
 
 /// The situations take turns. Their number has no factor in common with the other periods.
@@ -96,11 +98,15 @@ const PROCEDURES: [Disaster; 6] = [
     Disaster::RegionRemoval,
 ];
 
-/// The Regions, and the nodes in each, on which the reference models run. A follower can lag only among three nodes, and
-/// several Regions of three nodes cost twice as much as the other clusters.
-const MODEL_CLUSTER_WEIGHTS: &[((usize, NodeId), u64)] = &[((1, 3), 6), ((2, 1), 3), ((3, 1), 2), ((2, 3), 1)];
+/// The seeds of a period that run the reference models.
+const MODEL_SLOTS: [u64; 5] = [1, 6, 10, 15, 19];
 
-/// The same for a pattern of faults.
+/// The Regions, and the nodes in each, on which the reference models run in turn. A follower can lag only among three
+/// nodes, and several Regions of three nodes cost twice as much as the other clusters.
+const MODEL_CLUSTERS: [(usize, NodeId); 12] =
+    [(1, 3), (2, 1), (1, 3), (3, 1), (1, 3), (2, 1), (1, 3), (2, 3), (1, 3), (2, 1), (1, 3), (3, 1)];
+
+/// The weights of the clusters for a pattern of faults.
 #[rustfmt::skip]
 const FAULT_CLUSTER_WEIGHTS: &[((usize, NodeId), u64)] = &[
     ((1, 1), 2), ((1, 2), 1), ((1, 3), 35), ((1, 4), 5), ((1, 5), 11),
@@ -116,12 +122,25 @@ fn draw_cluster_for(rng: &mut SeededRng, kinds: [FaultKind; 2]) -> Cluster {
     rng.weighted(&Vec::from_iter(clusters.filter(|(cluster, _)| kinds.iter().all(|kind| cluster.supports(*kind)))))
 }
 
+/// Returns how many earlier seeds were in one of these slots of their period, if this seed is.
+fn turn_among(slots: &[u64], seed: u64) -> Option<u64> {
+    let position = slots.iter().position(|slot| *slot == seed % PERIOD)?;
+    Some(seed / PERIOD * slots.len() as u64 + position as u64)
+}
+
 impl Focus {
+    pub(super) fn is_conformance(self) -> bool {
+        matches!(self, Self::Conformance(_))
+    }
+
     pub(super) fn of(seed: u64) -> Self {
+        if let Some(turn) = turn_among(&MODEL_SLOTS, seed) {
+            return Self::Conformance(MODEL_CLUSTERS[turn as usize % MODEL_CLUSTERS.len()]);
+        }
         match seed % PERIOD {
-            1 | 6 | 10 | 15 | 19 => Self::Conformance,
+            20 => Self::Situation(Situation::Deployments),
             24 => Self::Slowness(SLOW_PARTS[(seed / PERIOD % 3) as usize]),
-            2 | 11 | 20 => Self::Contention,
+            2 | 11 => Self::Contention,
             // Every ninth seed, so that the quotient counts them.
             8 | 17 | 26 => Self::Procedure(PROCEDURES[(seed / 9 % 6) as usize]),
             0 | 9 | 18 => Self::Situation(SITUATIONS[(seed / 9 % 11) as usize]),
@@ -134,9 +153,8 @@ impl Focus {
             12 => Self::Situation(Situation::MembersFromSnapshot),
             13 => Self::ForgetfulDisk,
             23 => Self::Certificates,
-            slot => {
-                let position = FAULT_SLOTS.iter().position(|known| *known == slot).expect("every slot has a focus");
-                let earlier_seeds = seed / PERIOD * FAULT_SLOTS.len() as u64 + position as u64;
+            _ => {
+                let earlier_seeds = turn_among(&FAULT_SLOTS, seed).expect("every slot has a focus");
                 Self::Faults([0, 1].map(|nth| kinds::in_turn(2 * earlier_seeds + nth)))
             }
         }
@@ -146,10 +164,10 @@ impl Focus {
         // Each pair is the number of Regions, and of nodes in each.
         let (regions, nodes) = match self {
             Self::Faults(in_turn) => return draw_cluster_for(rng, in_turn),
-            Self::Conformance => rng.weighted(MODEL_CLUSTER_WEIGHTS),
+            Self::Conformance(in_turn) => in_turn,
             Self::Outages => rng.pick(&[(1, 3), (2, 2), (2, 2)]),
             Self::Situation(Situation::HalfConnectedLeader) => (1, 5),
-            Self::Situation(Situation::Detours) => (3, 1),
+            Self::Situation(Situation::Detours | Situation::Deployments) => (3, 1),
             Self::Slowness(Slowness::Leader | Slowness::Commits) => rng.pick(&[(1, 3), (1, 5)]),
             Self::Slowness(Slowness::Follower) => (1, 3),
             Self::Slowness(Slowness::Anywhere) => rng.pick(&[(1, 3), (1, 3), (1, 5), (2, 3)]),

@@ -199,6 +199,8 @@ pub struct WorkloadContext {
     pub leader_of: LeaderOf,
     /// Whether a fault of the run gives a node's wall clock an offset.
     pub has_wrong_wall_clocks: bool,
+    /// Whether a fault of the run makes a node's timeouts end early.
+    pub has_fast_clocks: bool,
     /// Whether the nodes start with an older feature level.
     pub is_upgrade: bool,
 }

@@ -35,6 +35,7 @@ use keyrum_state::{
     AccessKey, Command, Enforcement, Event, Feature, Identity, IdentityName, Refusal, SessionKey, StoredPolicy,
     access_key_secret_name, command, decide, session_key_secret_name,
 };
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use tokio::time::{Instant, timeout_at};
@@ -403,6 +404,9 @@ impl IdentityManager {
         self.log.latest_identities().await?;
         if let Some(record) = self.group.state().identity_replication() {
             others.extend(record.subscribers.iter().cloned());
+        }
+        if planted::is(Bug::IdentityWaitPartial) {
+            others = others.into_iter().take(1).collect();
         }
 
         let waits = others.iter().map(|region| timeout_at(deadline, self.wait_until_in_effect(region, names)));

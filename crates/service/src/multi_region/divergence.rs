@@ -32,6 +32,7 @@ use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{Channel, Command, Feature, State, command};
 use keyrum_types::Region;
+use keyrum_types::planted::{self, Bug};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -81,7 +82,11 @@ impl Replication {
         region: &Region,
         deadline: Instant,
     ) -> Result<(), ServiceError> {
-        let limit = deadline.min(Instant::now() + PROBE_TIMEOUT);
+        let limit = if planted::is(Bug::SlowUnreachableError) {
+            deadline
+        } else {
+            deadline.min(Instant::now() + PROBE_TIMEOUT)
+        };
         let probing = async {
             loop {
                 match self.probe_any_node(region).await {

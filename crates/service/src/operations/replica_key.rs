@@ -133,7 +133,11 @@ impl Operations {
         let number = queued.map(|(number, _)| number).max();
         drop(view);
         if let Some(number) = number {
-            let received = timeout_at(deadline, self.replication().wait_until_received(to, number)).await;
+            let waiting = self.replication().wait_for_progress(to, |state, progress| {
+                progress.committed.max(state.channel(to).delivered)
+                    >= number.min(self.faults().deliverable_through(state, to))
+            });
+            let received = timeout_at(deadline, waiting).await;
             received.map_err(|_| ServiceError::OutcomeUnknown)?;
         }
         Ok(output)

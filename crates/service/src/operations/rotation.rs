@@ -20,8 +20,9 @@ use keyrum_state::{
     AutomaticRotation, Command, CompletedRotation, DueRotation, Key, KeyRef, MaterialVersion, NoConditions,
     ROTATE_KEYS_MAX, Refusal, Rotation, State, command, permit_key,
 };
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeySpec, KeyState, MaterialId, Origin, RotationDays, RotationKind, UnixMillis, key_arn};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
@@ -197,22 +198,15 @@ impl Operations {
         Ok(status)
     }
 
-    /// Returns whether the key's other Regions receive this Region's queued messages within [`REPLICAS_WAIT`].
+    /// Returns whether the key's other Regions receive its queued messages within [`REPLICAS_WAIT`].
     async fn reaches_replicas(&self, state: &State, key: KeyRef) -> bool {
         let Some(family) = state.family(key) else { return true };
-        let deadline = Instant::now() + REPLICAS_WAIT;
-
-        for region in family.roster.keys() {
-            if region != self.region() {
-                let received =
-                    timeout_at(deadline, self.replication().wait_until_received(region, state.channel(region).sent))
-                        .await;
-                if received.is_err() {
-                    return false;
-                }
+        let receiving = async {
+            for region in family.roster.keys().filter(|region| *region != self.region()) {
+                self.replication().wait_until_received(region, &[key]).await;
             }
-        }
-        true
+        };
+        timeout(REPLICAS_WAIT, receiving).await.is_ok()
     }
 
     /// Lists a key's rotations, oldest first.
@@ -306,7 +300,9 @@ fn on_demand_started(rotation: &Rotation, now: UnixMillis, hold_duration: Durati
     let completed = completed.map(|completed| completed.at);
     // A replica's rotation date is by the primary Region's clock, which may be far ahead.
     let age = |at: &UnixMillis| Duration::from_millis(now.0.abs_diff(at.0));
-    let recent = completed.filter(|at| age(at) < hold_duration.max(ON_DEMAND_REPORTED_FOR));
+    let reported_for =
+        if planted::is(Bug::RotationReportedBriefly) { ON_DEMAND_REPORTED_FOR / 2 } else { ON_DEMAND_REPORTED_FOR };
+    let recent = completed.filter(|at| age(at) < hold_duration.max(reported_for));
     rotation.on_demand_pending_since().or(recent)
 }
 

@@ -6,6 +6,7 @@
 
 use keyrum_consensus::{Ballot, Group};
 use keyrum_lab::scenario::Event;
+use keyrum_lab::state_checks::due_work;
 use keyrum_types::NodeId;
 
 /// Detects the Raft events of one running node, by comparing its state with the state at the previous poll, which this
@@ -17,6 +18,8 @@ pub(crate) struct RaftEvents {
     /// `None` before the first poll, so a vote that the node has loaded from its disk is no event.
     ballot: Option<Ballot>,
     is_leader: bool,
+    /// Whether the node leads, and scheduled work is due.
+    has_due_work: bool,
     /// The number of snapshots that the node has begun to receive.
     snapshots_begun: u64,
     /// The Raft group's nodes. `None` unless this node is the leader and a membership change is in progress.
@@ -45,6 +48,7 @@ impl RaftEvents {
             is_restart: false,
             ballot: Some(ballot),
             is_leader,
+            has_due_work: is_leader && due_work::is_due(&group.state()),
             snapshots_begun: group.snapshots_begun(),
             members: status_during_change.map(|status| Members { voters: status.voters, learners: status.learners }),
         };
@@ -61,6 +65,9 @@ impl RaftEvents {
         }
         if now.is_leader && !self.is_leader {
             events.push(Event::VoteWon);
+        }
+        if now.has_due_work && !self.has_due_work {
+            events.push(Event::WorkDue);
         }
         if now.snapshots_begun > self.snapshots_begun {
             events.push(Event::SnapshotInstall);

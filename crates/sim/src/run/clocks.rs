@@ -62,6 +62,10 @@ impl Run {
         }
     }
 
+    pub(super) fn has_wrong_wall_clock_in(&self, region: usize) -> bool {
+        self.wall_clock_offsets().iter().any(|(_, node, _)| node.region == region)
+    }
+
     /// Returns what the active faults add to the wall clocks now: the fault's number, the node and the milliseconds.
     fn wall_clock_offsets(&self) -> Vec<(usize, NodeLocation, i64)> {
         let mut offsets = Vec::new();

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_consensus::NodeStatus;
 use keyrum_lab::formatting::list;
 use keyrum_lab::scenario::Scenario;
-use keyrum_lab::state_checks::Finding;
+use keyrum_lab::state_checks::{Finding, deletion_waits, due_work};
 use keyrum_lab::workload::audit::{Auditor, CHECK, Deadlines};
 use keyrum_state::{IdentityName, State};
 use keyrum_store::CrashMode;
@@ -20,7 +20,7 @@ use super::recording::AuditStart;
 use super::{Run, in_region};
 use crate::cluster::NodeLocation;
 use crate::node::AdminAction;
-use crate::operator;
+use crate::{cluster, operator};
 
 /// How long a node may take for a snapshot, and a Region for the work that its clock has made due.
 const WORK_MS_MAX: u64 = 30_000;
@@ -72,10 +72,15 @@ impl Run {
         }
 
         // The restarted nodes have rebuilt their indexes, and parts of their event histories and audit records.
-        for region in 0..self.monitors.len() {
-            self.merged_history(region);
-        }
+        let histories = Vec::from_iter((0..self.monitors.len()).map(|region| self.merged_history(region)));
         self.check_audit_trails();
+
+        // Most keys of a run are deleted only in the audit.
+        if histories.iter().all(|(_, is_complete)| *is_complete) {
+            let by_region =
+                (0..).zip(&histories).map(|(region, (merged, _))| (cluster::region(region), merged.values()));
+            self.findings.extend(deletion_waits::check(by_region.collect()));
+        }
         Ok(())
     }
 
@@ -215,10 +220,7 @@ impl Run {
 
     /// Waits until the cluster has healed, and no Region has a deletion, an expiry or a rotation that is due.
     pub(super) fn wait_until_idle(&mut self) -> Result<(), Finding> {
-        let is_idle = |state: &State| {
-            [state.next_due(), state.next_rotation_due()].into_iter().flatten().all(|due| due > state.clock())
-        };
-        let are_idle = |run: &Self| run.latest_states().all(is_idle);
+        let are_idle = |run: &Self| !run.latest_states().any(due_work::is_due);
 
         // A message from another Region can make more work due.
         loop {

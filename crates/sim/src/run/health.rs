@@ -8,6 +8,7 @@
 //! - `elections`: a leader keeps its term while it has a healthy quorum.
 //! - `ready`: a node reports its readiness truthfully.
 //! - `delivery`: messages keep arriving between two healthy Regions.
+//! - `due-work`: a healthy Region does its scheduled work in time.
 //! - `leases`: no node is elected while an earlier leader still holds its lease.
 //! - `identity-order`: a Region applies the changes to accounts, users and roles in order.
 //!
@@ -22,10 +23,11 @@ use keyrum_lab::scenario::Scenario;
 use keyrum_lab::scenario::effect::{ClockChange, Effect, LinkChange};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::delivery::{DeliveryCheck, LinkState};
+use keyrum_lab::state_checks::due_work::{self, DueWorkCheck};
 use keyrum_lab::state_checks::elections::{ElectionCheck, Observation};
 use keyrum_lab::state_checks::identity_order::IdentityOrderCheck;
 use keyrum_lab::state_checks::readiness::{self, ReadinessCheck, Situation};
-use keyrum_types::NodeId;
+use keyrum_types::{Clock as _, NodeId};
 
 use super::{CHECK_EVERY_MS, Run, in_region};
 use crate::cluster::{NodeLocation, location_of};
@@ -43,6 +45,7 @@ const CLOCK_RATE_RATIO_MIN: f64 = 6.0 / 7.0;
 pub(super) struct HealthChecks {
     elections: BTreeMap<usize, ElectionCheck>,
     readiness: BTreeMap<NodeLocation, ReadinessCheck>,
+    due_work: BTreeMap<usize, DueWorkCheck>,
     /// By sending and receiving Region.
     deliveries: BTreeMap<(usize, usize), DeliveryCheck>,
     identities: IdentityOrderCheck,
@@ -60,7 +63,7 @@ impl Run {
         self.health.is_none()
     }
 
-    /// Runs the checks `elections`, `ready` and `delivery` for a Region.
+    /// Runs the checks `elections`, `ready`, `due-work` and `delivery` for a Region.
     pub(super) fn check_health(&mut self, region: usize, statuses: &Statuses) -> Result<(), Finding> {
         // Take the checks out until the end, so that the methods below can borrow all of `self`.
         let Some(mut checks) = self.health.take() else {
@@ -68,6 +71,7 @@ impl Run {
         };
         let checked = self
             .check_elections_and_readiness(&mut checks, region, statuses)
+            .and_then(|()| self.check_due_work(&mut checks, region))
             .map_err(|finding| in_region(region, finding))
             .and_then(|()| self.check_deliveries(&mut checks, region));
         self.health = Some(checks);
@@ -116,6 +120,20 @@ impl Run {
             check.observe(now_ms, allowance_ms, status, situation)?;
         }
         Ok(())
+    }
+
+    fn check_due_work(&self, checks: &mut HealthChecks, region: usize) -> Result<(), Finding> {
+        let Some(state) = self.monitors[region].state() else { return Ok(()) };
+        let now_ms = self.time.ms();
+        let nodes = self.inventory.nodes_in(region);
+        let elections = checks.elections.entry(region).or_default();
+
+        // A leader whose clock differs from its followers' cannot make work due.
+        let is_healthy = elections.stable_quorum(now_ms, due_work::SETTLING_MS, nodes.len()).is_some()
+            && !self.has_wrong_wall_clock_in(region);
+        let leader = nodes.iter().find(|node| Some(node.node) == elections.leader()).unwrap_or(&nodes[0]);
+        let system_time = self.machine(*leader).clock.now();
+        checks.due_work.entry(region).or_default().observe(now_ms, state, system_time, is_healthy)
     }
 
     /// Returns the nodes that have no fault, and none on their link to the leader. Returns no node if the whole Region

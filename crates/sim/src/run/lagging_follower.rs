@@ -1,14 +1,15 @@
-//! Keeps a follower behind for the reference model, by holding the traffic between it and its peers.
+//! Holds back what the reference model asks for: the traffic of a follower or between Regions, or the Regions' messages.
 
 use keyrum_lab::reference_model::LagRequest;
 use keyrum_lab::scenario::Direction;
 use keyrum_lab::state_checks::Finding;
+use keyrum_peers::faults::Fault;
 use keyrum_state::{Command, command};
 use keyrum_types::LogIndex;
 
-use super::Run;
+use super::{RUN, Run};
 use crate::STEP_MS;
-use crate::cluster::NodeLocation;
+use crate::cluster::{NodeLocation, node_name};
 use crate::network::link_faults::{FaultedLink, LinkFault};
 use crate::network::tcp::LATENCY_MS_MAX;
 use crate::node::AdminAction;
@@ -22,6 +23,10 @@ const ARRIVAL_MS_MAX: u64 = 2 * LATENCY_MS_MAX + 3 * STEP_MS;
 /// The most entries that are committed only to push a follower's next entry out of the leader's log.
 const FILLER_ENTRIES_MAX: u64 = 100;
 
+fn link(near: NodeLocation, far: NodeLocation, fault: LinkFault) -> FaultedLink {
+    FaultedLink { near: near.host(), far: far.host(), direction: Direction::Both, fault }
+}
+
 impl Run {
     pub(super) fn serve_lag_request(&mut self, request: LagRequest) -> Result<(), Finding> {
         match request {
@@ -32,6 +37,22 @@ impl Run {
                     let _ = reply.send(follower);
                 }
                 Ok(())
+            }
+            LagRequest::HoldRemoteTraffic(nodes, _held_until_in_effect) => {
+                self.wait_until_idle()?;
+                self.hold_remote_traffic(&nodes);
+                Ok(())
+            }
+            LagRequest::HoldMessages(_held_until_in_effect) => {
+                self.wait_until_idle()?;
+                let nodes = Vec::from_iter(self.inventory.all().into_iter().map(node_name));
+                self.inject_into_service(LAG_FAULT, &nodes, &Fault::Hold { key: None, pending_rotations: false })
+                    .map_err(|cause| Finding::new(RUN, format_args!("cannot hold the Regions' messages: {cause}")))
+            }
+            LagRequest::ReleaseAndDeliver(_held_until_delivered) => {
+                self.clear_in_service(LAG_FAULT);
+                self.release_follower()?;
+                self.wait_until_idle()
             }
             LagRequest::Release => self.release_follower(),
             LagRequest::ReleaseAfterRequest => {
@@ -67,16 +88,21 @@ impl Run {
 
     fn block_peers_of(&mut self, follower: NodeLocation, fault: LinkFault) -> Result<(), Finding> {
         self.trace.line(&follower.host(), format_args!("falls behind: {fault:?}"));
-        let link = |peer: NodeLocation| FaultedLink {
-            near: follower.host(),
-            far: peer.host(),
-            direction: Direction::Both,
-            fault,
-        };
-        self.link_faults.inject(LAG_FAULT, self.inventory.peers_of(follower).map(link).collect(), &self.network);
+        let links = self.inventory.peers_of(follower).map(|peer| link(follower, peer, fault));
+        self.link_faults.inject(LAG_FAULT, links.collect(), &self.network);
 
         // The liveness checks must see each change, although the next may come before their interval has passed.
         self.check_liveness()
+    }
+
+    fn hold_remote_traffic(&mut self, nodes: &[NodeLocation]) {
+        let mut links = Vec::new();
+        for near in nodes {
+            self.trace.line(&near.host(), "is silent to the other Regions");
+            let remote = self.inventory.all().into_iter().filter(|far| far.region != near.region);
+            links.extend(remote.map(|far| link(*near, far, LinkFault::Hold)));
+        }
+        self.link_faults.inject(LAG_FAULT, links, &self.network);
     }
 
     fn release_follower(&mut self) -> Result<(), Finding> {

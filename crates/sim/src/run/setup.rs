@@ -426,6 +426,11 @@ impl RunSetup<'_> {
             is_upgrade: self.scenario.is_some_and(|scenario| scenario.limits().feature_level.is_some()),
             has_wrong_wall_clocks: self
                 .changes_a_clock(cluster, plan, |change| !matches!(change, ClockChange::Rate(_))),
+            has_fast_clocks: self.changes_a_clock(
+                cluster,
+                plan,
+                |change| matches!(change, ClockChange::Rate(rate) if *rate > 1.0),
+            ),
         };
 
         let mut progress = Vec::new();

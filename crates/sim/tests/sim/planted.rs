@@ -23,7 +23,7 @@ const SEEDS_MAX: u64 = 200;
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 30] = [
+const EXPECTED_CHECKS: [(&str, &str); 40] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
     ("digest-skipped", "replicas-agree"),
@@ -54,6 +54,16 @@ const EXPECTED_CHECKS: [(&str, &str); 30] = [
     ("lapsed-lease-rejects", "script"),
     ("slow-follower-pins-log", "script"),
     ("stalled-leader-stays", "script"),
+    ("replica-wait-renumbered", "linearizable"),
+    ("identity-wait-partial", "role-policies"),
+    ("inherited-work-delayed", "due-work"),
+    ("wait-from-deletion", "waits"),
+    ("overdue-keeps-schedule", "conformance"),
+    ("grant-token-ignored", "conformance"),
+    ("updating-key-disabled", "conformance"),
+    ("slow-unreachable-error", "conformance"),
+    ("late-node-awaited", "conformance"),
+    ("rotation-reported-briefly", "conformance"),
 ];
 
 /// The bugs that a search without a scenario must find too.
@@ -90,6 +100,13 @@ fn scenario_run(bug: PlantedBug, seed: u64) -> Run {
         PlantedBug::InCode(Bug::IntegrityUnchecked | Bug::LeavingStoreServes | Bug::ExternalKeyShared) => {
             "broken-stores"
         }
+        PlantedBug::InCode(
+            Bug::OverdueKeepsSchedule
+            | Bug::UpdatingKeyDisabled
+            | Bug::SlowUnreachableError
+            | Bug::RotationReportedBriefly,
+        ) => "model-with-regions",
+        PlantedBug::InCode(Bug::GrantTokenIgnored | Bug::LateNodeAwaited) => "model-with-followers",
         _ => bug.name(),
     };
     Run {

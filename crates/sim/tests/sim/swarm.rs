@@ -84,6 +84,40 @@ fn extended_a_hundred_seeds_find_a_stale_caller() {
     });
 }
 
+/// Catches clients that do not act on a response at once, or only while nothing else changes.
+#[test]
+fn extended_a_hundred_seeds_find_each_early_response() {
+    for name in ["replica-wait-renumbered", "identity-wait-partial"] {
+        search_hundreds(name, |swarm| swarm.choices["pattern"] == "deployments");
+    }
+}
+
+/// Catches faults that never strike while work is due, and dates that are checked only loosely.
+#[test]
+fn extended_a_hundred_seeds_find_each_missed_date() {
+    search_hundreds("inherited-work-delayed", |swarm| swarm.text.contains("work-due"));
+    search_hundreds("wait-from-deletion", |swarm| swarm.choices["workloads"].contains("families"));
+    search_hundreds("overdue-keeps-schedule", |_| true);
+}
+
+/// Catches a reference model that waits for transient states to end, never combines two options, or accepts any delay.
+#[test]
+fn extended_a_hundred_seeds_find_each_promise_of_the_model() {
+    for (name, needs_regions, needs_followers) in [
+        ("rotation-reported-briefly", false, false),
+        ("grant-token-ignored", false, true),
+        ("updating-key-disabled", true, false),
+        ("slow-unreachable-error", true, false),
+        ("late-node-awaited", true, true),
+    ] {
+        search_hundreds(name, |swarm| {
+            swarm.text.contains("conformance = true")
+                && (!needs_regions || swarm.choices["regions"] != "1")
+                && (!needs_followers || swarm.choices["nodes"] != "1")
+        });
+    }
+}
+
 /// Catches a liveness phase that passes because it demands nothing.
 #[test]
 fn extended_a_slow_leader_must_serve_its_probes() {

@@ -78,7 +78,8 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
         Message::Tombstone { key, incarnation } => receive_deletion(state, from, *key, *incarnation, at),
         // The Regions' clocks can differ, and the replica was usable until its deletion by its own Region's clock.
         Message::Ended { key, incarnation, at: deleted_at } => {
-            receive_deletion(state, from, *key, *incarnation, at.max(*deleted_at))
+            let wait_start = if planted::is(Bug::WaitFromDeletion) { *deleted_at } else { at.max(*deleted_at) };
+            receive_deletion(state, from, *key, *incarnation, wait_start)
         }
         Message::MoveRequest { record, materials, caller } => {
             let no_imports = SharedImports::default();

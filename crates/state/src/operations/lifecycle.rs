@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AliasName, CodeProbe, KeyState, MultiRegionRole, Origin, UnixMillis, WaitingDays};
 
 use crate::authorization::access::{Call, KeyInRegion, Permitted};
@@ -130,6 +131,7 @@ pub(crate) fn disable(target: &Permitted<'_>) -> Outcome {
     match target.key().state {
         KeyState::Disabled | KeyState::Unavailable => Ok(vec![]),
         KeyState::Enabled => Ok(vec![Event::KeyDisabled { key }]),
+        KeyState::Updating if planted::is(Bug::UpdatingKeyDisabled) => Ok(vec![Event::KeyDisabled { key }]),
         state @ (KeyState::PendingDeletion
         | KeyState::PendingReplicaDeletion
         | KeyState::PendingImport

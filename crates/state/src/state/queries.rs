@@ -354,6 +354,13 @@ impl State {
         self.queued_by_subject.get(&(to.clone(), subject)).copied()
     }
 
+    /// Returns the current sequence numbers of the queued messages that tell a Region the latest news of a key. A later
+    /// change of the key, or a deferral, gives such a message a higher number.
+    pub fn queued_key_updates(&self, to: &Region, key: KeyRef) -> impl Iterator<Item = u64> {
+        let subjects = [Subject::Record, Subject::Confirmation, Subject::Tombstone, Subject::ImportReport];
+        subjects.into_iter().filter_map(move |subject| self.queued_number(to, subject(key)))
+    }
+
     /// Returns the message that is queued for a Region under a sequence number.
     pub(crate) fn queued_message(&self, to: &Region, number: u64) -> Option<&Message> {
         let message = self.outbox.get(&(to.clone(), number))?;

@@ -5,7 +5,7 @@
 
 use super::{FROM_MS, Schedule};
 use crate::scenario::FaultKind::*;
-use crate::scenario::{NodeChoice, StoreFault};
+use crate::scenario::{Event, NodeChoice, StoreFault};
 use crate::workload::WorkloadKind;
 
 /// Returns the percentage of a workload's seeds in which time passes. It is high if the clients set deadlines often.
@@ -42,6 +42,19 @@ impl Schedule {
             // Each advance makes the clients of `imports` fetch a new RSA key pair.
             let gap_ms = if workloads.contains(&WorkloadKind::Imports) { 6_000 } else { 2_500 };
             self.add_stream(TimePasses, gap_ms);
+            if percent > 0 {
+                self.add_faults_at_due_work();
+            }
+        }
+    }
+
+    /// Makes a leader fail before it has done the work that is due, so that its successor inherits the work.
+    fn add_faults_at_due_work(&mut self) {
+        for at_ms in self.episodes(4_000) {
+            let kind = if self.cluster.nodes < 3 { Crash } else { self.rng.pick(&[Crash, Crash, Isolate, Blackout]) };
+            let fault = self.fault(kind, self.cluster.regions[0]).without("node").without("region");
+            let for_ms = fault.for_ms.min(1_500);
+            self.add(at_ms, fault.with("when", Event::WorkDue.name()).lasting(for_ms));
         }
     }
 

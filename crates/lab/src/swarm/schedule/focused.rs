@@ -207,6 +207,17 @@ impl Schedule {
         }
     }
 
+    /// Gives the link from the first Region to each other Region a latency of its own.
+    fn add_distant_first_region(&mut self) {
+        self.begin("deployments", 12_000);
+        let regions = self.cluster.regions;
+        for far in &regions[1..] {
+            let latency = format!("{}ms", self.rng.between(30, 150));
+            let distance = self.fault(Distant, regions[0]).with("to", *far).with("latency", latency);
+            self.add(FROM_MS, distance.lasting(12_000));
+        }
+    }
+
     pub(super) fn add_situation(&mut self, situation: Situation) {
         let region = self.cluster.regions[0];
         match situation {
@@ -270,6 +281,7 @@ impl Schedule {
                 }
             }
 
+            Situation::Deployments => self.add_distant_first_region(),
             Situation::PartitionedLearners => self.add_partitioned_learners(),
 
             Situation::HungLeader => {

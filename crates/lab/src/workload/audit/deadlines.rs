@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::panel::Question;
 use super::proof::{self, Proof};
 use super::{Auditor, KeyName, PAGE_MAX, listed_aliases, listed_keys};
+use crate::reference_model::PUNCTUAL_ROTATION_MS;
 use crate::state_checks::Finding;
 
 const DAY_MS: u64 = UnixMillis::DAY_MS;
@@ -314,8 +315,9 @@ fn problem_of_remaining_key(old: &Value, new: &Value, now_ms: u64) -> Option<&'s
         (Due::Past, true) => {
             let period_ms = new["RotationPeriodInDays"].as_u64().unwrap_or(0) * DAY_MS;
             let next_ms = date_ms(&new["NextRotationDate"]).unwrap_or(0);
-            let is_within_period = (now_ms..=now_ms + period_ms + MARGIN_MS).contains(&next_ms);
-            (!is_within_period).then_some("was rotated, but its next date is not within one period")
+            let is_in_one_period =
+                (now_ms - PUNCTUAL_ROTATION_MS..=now_ms + MARGIN_MS).contains(&next_ms.saturating_sub(period_ms));
+            (!is_in_one_period).then_some("was rotated, but its next date is not one period later")
         }
         (Due::NotYet, false) | (Due::Imminent, _) => None,
     }
@@ -366,7 +368,8 @@ mod tests {
         assert!(is_problem(&key("Enabled", "a", "ValidTo", future), &expired));
 
         let rotation = |material, date| key("Enabled", material, "NextRotationDate", date);
-        assert!(!is_problem(&rotation("a", past), &rotation("b", future)));
+        assert!(!is_problem(&rotation("a", past), &rotation("b", 190 * 86_400)));
+        assert!(is_problem(&rotation("a", past), &rotation("b", future)));
         assert!(is_problem(&rotation("a", future), &rotation("b", future)));
         assert!(is_problem(&rotation("a", past), &rotation("b", past)));
     }

@@ -4,11 +4,14 @@
 //! The client tracks its keys only to choose requests that are likely to succeed. The checkers decide whether the
 //! responses are correct.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
 use keyrum_types::Operation;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{primary_moves, sessions};
 use crate::experiment::Outcome;
@@ -17,6 +20,9 @@ use crate::workload::client::WorkloadClient;
 
 /// The number of its newest keys that a client works on. The number is small, so that each key gets many requests.
 const KEYS_IN_USE: usize = 3;
+
+/// How much later than the first a deployment's second ReplicateKey may start. It is about a round trip between Regions.
+const STAGGER_MS_MAX: u64 = 300;
 
 /// The errors that the state of a key in some Region can explain.
 const EXPECTED_ERRORS: [&str; 9] = [
@@ -76,10 +82,11 @@ enum Action {
     EnableOrDisable,
     Deletion,
     Race,
+    Deploy,
     Describe,
 }
 
-fn action_weights(lacks_replica: bool) -> [(Action, u64); 12] {
+fn action_weights(lacks_replica: bool, regions: usize) -> [(Action, u64); 13] {
     [
         (Action::Replicate, 3),
         (Action::MovePrimary, 19),
@@ -91,6 +98,7 @@ fn action_weights(lacks_replica: bool) -> [(Action, u64); 12] {
         (Action::EnableOrDisable, 11),
         (Action::Deletion, 6),
         (Action::Race, 5),
+        (Action::Deploy, if regions > 2 { 12 } else { 0 }),
         (Action::Describe, 6),
         (Action::Replicate, if lacks_replica { 30 } else { 0 }),
     ]
@@ -146,6 +154,20 @@ impl Family {
         let regions: Vec<usize> =
             (0..self.members.len()).filter(|region| condition(*region, self.members[*region])).collect();
         if regions.is_empty() || client.rng.percent(5) { client.random_region() } else { client.rng.pick(&regions) }
+    }
+
+    fn replicate_request(&self, client: &WorkloadClient, to: usize) -> KeyRequest {
+        self.request(self.primary, Operation::ReplicateKey, Some(("ReplicaRegion", json!(client.region_name(to)))))
+    }
+
+    /// Replicates the key, and at once looks for the replica that a response promises.
+    async fn replicate(&self, client: &mut WorkloadClient, to: usize) -> (KeyRequest, Outcome) {
+        let request = self.replicate_request(client, to);
+        let outcome = request.send(client).await;
+        if outcome.response().is_some() {
+            self.request(to, Operation::DescribeKey, None).send(client).await;
+        }
+        (request, outcome)
     }
 
     /// Chooses a Region to move the primary to. Returns its index and the UpdatePrimaryRegion request.
@@ -217,18 +239,20 @@ impl FamilyClient {
         let exists = self.families.get(index).is_some_and(Family::exists_in_any_region);
         // Create a new key if the chosen key does not exist in any Region, and in 2% of the other cases.
         if !exists || self.client.rng.percent(2) {
-            return self.create(worker).await;
+            let primary = self.client.random_region();
+            return self.create(worker, primary).await;
         }
         let client = &mut self.client;
         let family = &mut self.families[index];
         let primary = family.primary;
         let member_region = family.pick_region(client, |_, state| state != KnownState::Absent);
-        let lacks_replica = family.members.contains(&KnownState::Absent);
-        let request = match client.rng.weighted(&action_weights(lacks_replica)) {
+        let weights = action_weights(family.members.contains(&KnownState::Absent), client.region_count());
+        let request = match client.rng.weighted(&weights) {
             Action::Replicate => {
                 let to = family.pick_region(client, |_, state| state == KnownState::Absent);
                 let to = if to == primary { (to + 1) % client.region_count() } else { to };
-                family.request(primary, Operation::ReplicateKey, Some(("ReplicaRegion", json!(client.region_name(to)))))
+                let (request, outcome) = family.replicate(client, to).await;
+                return family.update(&request, &outcome, client);
             }
             Action::MovePrimary => family.move_request(client).1,
             Action::Rotate => family.request(primary, Operation::RotateKeyOnDemand, None),
@@ -250,6 +274,7 @@ impl FamilyClient {
             }
             Action::Deletion => family.deletion_request(client, member_region),
             Action::Race => return self.race(index).await,
+            Action::Deploy => return self.deploy(worker).await,
             Action::Decrypt | Action::Describe => family.request(member_region, Operation::DescribeKey, None),
         };
         let outcome = request.send(client).await;
@@ -270,14 +295,32 @@ impl FamilyClient {
         }
     }
 
-    async fn create(&mut self, worker: &Worker) {
-        let primary = self.client.random_region();
+    async fn create(&mut self, worker: &Worker, primary: usize) {
         let input = json!({ "MultiRegion": true, "Description": worker.shared.unique_name(&worker.name) });
         let created = self.client.call_in(primary, Operation::CreateKey, input).await;
         if let Some(id) = created.response().and_then(|response| response["KeyMetadata"]["KeyId"].as_str()) {
             let mut members = vec![KnownState::Absent; self.client.region_count()];
             members[primary] = KnownState::Usable;
             self.families.push(Family { id: id.to_owned(), primary, members });
+        }
+    }
+
+    /// Creates a key and two replicas in parallel, as Terraform does. The second replaces the first one's message. The
+    /// primary is in the first Region, whose channels also carry the changes of identities.
+    async fn deploy(&mut self, worker: &Worker) {
+        let index = self.families.len();
+        self.create(worker, 0).await;
+        let Some(family) = self.families.get_mut(index) else { return };
+
+        let [first, second] = self.client.rng.pick(&[[1, 2], [2, 1]]);
+        let stagger = Duration::from_millis(self.client.rng.below(STAGGER_MS_MAX));
+        let rival = async {
+            sleep(stagger).await;
+            family.replicate(&mut self.rival, second).await
+        };
+        let results = tokio::join!(family.replicate(&mut self.client, first), rival);
+        for (request, outcome) in <[_; 2]>::from(results) {
+            family.update(&request, &outcome, &mut self.client);
         }
     }
 

@@ -2,8 +2,9 @@
 //! permission and takes it away, and calls KMS as them. It also keeps trying the credentials that it has revoked.
 //!
 //! A history has only KMS calls, so the clients check the decisions themselves. An acknowledged write must apply at once
-//! in the first Region, which serves IAM, and in every Region by the final reads. A write with an unknown outcome can be
-//! applied at any later time, so its client continues with a new principal.
+//! in every Region, unless it has waited 3 seconds for one. It must then apply at once in the first Region, which serves
+//! IAM, and in the others by the final reads. A write with an unknown outcome can be applied at any later time, so its
+//! client continues with a new principal.
 
 mod principal;
 
@@ -23,6 +24,8 @@ use principal::Principal;
 const CHECK: &str = "role-policies";
 /// The index of the Region that serves IAM.
 const HOME_REGION: usize = 0;
+/// How long IAM waits for the other Regions, before it acknowledges a write that one of them lacks.
+const REPLICATION_WAIT: Duration = Duration::from_secs(3);
 /// How long a client's final reads wait for its last changes to reach the other Regions.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 /// How long a final read is repeated while it is neither allowed nor denied.
@@ -72,6 +75,17 @@ impl Expectation {
     }
 }
 
+/// What a client knows of its write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Written {
+    /// The write and all before it apply in every Region.
+    Everywhere,
+    /// The write was rejected, or is certain only in the first Region.
+    Locally,
+    /// The principal's state is no longer known.
+    Unknown,
+}
+
 /// The state of one client of this workload.
 struct IdentityClient<'w> {
     worker: &'w Worker,
@@ -119,13 +133,15 @@ impl IdentityClient<'_> {
 
         let mut principal = self.principals.swap_remove(self.client.rng.index(self.principals.len()));
         let revoked_before = self.revoked.len();
-        if self.client.rng.percent(80) && !self.change(&mut principal).await {
+        let written = if self.client.rng.percent(80) { self.change(&mut principal).await } else { Written::Locally };
+        if written == Written::Unknown {
             return;
         }
 
         let worker = self.worker;
         let client = &mut self.client;
-        let region = client.home;
+        let is_everywhere = written == Written::Everywhere;
+        let region = if is_everywhere { client.random_region() } else { client.home };
         let has_revoked = self.revoked.len() > revoked_before;
         let decision = match (self.revoked.last(), Expectation::of(&principal)) {
             (Some(revoked), _) if has_revoked || client.rng.percent(25) => {
@@ -143,18 +159,19 @@ impl IdentityClient<'_> {
         };
         self.principals.push(principal);
 
-        let must_be_current = region == HOME_REGION && client.has_strong_reads();
+        let must_be_current = (is_everywhere || region == HOME_REGION) && client.has_strong_reads();
         let finding = decision.unwrap_or_default().filter(|_| must_be_current);
         self.worker.progress.findings.borrow_mut().extend(finding);
     }
 
-    /// Sends a principal's next write, and returns whether its state is still known.
-    async fn change(&mut self, principal: &mut Principal) -> bool {
+    /// Sends a principal's next write.
+    async fn change(&mut self, principal: &mut Principal) -> Written {
         let progress = &self.worker.progress;
         let write = principal.next_write(&mut self.client.rng);
         let parameters = Vec::from_iter(write.parameters.iter().map(|(name, value)| (*name, &**value)));
 
         let through_endpoint = None;
+        let sent = Instant::now();
         let outcome = self.client.api.call_iam(through_endpoint, &write.action, &parameters).await;
         tracing::info!("{} for {} {outcome}", write.action, principal.name);
 
@@ -163,12 +180,13 @@ impl IdentityClient<'_> {
                 progress.identity_writes.set(progress.identity_writes.get() + 1);
                 let revoked = principal.record(&write, response.as_str().unwrap_or_default());
                 self.revoked.extend(revoked.map(|credentials| Expectation::of_revoked(principal, credentials)));
-                true
+                let may_have_given_up = sent.elapsed() >= REPLICATION_WAIT || self.worker.context.has_fast_clocks;
+                if may_have_given_up { Written::Locally } else { Written::Everywhere }
             }
             Outcome::Refused { message, .. }
                 if self.worker.context.is_upgrade && message.contains(LEVEL_UNCONFIRMED) =>
             {
-                true
+                Written::Locally
             }
             Outcome::Refused { error, message } if !TRANSIENT_ERRORS.contains(&&*error) => {
                 let action = &write.action;
@@ -177,10 +195,10 @@ impl IdentityClient<'_> {
                     "{action} for {name} was rejected, which no acknowledged write explains: {error}: {message}"
                 );
                 progress.findings.borrow_mut().push(Finding::new(CHECK, message));
-                false
+                Written::Unknown
             }
-            Outcome::Refused { .. } | Outcome::NotDone(_) => true,
-            Outcome::Unknown(_) => false,
+            Outcome::Refused { .. } | Outcome::NotDone(_) => Written::Locally,
+            Outcome::Unknown(_) => Written::Unknown,
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use futures_util::future::select_ok;
 use keyrum_consensus::{Delivery, Receipt};
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{NodeId, Region};
 use tokio::time::sleep;
 
@@ -31,7 +32,7 @@ impl Replication {
         limit: Duration,
     ) -> Option<(NodeId, Receipt)> {
         // A timeout grows on a slow link, which a second copy would slow further.
-        if limit > CALL_TIMEOUT || delivery.messages.len() > MESSAGES_MAX {
+        if limit > CALL_TIMEOUT || delivery.messages.len() > MESSAGES_MAX || planted::is(Bug::LateNodeAwaited) {
             return None;
         }
         let group = &self.group;

@@ -3,12 +3,15 @@
 //! The log records a delivery only with the next batched trim, so the courier also publishes each receipt in memory. A
 //! follower has no courier, and requests the receipts from its leader while a request waits. If the leader cannot respond,
 //! for example because it runs an older release, the trim ends the wait.
+//!
+//! A wait must never remember a message's number. A later change replaces the message by one with a higher number, and a
+//! receipt then passes the old number without having carried either.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyrum_consensus::DeliveryProgress;
-use keyrum_state::State;
+use keyrum_consensus::{DeliveryProgress, ReadMode};
+use keyrum_state::{KeyRef, State};
 use keyrum_types::Region;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -47,13 +50,17 @@ impl Receipts {
 }
 
 impl Replication {
-    /// Waits until another Region has committed this Region's messages up to the number `sent`, except those that the
-    /// `hold` fault blocks.
-    pub(crate) async fn wait_until_received(&self, to: &Region, sent: u64) {
-        self.wait_for_progress(to, |state, progress| {
-            progress.committed.max(state.channel(to).delivered) >= sent.min(self.faults.deliverable_through(state, to))
-        })
-        .await;
+    /// Waits until [`Self::has_received`] holds.
+    pub(crate) async fn wait_until_received(&self, to: &Region, keys: &[KeyRef]) {
+        self.wait_for_progress(to, |state, progress| self.has_received(state, progress, to, keys)).await;
+    }
+
+    /// Returns whether another Region has committed the latest messages about these keys, except those that the `hold`
+    /// fault blocks.
+    pub(crate) fn has_received(&self, state: &State, progress: DeliveryProgress, to: &Region, keys: &[KeyRef]) -> bool {
+        let deliverable = self.faults.deliverable_through(state, to);
+        let mut queued = keys.iter().flat_map(|key| state.queued_key_updates(to, *key));
+        queued.all(|number| number <= progress.committed || number > deliverable)
     }
 
     /// Waits until this node's state and the receipts from the Region `to` satisfy `is_enough`. Has no time limit.
@@ -81,18 +88,24 @@ impl Replication {
 
     /// Copies the leader's receipts whenever another node leads. Never returns.
     async fn follow_receipts(&self, to: &Region) {
-        let receipts = &self.couriers.receipts;
         loop {
-            let leader = *self.group.leader().borrow();
-            if let Some(leader) = leader
-                && leader != self.group.node()
-                && let Some(progress) =
-                    self.group.delivery_progress(leader, to, receipts.progress(to), CALL_TIMEOUT).await
-            {
-                receipts.record(to, progress);
-            } else {
-                sleep(BACKOFF_MIN).await;
+            match self.leaders_progress(to).await {
+                Some(progress) => self.couriers.receipts.record(to, progress),
+                None => sleep(BACKOFF_MIN).await,
             }
         }
+    }
+
+    /// Asks another node that leads for its receipts, and applies the entries that have renumbered messages before them.
+    async fn leaders_progress(&self, to: &Region) -> Option<DeliveryProgress> {
+        let leader = *self.group.leader().borrow();
+        let leader = leader.filter(|leader| *leader != self.group.node())?;
+        let known = self.couriers.receipts.progress(to);
+        let progress = self.group.delivery_progress(leader, to, known, CALL_TIMEOUT).await?;
+
+        if progress.committed > known.committed {
+            self.group.read(ReadMode::Linearizable).await.ok()?;
+        }
+        Some(progress)
     }
 }

@@ -23,7 +23,7 @@ use crate::run::Run;
 
 impl Run {
     /// Injects a fault into the Regions of `nodes`, with each Region's latest committed state.
-    pub(super) fn inject_into_service(&self, number: usize, nodes: &[NodeName], fault: &Fault) -> Result<(), String> {
+    pub(crate) fn inject_into_service(&self, number: usize, nodes: &[NodeName], fault: &Fault) -> Result<(), String> {
         for region in BTreeSet::from_iter(nodes.iter().map(|node| index_of(&node.region))) {
             // Until a node of the Region has applied an entry, the Region's state is the empty one.
             let state = self.monitors[region].state().cloned().unwrap_or_else(|| State::new(cluster::region(region)));
@@ -39,7 +39,7 @@ impl Run {
     }
 
     /// Clears a fault in all Regions, and returns how many requests and messages it affected.
-    pub(super) fn clear_in_service(&self, number: usize) -> u64 {
+    pub(crate) fn clear_in_service(&self, number: usize) -> u64 {
         self.service_faults()
             .iter()
             .flat_map(|faults| faults.clear(Some(number as u64)))
@@ -48,7 +48,7 @@ impl Run {
     }
 
     /// Returns the table of each Region. Every simulated machine has the same list. It is empty unless the scenario has
-    /// a fault whose kind belongs to `Component::Api`, as every kind with an `Effect::Service` must.
+    /// reference models, or a fault whose kind belongs to `Component::Api`, as every kind with an `Effect::Service` must.
     fn service_faults(&self) -> &[Arc<Faults>] {
         &self.machines[0].cluster.service_faults
     }
