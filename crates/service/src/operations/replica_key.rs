@@ -7,13 +7,14 @@
 //! finds it. UpdatePrimaryRegion responds once the current primary has given up its role, or returns the error with
 //! which the target Region rejected the move. If either takes too long, the outcome is unknown.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State, command};
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
 
-use crate::log::Preview;
 use crate::operations::lifecycle::missing_event;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
@@ -112,9 +113,7 @@ impl Operations {
         };
 
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
-        let Preview { view, events: preview } = self.log().preview(ctx, &mut command(to)).await?;
-        let sent_before = view.channel(to).sent;
-        drop(view);
+        let preview = self.log().preview(ctx, &mut command(to)).await?.events;
         check_tag_characters(&input.tags)?;
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
@@ -128,19 +127,25 @@ impl Operations {
         let view = view.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         let output = self.describe_new_replica(&view, key, to, &events, description, input.tags)?;
 
-        // Wait only for this key's message, unless it is already delivered. No hold delays it, unlike those of other keys.
-        let queued = view.outbox_after(to, sent_before).filter(|(_, message)| message.key() == Some(key));
-        let number = queued.map(|(number, _)| number).max();
-        drop(view);
-        if let Some(number) = number {
-            let waiting = self.replication().wait_for_progress(to, |state, progress| {
-                progress.committed.max(state.channel(to).delivered)
-                    >= number.min(self.faults().deliverable_through(state, to))
-            });
-            let received = timeout_at(deadline, waiting).await;
-            received.map_err(|_| ServiceError::OutcomeUnknown)?;
-        }
+        let stored = timeout_at(deadline, self.wait_for_replica(view, key, to)).await;
+        stored.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         Ok(output)
+    }
+
+    /// Waits until the Region `to` has stored the replica that `view` has added. No hold delays that message.
+    async fn wait_for_replica(&self, view: Arc<State>, key: KeyRef, to: &Region) -> Result<(), ServiceError> {
+        let stale_view = Some(view).take_if(|_| planted::is(Bug::ReplicaWaitRenumbered));
+        let replication = self.replication();
+        let waiting = replication.wait_for_progress(to, |state, progress| {
+            // A key that keeps changing always has a message on its way.
+            let entry = state.family(key).and_then(|family| family.roster.get(to));
+            entry.is_some_and(|entry| entry.initial_settings.is_none())
+                || replication.has_received(stale_view.as_deref().unwrap_or(state), progress, to, &[key])
+        });
+        waiting.await;
+
+        // The removal of a Region discards its messages.
+        if self.log().applied_state().is_removed(to) { Err(ServiceError::OutcomeUnknown) } else { Ok(()) }
     }
 
     /// Builds the response to ReplicateKey from its events and the primary key, because the replica is stored in the
