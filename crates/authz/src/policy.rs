@@ -41,6 +41,17 @@ pub enum PolicyKind {
     Trust,
 }
 
+/// The rules by which a document is validated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Validation {
+    /// The rules of [`Policy::parse`].
+    Current,
+    /// The rules of [`Policy::parse_with_legacy_errors`].
+    LegacyErrors,
+    /// The lenient rules of [`Policy::parse_stored`].
+    Stored,
+}
+
 /// A parsed policy, ready for evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
@@ -58,8 +69,12 @@ pub(crate) struct Verdict {
 impl Policy {
     /// Parses and validates a policy. The caller must check the length limit.
     pub fn parse(text: &str, kind: PolicyKind) -> Result<Self, MalformedPolicy> {
-        let is_stored = false;
-        Self::parse_document(text, kind, is_stored)
+        Self::parse_document(text, kind, Validation::Current)
+    }
+
+    /// Parses a key policy like [`Policy::parse`], but with the errors of the feature levels below 19.
+    pub fn parse_with_legacy_errors(text: &str) -> Result<Self, MalformedPolicy> {
+        Self::parse_document(text, PolicyKind::Key, Validation::LegacyErrors)
     }
 
     /// Parses a key policy that may have been stored below feature level 4, where validation was less strict.
@@ -68,12 +83,11 @@ impl Policy {
     /// conditions cannot be parsed, an Allow never applies and a Deny applies unconditionally. Every text that
     /// [`check_policy`](crate::check_policy) accepts is parsed without an error.
     pub fn parse_stored(text: &str) -> Result<Self, MalformedPolicy> {
-        let is_stored = true;
-        Self::parse_document(text, PolicyKind::Key, is_stored)
+        Self::parse_document(text, PolicyKind::Key, Validation::Stored)
     }
 
-    /// Parses a policy document. `is_stored` selects the lenient rules of [`Policy::parse_stored`].
-    fn parse_document(text: &str, kind: PolicyKind, is_stored: bool) -> Result<Self, MalformedPolicy> {
+    fn parse_document(text: &str, kind: PolicyKind, validation: Validation) -> Result<Self, MalformedPolicy> {
+        let is_stored = validation == Validation::Stored;
         let document = if is_stored { Json::parse_allowing_duplicates(text) } else { Json::parse(text) };
         let document =
             document.map_err(|error| MalformedPolicy::NotJson { line: error.detected_line, cause: error.cause })?;
@@ -106,7 +120,8 @@ impl Policy {
             Some(value @ (Json::List(_) | Json::Object(_))) => value.items(),
             Some(_) => return Err(syntax("Statement is not a list")),
         };
-        let options = ParseOptions { kind, supports_variables, is_stored };
+        let empty_lists_are_no_principal = kind == PolicyKind::Key && validation == Validation::Current;
+        let options = ParseOptions { kind, supports_variables, is_stored, empty_lists_are_no_principal };
         let statements: Box<[Statement]> =
             statements.iter().map(|value| statement::parse(value, options)).collect::<Result<_, _>>()?;
 

@@ -220,4 +220,5 @@ commands! {
     RecordStackResources: Internal, no_secrets;
     SeedKeySettings: Internal, no_secrets;
     SeedIdentities: Internal, with_secrets;
+    UpdateVpcService: Api, with_secrets, released as "UpdateCustomKeyStore";
 }

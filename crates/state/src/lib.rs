@@ -260,6 +260,7 @@ pub fn decide(state: &State, caller: Option<&Caller>, now: UnixMillis, command: 
         Command::DestroyDomainKey(c) => domain_key::destroy(state, c.version, &c.members),
         Command::CreateCustomKeyStore(c) => key_store::create(call()?, c.store, &c.name, &c.backend),
         Command::UpdateCustomKeyStore(c) => key_store::update(call()?, c.store, &c.changes),
+        Command::UpdateVpcService(c) => key_store::update_vpc_service(call()?, c),
         Command::DeleteCustomKeyStore(c) => key_store::delete(call()?, c.store),
         Command::ConnectCustomKeyStore(c) => key_store::connect(call()?, c.store, c.next_password.as_ref()),
         Command::DisconnectCustomKeyStore(c) => key_store::disconnect(call()?, c.store),

@@ -194,6 +194,8 @@ pub(crate) struct ParseOptions {
     /// Whether to parse leniently, because the policy may have been stored below feature level 4, where validation was
     /// less strict.
     pub(crate) is_stored: bool,
+    /// Whether `{"AWS": []}` is reported as a missing principal, as AWS KMS does, instead of an invalid one.
+    pub(crate) empty_lists_are_no_principal: bool,
 }
 
 const ELEMENTS: &[&str] =
@@ -281,7 +283,7 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
 /// Parses the `Principal` or `NotPrincipal` element. Returns `None` for the kinds of policy that name no principals.
 fn parse_principals(
     members: &Members<'_>,
-    ParseOptions { kind, is_stored, .. }: ParseOptions,
+    ParseOptions { kind, is_stored, empty_lists_are_no_principal, .. }: ParseOptions,
 ) -> Result<Option<Principals>, MalformedPolicy> {
     // Only binding writes a session's unique ID. A key policy is bound after validation, and a trust policy before it.
     let allows_session_id = is_stored || kind == PolicyKind::Trust;
@@ -302,6 +304,9 @@ fn parse_principals(
     let named: Box<[NamedPrincipal]> = match value {
         Json::Text(text) if text == "*" => [NamedPrincipal::Anyone].into(),
         Json::Object(kinds) if kinds.is_empty() => return Err(MalformedPolicy::NoPrincipal),
+        Json::Object(kinds) if empty_lists_are_no_principal && kinds.iter().all(|(_, it)| it.items().is_empty()) => {
+            return Err(MalformedPolicy::NoPrincipal);
+        }
         Json::Object(kinds) => {
             let mut named = Vec::new();
             // Process the members in order of their names. The first error found is part of a replicated result, which

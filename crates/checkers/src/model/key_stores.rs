@@ -85,15 +85,37 @@ impl Translator<'_> {
             }
         }
 
-        // An empty name removes the VPC endpoint service, and so does a public endpoint.
-        let service = string_field(input, "XksProxyVpcEndpointServiceName");
-        if service.is_some() || input["XksProxyConnectivity"] == "PUBLIC_ENDPOINT" {
-            let service = service.filter(|name| !name.is_empty());
-            let owner = string_field(input, "XksProxyVpcEndpointServiceOwner");
-            let owner = service.map(|_| owner.unwrap_or(self.call.account()));
-            self.write(ObjectId::StoreSetting(store.clone(), VPC_SERVICE), service);
-            self.write(ObjectId::StoreSetting(store, VPC_OWNER), owner);
+        self.write_vpc_service(store, operation);
+    }
+
+    /// Adds the writes of a store's VPC endpoint service. Its owner changes only if the request names one.
+    fn write_vpc_service(&mut self, store: String, operation: Operation) {
+        let input = &self.call.input;
+        let name = string_field(input, "XksProxyVpcEndpointServiceName");
+        let owner = string_field(input, "XksProxyVpcEndpointServiceOwner");
+        let [name_id, owner_id] = [VPC_SERVICE, VPC_OWNER].map(|member| ObjectId::StoreSetting(store.clone(), member));
+        match name {
+            Some(name) if !name.is_empty() => {
+                self.write(name_id, Some(name));
+                if owner.is_some() || operation == CreateCustomKeyStore {
+                    self.write(owner_id, self.foreign_owner(owner));
+                }
+            }
+            // An empty name removes the service, and so does a public endpoint.
+            _ if name.is_some() || input["XksProxyConnectivity"] == "PUBLIC_ENDPOINT" => {
+                self.write(name_id, None);
+                self.write(owner_id, None);
+            }
+            // The effect depends on whether the store has a service.
+            _ if owner.is_some() => self.add(owner_id, Effect::UNKNOWN_WRITE),
+            _ => {}
         }
+    }
+
+    /// Returns the value of the owner's register. It is empty for the caller's own account, which a new service gets by
+    /// default, so a request that only names a service never changes it.
+    fn foreign_owner<'o>(&self, owner: Option<&'o str>) -> Option<&'o str> {
+        owner.filter(|owner| *owner != self.call.account())
     }
 
     /// Adds the reads of DescribeCustomKeyStores. A complete list also shows that the other known stores are absent.
@@ -116,6 +138,7 @@ impl Translator<'_> {
             for member in SETTINGS.map(|(member, _)| member).into_iter().chain([VPC_SERVICE, VPC_OWNER]) {
                 let value =
                     string_field(entry, member).or_else(|| string_field(&entry["XksProxyConfiguration"], member));
+                let value = if member == VPC_OWNER { self.foreign_owner(value) } else { value };
                 self.read(ObjectId::StoreSetting(store.clone(), member), value);
             }
         }

@@ -15,6 +15,7 @@ pub(super) fn required_by(command: &Command) -> Option<Feature> {
         StartHeldRotation(_) => Some(Feature::HeldRotations),
         RecordStackResources(_) => Some(Feature::Stacks),
         SeedKeySettings(_) | SeedIdentities(_) => Some(Feature::SeededSettings),
+        UpdateVpcService(_) => Some(Feature::PartialVpcServiceUpdates),
         // Every supported release knows these. A new command does not belong here.
         CreateKey(_)
         | EnableKey(_)

@@ -322,6 +322,7 @@ impl RequestConditions for Command {
             | Self::DestroyDomainKey(_)
             | Self::CreateCustomKeyStore(_)
             | Self::UpdateCustomKeyStore(_)
+            | Self::UpdateVpcService(_)
             | Self::DeleteCustomKeyStore(_)
             | Self::ConnectCustomKeyStore(_)
             | Self::DisconnectCustomKeyStore(_)

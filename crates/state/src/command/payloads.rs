@@ -430,6 +430,18 @@ pub struct UpdateCustomKeyStore {
     pub changes: KeyStoreChanges,
 }
 
+/// Updates a custom key store, including either the name or the owner of its VPC endpoint service. The other one keeps
+/// its value, which [`KeyStoreChanges`] cannot express.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateVpcService {
+    /// The store, and the changes to its other settings.
+    pub update: UpdateCustomKeyStore,
+    /// The service's new name. An empty name removes the service.
+    pub name: Option<String>,
+    /// The service's new owner. It is ignored if the store is left without a service.
+    pub owner: Option<String>,
+}
+
 /// Deletes a custom key store, which must be disconnected and have no keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteCustomKeyStore {

@@ -217,6 +217,16 @@ impl WithSecrets for command::UpdateCustomKeyStore {
     }
 }
 
+impl WithSecrets for command::UpdateVpcService {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.update.secrets()
+    }
+
+    fn secrets_mut(&mut self, account: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        self.update.secrets_mut(account)
+    }
+}
+
 impl WithSecrets for command::ConnectCustomKeyStore {
     fn secrets(&self) -> Vec<&SealedMaterial> {
         self.next_password.iter().collect()

@@ -30,8 +30,10 @@ use keyrum_types::{
 };
 
 use crate::authorization::access::Call;
+use crate::command::UpdateVpcService;
 use crate::command::{CreateKey, CreateKeyInStore};
 use crate::operations::lifecycle;
+use crate::records::key_store::VpcService;
 use crate::records::key_store::{
     BackingKeyLink, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef, XksProxyBackend,
 };
@@ -211,6 +213,34 @@ pub(crate) fn update(call: Call<'_>, id: KeyStoreId, changes: &KeyStoreChanges) 
     check_unique(call.state, &store)?;
     check_connectivity(&store)?;
     Ok(if store == **existing { vec![] } else { vec![Event::KeyStoreUpdated { store }] })
+}
+
+/// Decides `UpdateVpcService`.
+pub(crate) fn update_vpc_service(call: Call<'_>, command: &UpdateVpcService) -> Outcome {
+    let existing = permit_store(&call, command.update.store)?;
+    call.state.require(Feature::PartialVpcServiceUpdates)?;
+    update(call, existing.id, &command.changes_to(existing))
+}
+
+impl UpdateVpcService {
+    /// Returns the changes to `store`, with the VPC endpoint service completed from its current settings.
+    pub fn changes_to(&self, store: &KeyStore) -> KeyStoreChanges {
+        let changes = self.update.changes.clone();
+        let current = match &store.backend {
+            KeyStoreBackend::Proxy(proxy) => proxy.vpc_service.as_ref(),
+            KeyStoreBackend::Cluster(_) => None,
+        };
+        let owner = self.owner.clone().or_else(|| current.map(|service| service.owner.clone()));
+        let owner = owner.unwrap_or_else(|| store.account.to_string());
+
+        let becomes_public = changes.connectivity == Some(XksProxyConnectivity::PublicEndpoint);
+        let name = match (&self.name, current) {
+            (Some(name), _) => name.clone(),
+            (None, Some(service)) if service.owner != owner && !becomes_public => service.name.clone(),
+            (None, _) => return changes,
+        };
+        KeyStoreChanges { vpc_service: Some(VpcService { name, owner }), ..changes }
+    }
 }
 
 /// Returns the store with `changes` applied. Rejects changes that are meant for the other type of store.

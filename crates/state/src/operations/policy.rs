@@ -68,7 +68,12 @@ fn stored_text(state: &State, text: &str) -> String {
 /// Parses a key policy, and checks that its principals exist.
 fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, Refusal> {
     check_length(text)?;
-    let policy = Policy::parse(text, PolicyKind::Key).map_err(|malformed| {
+    let parsed = if state.has(Feature::EmptyPrincipalLists) {
+        Policy::parse(text, PolicyKind::Key)
+    } else {
+        Policy::parse_with_legacy_errors(text)
+    };
+    let policy = parsed.map_err(|malformed| {
         Refusal::MalformedPolicy(if state.has(Feature::ParseErrorCauses) {
             malformed
         } else {

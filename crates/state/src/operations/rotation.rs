@@ -7,13 +7,15 @@
 //!
 //! The state machine cannot generate key material, so an automatic rotation is a command that carries the new material.
 //! The command includes the date on which the rotation was due, and is skipped if the key's due date has changed since
-//! it was proposed. Several missed dates, for example while the key was disabled, result in a single rotation.
+//! it was proposed. Several missed dates, for example while the key was disabled, result in a single rotation, from
+//! which the next period counts.
 //!
 //! Source: AWS KMS Developer Guide, "Rotate AWS KMS keys"; API Reference of each operation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{
     CodeProbe, KeySpec, KeyState, MaterialId, Mechanism, Origin, RotationDays, RotationKind, UnixMillis,
 };
@@ -35,6 +37,10 @@ pub const ON_DEMAND_ROTATIONS_MAX: u8 = 25;
 /// The time before an automatic rotation during which on-demand rotations are rejected, in milliseconds.
 /// Source: AWS KMS API Reference, RotateKeyOnDemand, `ConflictException`.
 const CONFLICT_WINDOW_MS: u64 = 20 * 60 * 1000;
+
+/// How late an automatic rotation may be and still keep its schedule, in milliseconds. Every rotation is slightly late,
+/// because it is proposed after its date, and that delay must not accumulate.
+const ON_TIME_MS: u64 = 60 * 60 * 1000;
 
 /// Returns the first date after `at` that is a whole number of periods after `due`.
 fn next_date(due: UnixMillis, period: RotationDays, at: UnixMillis) -> UnixMillis {
@@ -229,7 +235,11 @@ pub(crate) fn rotate_due(state: &State, rotations: &[DueRotation], at: UnixMilli
         if !is_due || !seen.insert(rotation.key) {
             return None;
         }
-        let next = next_date(rotation.due, period, at);
+
+        // Source: AWS KMS API Reference, GetKeyRotationStatus, "Disabled".
+        let restarts = state.has(Feature::OverdueRotationRestartsPeriod) && at > rotation.due.plus_ms(ON_TIME_MS);
+        let restarts = restarts && !planted::is(Bug::OverdueKeepsSchedule);
+        let next = if restarts { at.plus_days(period.days().into()) } else { next_date(rotation.due, period, at) };
         let kind = RotationKind::Automatic;
         CodeProbe::AutomaticRotation.hit();
         Some(start_rotation(state, key, &rotation.material, at, kind, Some(next)))

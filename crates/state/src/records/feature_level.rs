@@ -112,10 +112,16 @@ pub enum Feature {
     ReplicaConditions,
     /// CreateGrant carries service principals as the request names them, and gives them their Region after authorization.
     RequestedServiceNames,
+    /// The period after an overdue rotation counts from that rotation.
+    OverdueRotationRestartsPeriod,
+    /// A key policy's statement whose lists of principals are all empty has no principal, instead of an invalid one.
+    EmptyPrincipalLists,
+    /// The name and the owner of a VPC endpoint service can change separately.
+    PartialVpcServiceUpdates,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 18;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 19;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {
@@ -173,6 +179,9 @@ impl Feature {
             | Self::MembershipPreconditions
             | Self::ReplicaConditions
             | Self::RequestedServiceNames => const { supported(18) },
+            Self::OverdueRotationRestartsPeriod | Self::EmptyPrincipalLists | Self::PartialVpcServiceUpdates => {
+                const { supported(19) }
+            }
         }
     }
 

@@ -212,3 +212,17 @@ async fn every_key_store_error_is_returned() {
     let missing: Vec<_> = errors.filter(is_store_error).filter(|error| !seen.contains(error)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
+
+/// Catches an update of a VPC endpoint service's name that resets its owner, and an ignored update of the owner alone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_services_owner_changes_only_on_request() {
+    let fixture = Fixture::start(&["--nodes=1", "--regions=us-east-1"]).await;
+    let store = fixture.create_store(with_vpc_endpoint(proxy_store_request("store"))).await;
+    let (owner, name) = ("444455556666", "com.amazonaws.vpce.us-east-1.vpce-svc-example2");
+    for (field, value) in [("XksProxyVpcEndpointServiceOwner", owner), ("XksProxyVpcEndpointServiceName", name)] {
+        fixture.ok("UpdateCustomKeyStore", with_field(store_request(&store), field, value.into())).await;
+    }
+
+    let proxy = &fixture.describe_store(&store).await["XksProxyConfiguration"];
+    assert_eq!([&proxy["VpcEndpointServiceOwner"], &proxy["VpcEndpointServiceName"]], [owner, name]);
+}

@@ -9,8 +9,8 @@
 mod keys;
 
 use keyrum_state::{
-    CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, NoConditions, Refusal,
-    VpcService, XksProxyBackend, command, key_store_secret_name, permit_account,
+    CloudHsmBackend, Command, Event, Feature, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef, NoConditions,
+    Refusal, VpcService, XksProxyBackend, command, key_store_secret_name, permit_account,
 };
 use keyrum_types::{
     ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis, XksProxyConnectivity,
@@ -52,7 +52,7 @@ pub struct KeyStoreInput {
     pub credential: Option<ProxyCredential>,
     /// The name of the VPC endpoint service. An empty name removes it.
     pub vpc_service: Option<String>,
-    /// The account that owns the VPC endpoint service. The default is the caller's account.
+    /// The account that owns the VPC endpoint service. For a new service, the default is the caller's account.
     pub vpc_service_owner: Option<String>,
 }
 
@@ -147,7 +147,6 @@ impl Operations {
             || input.vpc_service.is_some();
         let changes_backend = changes_proxy || input.cluster.is_some() || input.password.is_some();
 
-        let owner = input.vpc_service_owner.clone().unwrap_or_else(|| store.account.to_string());
         let changes = KeyStoreChanges {
             password: input.password.map(|password| self.seal_secret(store, password.as_bytes())),
             credential: input.credential.map(|credential| {
@@ -159,17 +158,45 @@ impl Operations {
             connectivity: input.connectivity,
             endpoint: input.endpoint,
             path: input.path,
-            vpc_service: input.vpc_service.map(|name| VpcService { name, owner }),
+            vpc_service: None,
         };
-        if changes == KeyStoreChanges::default() {
-            return Err(invalid_parameters("UpdateCustomKeyStore requires at least one property to change."));
-        }
+        let mut update = command::UpdateCustomKeyStore { store: store.id, changes };
+        let command = match (input.vpc_service, input.vpc_service_owner) {
+            (None, None) if update.changes == KeyStoreChanges::default() => {
+                return Err(invalid_parameters("UpdateCustomKeyStore requires at least one property to change."));
+            }
+            (None, None) => update.into(),
+            (Some(name), Some(owner)) => {
+                update.changes.vpc_service = Some(VpcService { name, owner });
+                update.into()
+            }
+            (name, owner) => self.partial_update(ctx, store, command::UpdateVpcService { update, name, owner }).await?,
+        };
 
-        let command = Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore { store: store.id, changes });
         if changes_backend {
             return self.propose_after_preflight(ctx, command).await;
         }
         self.log().propose(ctx, command).await.map(drop)
+    }
+
+    /// Returns the command for an update of either the name or the owner of a VPC endpoint service. While the Region
+    /// has older nodes, the other one is copied from the latest state, and can overwrite a concurrent change.
+    async fn partial_update(
+        &self,
+        ctx: &RequestContext,
+        store: KeyStoreRef,
+        partial: command::UpdateVpcService,
+    ) -> Result<Command, ServiceError> {
+        let state = self.log().read_latest(ctx).await?;
+        if state.has(Feature::PartialVpcServiceUpdates) {
+            return Ok(partial.into());
+        }
+        Ok(match state.key_store(store) {
+            Some(existing) => {
+                command::UpdateCustomKeyStore { store: store.id, changes: partial.changes_to(existing) }.into()
+            }
+            None => partial.update.into(),
+        })
     }
 
     /// Starts to connect a custom key store, and returns before it is connected.

@@ -5,7 +5,8 @@
 //! store's name and its cluster ID default to the word for the store, such as `S7`. A proxy is reached through a VPC
 //! endpoint service if `vpc=NAME` is given, and otherwise through a public endpoint.
 //!
-//! Three commands are not named after API operations. `CreateKeyInStore` is CreateKey in a custom key store,
+//! Four commands are not named after API operations. `CreateKeyInStore` is CreateKey in a custom key store,
+//! `UpdateVpcService` is UpdateCustomKeyStore with either `vpc=NAME` or `owner=ACCOUNT`,
 //! `FinishKeyStoreAttempt` records the result of an attempt to connect or disconnect, and `FinishBackingKeyCleanup`
 //! records whether the HSM keys of deleted KMS keys were destroyed.
 
@@ -68,6 +69,23 @@ pub(crate) fn parse_command(
     let owned_option = |name: &str| option(name).map(str::to_owned);
     let parse_store_id = |text: &str| store_id(text[1..].parse().unwrap());
     let store = || parse_store_id(words[0]);
+    let update = || command::UpdateCustomKeyStore {
+        store: store(),
+        changes: KeyStoreChanges {
+            name: owned_option("name"),
+            password: option("password").map(secret),
+            cluster: owned_option("cluster"),
+            connectivity: match words.get(1) {
+                Some(&"public") => Some(XksProxyConnectivity::PublicEndpoint),
+                Some(&"private") => Some(XksProxyConnectivity::VpcEndpointService),
+                _ => None,
+            },
+            endpoint: option("host").map(|host| format!("https://{host}")),
+            path: owned_option("path"),
+            credential: option("secret").map(|text| ("NEW".to_owned(), secret(text))),
+            vpc_service: option("vpc").map(vpc_service),
+        },
+    };
     Some(match name {
         "CreateCustomKeyStore" => Command::CreateCustomKeyStore(command::CreateCustomKeyStore {
             store: store(),
@@ -86,23 +104,12 @@ pub(crate) fn parse_command(
                 }
             },
         }),
-        "UpdateCustomKeyStore" => Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore {
-            store: store(),
-            changes: KeyStoreChanges {
-                name: owned_option("name"),
-                password: option("password").map(secret),
-                cluster: owned_option("cluster"),
-                connectivity: match words.get(1) {
-                    Some(&"public") => Some(XksProxyConnectivity::PublicEndpoint),
-                    Some(&"private") => Some(XksProxyConnectivity::VpcEndpointService),
-                    _ => None,
-                },
-                endpoint: option("host").map(|host| format!("https://{host}")),
-                path: owned_option("path"),
-                credential: option("secret").map(|text| ("NEW".to_owned(), secret(text))),
-                vpc_service: option("vpc").map(vpc_service),
-            },
-        }),
+        "UpdateCustomKeyStore" => update().into(),
+        "UpdateVpcService" => {
+            let mut update = update();
+            let name = update.changes.vpc_service.take().map(|service| service.name);
+            command::UpdateVpcService { update, name, owner: owned_option("owner") }.into()
+        }
         "DeleteCustomKeyStore" => Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store() }),
         "ConnectCustomKeyStore" => Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore {
             store: store(),
@@ -164,6 +171,9 @@ fn store_text(store: &KeyStore) -> String {
             text += &format!(" {}:{}", proxy.access_key_id, secret(&proxy.secret));
             if let Some(service) = &proxy.vpc_service {
                 text += &format!(" by {}", service.name);
+                if service.owner != "000000000001" {
+                    text += &format!(" of {}", service.owner);
+                }
             }
         }
     }
