@@ -3,8 +3,9 @@
 //! "NitroTPM Attestation Document contents".
 //!
 //! A document must be parsed completely before its signature can be verified, so the input is untrusted. The parser
-//! works in place and without recursion. It accepts only the expected CBOR type at each position, and only with a
-//! definite length, so malicious nesting fails at its first item. Fields that the sources do not list are rejected.
+//! works in place and without recursion. It accepts only the expected CBOR type at each position, so malicious nesting
+//! fails at its first item. Fields that the sources do not list are rejected. Maps and arrays may have an indefinite
+//! length (RFC 8949, section 3.2.2), as the payloads of enclaves have had since July 2025, but strings may not.
 
 use std::collections::BTreeMap;
 use std::str;
@@ -26,6 +27,9 @@ const SIGNED_BEFORE_PAYLOAD: &[u8] = b"\x84\x6aSignature1\x44\xa1\x01\x38\x22\x4
 
 /// CBOR's null.
 const NULL: u8 = 22;
+
+/// The byte that ends a map or an array of indefinite length.
+const BREAK: u8 = 0xff;
 
 /// The length of an ES384 signature: the integers r and s, each as long as the curve's order.
 const SIGNATURE_BYTES: usize = 96;
@@ -78,13 +82,18 @@ impl<'a> Document<'a> {
         }
 
         // The four items are the protected header, the unprotected header, the payload and the signature.
-        if header != Header::Array(Some(4)) {
-            return Err(malformed("the data is not a COSE_Sign1 message"));
-        }
+        let not_sign1 = || malformed("the data is not a COSE_Sign1 message");
+        let Header::Array(length @ (Some(4) | None)) = header else {
+            return Err(not_sign1());
+        };
         if reader.bytes(PROTECTED.len())? != PROTECTED {
             return Err(malformed("the COSE signature algorithm is not ES384"));
         }
-        if reader.read_header()? != Header::Map(Some(0)) {
+        let is_empty = match reader.read_header()? {
+            Header::Map(mut entries) => !reader.has_next(&mut entries),
+            _ => false,
+        };
+        if !is_empty {
             return Err(malformed("the unprotected COSE header is not empty"));
         }
 
@@ -92,6 +101,9 @@ impl<'a> Document<'a> {
         let signature = reader.bytes(SIGNATURE_BYTES)?;
         if signature.len() != SIGNATURE_BYTES {
             return Err(malformed("the COSE signature has the wrong length"));
+        }
+        if length.is_none() && !reader.skip_break() {
+            return Err(not_sign1());
         }
         reader.expect_end()?;
         Ok(Self { payload, signature })
@@ -122,14 +134,14 @@ impl<'a> Document<'a> {
 impl<'a> Payload<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, AttestationError> {
         let mut reader = Reader(bytes);
-        let Header::Map(Some(fields)) = reader.read_header()? else {
+        let Header::Map(mut fields) = reader.read_header()? else {
             return Err(malformed("the COSE payload is not a CBOR map"));
         };
 
         let (mut module_id, mut digest, mut timestamp) = (None, None, None);
         let (mut pcrs, mut certificate, mut bundle) = (None, None, None);
         let (mut public_key, mut user_data, mut nonce) = (None, None, None);
-        for _ in 0..fields {
+        while reader.has_next(&mut fields) {
             match reader.text(usize::MAX)? {
                 "module_id" => set_once(&mut module_id, reader.text(MODULE_ID_BYTES_MAX)?)?,
                 "digest" => set_once(&mut digest, reader.text(usize::MAX)?)?,
@@ -190,6 +202,28 @@ impl<'a> Reader<'a> {
         Ok(header)
     }
 
+    /// Returns whether a map or an array has another entry. `remaining` is the length from its header, which this
+    /// counts down. An indefinite length lasts until a break.
+    fn has_next(&mut self, remaining: &mut Option<usize>) -> bool {
+        match remaining {
+            None => !self.skip_break(),
+            Some(0) => false,
+            Some(count) => {
+                *count -= 1;
+                true
+            }
+        }
+    }
+
+    /// Reads a break if one is next, and returns whether it was.
+    fn skip_break(&mut self) -> bool {
+        let Some(rest) = self.0.strip_prefix(&[BREAK]) else {
+            return false;
+        };
+        self.0 = rest;
+        true
+    }
+
     /// Reads the `length` bytes of content that a header announced. Fails if `length` exceeds `bytes_max`.
     fn take(&mut self, length: usize, bytes_max: usize) -> Result<&'a [u8], AttestationError> {
         if length > bytes_max {
@@ -235,14 +269,12 @@ impl<'a> Reader<'a> {
 
     /// Reads the map from index to measurement. Each index must be below `PCRS_MAX` and appear only once.
     fn pcrs(&mut self) -> Result<BTreeMap<u8, [u8; PCR_BYTES]>, AttestationError> {
-        let count = match self.read_header()? {
-            Header::Map(Some(count @ 1..=PCRS_MAX)) => count,
-            _ => {
-                return Err(malformed("the measurements (PCRs) are not a map of 1 to 32 entries"));
-            }
+        let wrong_size = || malformed("the measurements (PCRs) are not a map of 1 to 32 entries");
+        let Header::Map(mut entries @ (Some(..=PCRS_MAX) | None)) = self.read_header()? else {
+            return Err(wrong_size());
         };
         let mut pcrs = BTreeMap::new();
-        for _ in 0..count {
+        while self.has_next(&mut entries) {
             let index = u8::try_from(self.number()?)
                 .ok()
                 .filter(|&index| usize::from(index) < PCRS_MAX)
@@ -253,17 +285,23 @@ impl<'a> Reader<'a> {
                 return Err(malformed("a measurement (PCR) appears twice"));
             }
         }
-        Ok(pcrs)
+        if pcrs.is_empty() { Err(wrong_size()) } else { Ok(pcrs) }
     }
 
     /// Reads `cabundle`, the array of CA certificates.
     fn bundle(&mut self) -> Result<Vec<&'a [u8]>, AttestationError> {
-        match self.read_header()? {
-            Header::Array(Some(count @ 1..=BUNDLE_MAX)) => {
-                (0..count).map(|_| self.bytes(CERTIFICATE_BYTES_MAX)).collect()
+        let wrong_size = || malformed("the cabundle field is not a list of 1 to 8 certificates");
+        let Header::Array(mut entries) = self.read_header()? else {
+            return Err(wrong_size());
+        };
+        let mut bundle = Vec::new();
+        while self.has_next(&mut entries) {
+            if bundle.len() == BUNDLE_MAX {
+                return Err(wrong_size());
             }
-            _ => Err(malformed("the cabundle field is not a list of 1 to 8 certificates")),
+            bundle.push(self.bytes(CERTIFICATE_BYTES_MAX)?);
         }
+        if bundle.is_empty() { Err(wrong_size()) } else { Ok(bundle) }
     }
 
     /// Fails if any input remains.

@@ -270,7 +270,7 @@ fn malformed_documents_are_rejected() {
         (6, 0xa1, "an entry in the unprotected header"),
         (0, 0x83, "an array of 3 items"),
         (0, 0x85, "an array of 5 items"),
-        (0, 0x9f, "an array of indefinite length"),
+        (0, 0x9f, "an array of indefinite length without its end"),
     ] {
         let mut other = document.clone();
         other[at] = byte;
@@ -321,6 +321,39 @@ fn malformed_documents_are_rejected() {
     ] {
         assert!(is_malformed(verify_error_with(name, Some(value))), "{name}");
     }
+}
+
+/// Catches the rejection of maps and arrays of indefinite length, which enclaves write, and limits that hold only for
+/// definite lengths.
+#[test]
+fn maps_and_arrays_may_have_an_indefinite_length() {
+    let map = |entries: &[u8]| [b"\xbf", entries, b"\xff"].concat();
+    let array = |items: &[u8]| [b"\x9f", items, b"\xff"].concat();
+
+    let entries = Vec::from_iter(fields().into_iter().flat_map(|(name, value)| [text(name), value].concat()));
+    let payload = map(&entries);
+    assert_eq!(verify_error(&HYPERVISOR.sign_payload(&payload)), None);
+    let without_end = payload[..payload.len() - 1].to_vec();
+    let two_ends = [&payload[..], b"\xff"].concat();
+    let without_value = map(&[entries, text("nonce")].concat());
+    for payload in [without_end, two_ends, without_value] {
+        assert!(is_malformed(verify_error(&HYPERVISOR.sign_payload(&payload))));
+    }
+
+    // The signature covers neither the outer array, at byte 0, nor the unprotected header, at byte 6.
+    let document = document();
+    let items = [&document[1..6], &map(b""), &document[7..]].concat();
+    assert_eq!(verify_error(&array(&items)), None);
+    assert!(is_malformed(verify_error(&array(&[items, bytes(b"")].concat()))));
+
+    let pcr = |index: u64| [cbor_header(CBOR_UNSIGNED, index), bytes(&[1; 48])].concat();
+    let pcrs = |count| verify_error_with("pcrs", Some(map(&Vec::from_iter((0..count).flat_map(pcr)))));
+    assert_eq!((pcrs(1), pcrs(32)), (None, None));
+    assert!(is_malformed(pcrs(0)) && is_malformed(pcrs(33)));
+
+    let bundle = |count| verify_error_with("cabundle", Some(array(&bytes(&HYPERVISOR.bundle[1]).repeat(count))));
+    assert_eq!(bundle(1), None);
+    assert!(is_malformed(bundle(0)) && is_malformed(bundle(9)));
 }
 
 /// Catches nesting that overflows the stack, and declared lengths that exhaust memory.
