@@ -4,8 +4,8 @@
 //! clocks, or copies or rewinds the cluster. Only the outermost operation takes it, in the process that does the work,
 //! and never across a prompt. Faults, healing, status, stopping, identities and a Region's first use do not take it.
 //!
-//! The lock is on the data directory itself, so it works on a full disk, and ends with its process. It stops no command
-//! of another host. Only the log can, by checking a change's premise.
+//! The lock is on a file of its own, because users' scripts lock the data directory with `flock`. It ends with its
+//! process, and stops no command of another host. Only the log can, by checking a change's premise.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write as _;
@@ -33,7 +33,7 @@ const RESETS_FILE: &str = "resets.tmp";
 /// One command's turn, which ends when this value is dropped.
 #[must_use = "the lock is released when this value is dropped"]
 pub struct CommandLock {
-    directory: File,
+    file: File,
     holder_file: PathBuf,
 }
 
@@ -65,8 +65,8 @@ impl CommandLock {
             ControlError::Conflict(format!("cannot lock the data directory {}: {cause}; check --data", root.display()))
         };
         Blocking::Threads.in_place(|| {
-            let directory = File::open(root).map_err(failed)?;
-            match directory.try_lock() {
+            let file = open_lock_file(root).map_err(failed)?;
+            match file.try_lock() {
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => return Ok(None),
                 Err(TryLockError::Error(cause)) => return Err(failed(cause)),
@@ -75,7 +75,7 @@ impl CommandLock {
             let holder_file = root.join(HOLDER_FILE);
             let _ = fs::remove_file(&holder_file);
             append(&holder_file, &format!("`keyrum {command}` (process {})", std::process::id()));
-            Ok(Some(Self { directory, holder_file }))
+            Ok(Some(Self { file, holder_file }))
         })
     }
 }
@@ -84,13 +84,18 @@ impl Drop for CommandLock {
     fn drop(&mut self) {
         let _ = Blocking::Threads.in_place(|| fs::remove_file(&self.holder_file));
         // Closing is not enough while a child process that is starting shares the descriptor.
-        let _ = self.directory.unlock();
+        let _ = self.file.unlock();
     }
+}
+
+/// Opens the lock's file. If it cannot be created, as on a full disk, the directory takes its place.
+fn open_lock_file(root: &Path) -> std::io::Result<File> {
+    keyrum_node::data::open_command_lock(root).or_else(|_| File::open(root))
 }
 
 /// Tells the user which command holds the lock, if any does.
 pub fn report_wait(root: &Path) {
-    let probed = Blocking::Threads.in_place(|| File::open(root).map(|directory| directory.try_lock_shared()));
+    let probed = Blocking::Threads.in_place(|| open_lock_file(root).map(|file| file.try_lock_shared()));
     if matches!(probed, Ok(Err(TryLockError::WouldBlock))) {
         output::print_stderr(&format!("keyrum: waiting for {} to finish", holder(root)));
     }
@@ -123,5 +128,33 @@ pub(crate) fn next_reset(root: &Path) -> impl Future<Output = ()> + use<> {
         while count() == before {
             sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a command that waits for a script's `flock` on the data directory, and two commands that run at once.
+    #[test]
+    fn commands_wait_for_each_other_but_not_for_a_locked_directory() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("cluster.json"), "{}").unwrap();
+        let script = File::open(root.path()).unwrap();
+        script.lock().unwrap();
+        let acquire = || CommandLock::try_acquire(root.path(), "cluster backup").unwrap();
+
+        let first = acquire();
+        assert!(first.is_some() && acquire().is_none());
+        drop(first);
+        assert!(acquire().is_some());
+    }
+
+    /// Catches a file that a command with a wrong `--data` leaves in an unrelated directory.
+    #[test]
+    fn another_directory_stays_empty() {
+        let root = tempfile::tempdir().unwrap();
+        drop(CommandLock::try_acquire(root.path(), "cluster backup").unwrap());
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
     }
 }

@@ -246,6 +246,8 @@ impl DataDir {
 
         self.record.resetting = false;
         self.save()?;
+        // Create the file now, because a command may find the disk full.
+        let _ = open_command_lock(&self.root);
         self.is_new = false;
         Ok(())
     }
@@ -557,6 +559,14 @@ fn left_file(root: &Path, region: &Region, node: NodeId) -> PathBuf {
 /// any data.
 fn has_data(node_dir: &Path) -> bool {
     node_dir.join("started").exists() || node_dir.join("store").join("mark").exists()
+}
+
+/// Opens the file on whose lock commands take turns, and creates it if `root` is a cluster's data directory.
+pub fn open_command_lock(root: &Path) -> std::io::Result<File> {
+    // Every version omits a `.tmp` file from its backups.
+    let path = root.join("command-lock.tmp");
+    let create = root.join(RECORD_FILE).exists();
+    File::open(&path).or_else(|_| OpenOptions::new().create(create).append(true).mode(0o600).open(&path))
 }
 
 /// Returns whether a process holds the directory's lock.

@@ -104,7 +104,7 @@ async fn remove_during_addition() {
     run_in(&adding_host, "cluster add us-east-1/4 --address 10.77.0.4").await.unwrap();
 
     // The command lock holds the addition after it has fetched the list of nodes.
-    let turn = std::fs::File::open(&adding_host).unwrap();
+    let turn = std::fs::File::create(adding_host.join("command-lock.tmp")).unwrap();
     turn.lock().unwrap();
     let mut command = Command::new(keyrum_tests::keyrum());
     command.args(["cluster", "add", "us-east-1/4", "--data"]).arg(&adding_host).stderr(Stdio::piped());
