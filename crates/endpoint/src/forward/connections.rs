@@ -13,7 +13,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt as _, Either, Full};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::SendRequest;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
 use keyrum_runtime::{BoxFuture, IdleConnections, Network, descriptors, spawn};
@@ -196,6 +196,9 @@ fn for_http1(mut parts: Parts) -> Parts {
     if let Some(Ok(host)) = parts.uri.authority().map(|host| host.as_str().parse()) {
         headers.entry(header::HOST).or_insert(host);
     }
+    if parts.version == Version::HTTP_2 {
+        join_cookies(&mut headers);
+    }
     if let Some(target) = role_url::plain_target(&parts.uri) {
         parts.uri = target;
     } else if let Some(target) = parts.uri.path_and_query() {
@@ -203,6 +206,16 @@ fn for_http1(mut parts: Parts) -> Parts {
     }
     (parts.headers, parts.version) = (headers, Version::HTTP_11);
     parts
+}
+
+/// Joins the `Cookie` fields, which HTTP/2 may split and HTTP/1.1 may not. Source: RFC 9113, section 8.2.3.
+fn join_cookies(headers: &mut HeaderMap) {
+    let cookies = Vec::from_iter(headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes));
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(header::COOKIE, joined);
+    }
 }
 
 /// Returns whether a header describes the body's framing, which a streamed body keeps.
@@ -297,5 +310,20 @@ impl Body for OutgoingBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches the cookies of an HTTP/2 request that reach the upstream as several fields, of which it would keep one.
+    #[test]
+    fn only_the_cookies_of_http2_are_joined() {
+        for (version, expected) in [(Version::HTTP_2, &["a=1; b=2"][..]), (Version::HTTP_11, &["a=1", "b=2"])] {
+            let request = Request::builder().version(version).header("cookie", "a=1").header("cookie", "b=2");
+            let parts = for_http1(request.body(()).unwrap().into_parts().0);
+            assert_eq!(Vec::from_iter(parts.headers.get_all(header::COOKIE)), expected);
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::header::{self, Entry, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{self, Entry, HeaderMap, HeaderValue};
 use hyper::{Request, Response, StatusCode, Uri};
 use keyrum_consensus::ReadMode;
 use keyrum_peers::{NodeName, OperatorConnector};
@@ -23,9 +23,6 @@ use crate::request_headers::{
     CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER, TIME_LEFT_HEADER, TRACEPARENT, read_mode_header_value,
     remove_hop_by_hop,
 };
-
-/// The hop-by-hop headers that describe the body's framing or a protocol upgrade.
-const FRAMING_HEADERS: [HeaderName; 3] = [header::TRAILER, header::TRANSFER_ENCODING, header::UPGRADE];
 
 /// The address of one node, and how the proxy authenticates to it.
 #[derive(Clone, PartialEq, Eq)]
@@ -146,8 +143,13 @@ impl<'a> OutgoingRequest<'a> {
         let parts = &self.original.parts;
         headers.reserve(parts.headers.len() + ADDED_HEADERS_MAX);
         for (name, value) in &parts.headers {
-            let is_dropped = name == header::CONTENT_LENGTH || name == header::EXPECT && !self.is_signed(name.as_str());
-            if !is_dropped {
+            let is_kept = match *name {
+                // hyper would frame the body by this value, so it must be right.
+                header::CONTENT_LENGTH => self.is_signed(name.as_str()) && self.is_body_length(value),
+                header::EXPECT => self.is_signed(name.as_str()),
+                _ => true,
+            };
+            if is_kept {
                 headers.append(name, value.clone());
             }
         }
@@ -158,9 +160,13 @@ impl<'a> OutgoingRequest<'a> {
         {
             headers.insert(header::HOST, host);
         }
-        // Keep the rare hop-by-hop header that is signed, because removing it would break the signature. Always remove
-        // the framing headers, because the body has already been read.
-        remove_hop_by_hop(headers, |name| self.is_signed(name.as_str()) && !FRAMING_HEADERS.contains(name));
+        // Keep the rare hop-by-hop header that is signed, because removing it would break the signature. With
+        // `Transfer-Encoding`, the body is sent in chunks again.
+        remove_hop_by_hop(headers, |name| self.is_signed(name.as_str()));
+    }
+
+    fn is_body_length(&self, value: &HeaderValue) -> bool {
+        value.to_str().is_ok_and(|text| text.parse() == Ok(self.original.body.len()))
     }
 }
 
@@ -350,5 +356,63 @@ impl Node {
         response.headers_mut().remove(header::CONTENT_LENGTH);
         *response.version_mut() = hyper::Version::default();
         response.map(Full::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyrum_http_fixtures::world;
+    use keyrum_server::http::{Handler, Limits, Server, build_response};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::proxy::{HttpResponse, Proxy, ProxyTargets};
+
+    /// A node that responds with the framing headers and the body that it received.
+    struct EchoFraming;
+
+    impl Handler for EchoFraming {
+        fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
+            let names = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, header::TRAILER, header::UPGRADE];
+            let headers = request.parts.headers.iter().filter(|(name, _)| names.contains(name));
+            let mut text: String = headers.map(|(name, value)| format!("{name}={value:?} ")).collect();
+            text += str::from_utf8(&request.body).unwrap();
+            Box::pin(async { build_response(200, HeaderValue::from_static("text/plain"), text.into_bytes()) })
+        }
+    }
+
+    /// Catches a signed framing header that the proxy drops, so that the node rejects the signature.
+    #[tokio::test(start_paused = true)]
+    async fn signed_framing_headers_reach_the_node() {
+        let (world, node_addr, proxy_addr) = (world(), "127.0.0.1:1", "127.0.0.1:2");
+        let _node = Server::start(&world, node_addr, EchoFraming, Limits::default()).await.unwrap();
+        let targets = ProxyTargets::new(&world);
+        let target = ProxyTarget { id: None, addr: node_addr.to_owned(), token: None, mutual_tls: None };
+        targets.set(vec![("us-east-1".parse().unwrap(), vec![target])]);
+        let proxy = Proxy::new(targets, ProxyTimeouts::default(), None);
+        let _proxy = Server::start(&world, proxy_addr, proxy, Limits::default()).await.unwrap();
+
+        let (chunked, chunks) = ("transfer-encoding: chunked", "2\r\n{}\r\n0\r\n\r\n");
+        for (signed, header, body, expected) in [
+            ("content-length;host", "content-length: 0", "", r#"content-length="0" "#),
+            ("host;transfer-encoding", chunked, chunks, r#"transfer-encoding="chunked" {}"#),
+            ("host;transfer-encoding", chunked, "0\r\n\r\n", r#"transfer-encoding="chunked" "#),
+            ("host;trailer", "trailer: a", "", r#"trailer="a" "#),
+            ("host;upgrade", "upgrade: a", "", r#"upgrade="a" "#),
+            ("host", chunked, chunks, r#"content-length="2" {}"#),
+        ] {
+            let request = format!(
+                "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\nx-amz-target: TrentService.ListKeys\r\n\
+                 x-amz-date: 20260101T000000Z\r\nauthorization: AWS4-HMAC-SHA256 \
+                 Credential=test/20260101/us-east-1/kms/aws4_request, SignedHeaders={signed}, Signature={}\r\n\
+                 {header}\r\n\r\n{body}",
+                "0".repeat(64)
+            );
+            let mut stream = world.network.connect(proxy_addr).await.unwrap();
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert_eq!(response.split_once("\r\n\r\n").unwrap().1, expected, "{header}");
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! of its own, each request passes through the scheduler four times. A [`Connection`] therefore polls it from the
 //! caller's task. Only [`open_streaming`] starts a task, because its bodies outlive the call that sends the request.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -16,8 +17,9 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Body, Bytes};
+use hyper::body::{Body, Bytes, Frame, SizeHint};
 use hyper::client::conn::http1::{self, Builder, SendRequest};
+use hyper::header::TRANSFER_ENCODING;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use keyrum_runtime::{BoxFuture, BoxStream, spawn};
@@ -43,7 +45,7 @@ pub enum RequestError {
 
 /// A connection that sends one request at a time. Dropping it closes the stream.
 pub struct Connection {
-    sender: SendRequest<Full<Bytes>>,
+    sender: SendRequest<WholeBody>,
     driver: Driver,
 }
 
@@ -74,7 +76,9 @@ impl Connection {
         request: Request<Bytes>,
         body_bytes_max: usize,
     ) -> Result<Response<Bytes>, RequestError> {
-        let head = pin!(self.sender.try_send_request(request.map(Full::new)));
+        let is_empty_and_chunked = request.body().is_empty() && request.headers().contains_key(TRANSFER_ENCODING);
+        let request = request.map(|bytes| WholeBody { bytes: Full::new(bytes), is_empty_and_chunked });
+        let head = pin!(self.sender.try_send_request(request));
         let response = self.driver.run(head).await.map_err(|error| {
             if error.message().is_some() {
                 RequestError::NotSent(error.into_error())
@@ -90,8 +94,32 @@ impl Connection {
     }
 }
 
+/// A request's body in memory.
+struct WholeBody {
+    bytes: Full<Bytes>,
+    /// hyper removes `Transfer-Encoding` if the body has ended before it is read, and a signature may cover that header.
+    is_empty_and_chunked: bool,
+}
+
+impl Body for WholeBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Pin::new(&mut self.bytes).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        !self.is_empty_and_chunked && self.bytes.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.bytes.size_hint()
+    }
+}
+
 /// The future that reads and writes a connection's stream.
-type Io = http1::Connection<TokioIo<BoxStream>, Full<Bytes>>;
+type Io = http1::Connection<TokioIo<BoxStream>, WholeBody>;
 
 /// Runs a connection's I/O inside the task that waits for it.
 struct Driver {
