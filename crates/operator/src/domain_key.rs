@@ -463,8 +463,11 @@ async fn rotate(
         }
     }
 
+    // Other commands may run while this one waits, so read the file anew each time.
+    let saved = || RotationProgress::load(directory, client.world.clock.now());
     let version = match client.resumable_rotation().await? {
         Some(version) if removed.is_empty() || started_version == Some(version) => version,
+        Some(version) if saved().is_started_after(region, version, &removed) => version,
         Some(version) => {
             client.wait_for_status(turn, version, wait, |status| is_rotated(status, version)).await?;
             output::print_stderr(&format!("{region}: a removed node may have version {version}; rotating again"));
@@ -473,10 +476,15 @@ async fn rotate(
         }
         None => client.change(DomainKeyAction::Rotate).await?,
     };
-    if let Some(recorded) = &mut progress {
-        recorded.record(region, version, &removed);
+    match &mut progress {
+        Some(recorded) => recorded.record(region, version, &removed),
+        None if removed.is_empty() => {}
+        None => saved().record_single(region, version, &removed),
     }
     let status = client.wait_for_status(turn, version, wait, |status| is_rotated(status, version)).await?;
+    if progress.is_none() {
+        saved().finish_single(region);
+    }
 
     let version_status = status.version(version);
     let (count, fingerprint) =
