@@ -66,6 +66,24 @@ async fn a_preview_counts_the_members_that_can_decrypt() {
     }
 }
 
+/// Catches a preview that counts a Creating replica without material as able to decrypt, or one with material as unable.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preview_knows_which_new_replicas_lack_material() {
+    let (_cluster, operator) = start(&[(US, 1), (EU, 1)]).await;
+    let external = operator.create_key(EU, json!({ "MultiRegion": true, "Origin": "EXTERNAL" })).await;
+    let generated = operator.create_key(EU, json!({ "MultiRegion": true })).await;
+    operator.run("fault hold").await;
+    for key in [&external, &generated] {
+        operator.call(EU, "ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": US })).await;
+        let replica = operator.call(US, "DescribeKey", json!({ "KeyId": key })).await;
+        assert_eq!(replica["KeyMetadata"]["KeyState"], "Creating");
+    }
+
+    let preview = operator.try_run("cluster remove-region eu-west-1").await.unwrap_err();
+    let warning = preview.lines().find(|line| line.contains("cannot decrypt")).unwrap_or_default();
+    assert_eq!([external, generated].map(|key| warning.contains(key.as_str().unwrap())), [true, false], "{preview}");
+}
+
 /// Catches a removal that loses a key which was created after its preview, and a prompt that blocks other commands.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_stops_if_its_loss_has_grown() {
@@ -115,6 +133,24 @@ async fn a_rotation_after_a_removal_creates_a_new_version() {
     operator.run("cluster remove us-east-1/2").await;
     operator.run("domain-key rotate").await;
     assert_eq!(operator.active_version(US).await, 3);
+}
+
+/// Catches a rerun for one Region that distrusts the version of the first run, because a node had left before that run.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resumed_rotation_after_a_removal_creates_no_further_version() {
+    let (_cluster, operator) = start(&[(US, 4)]).await;
+    operator.run("cluster remove us-east-1/4").await;
+    operator.run("fault kill us-east-1/3").await;
+    operator.assert_fails("domain-key rotate --wait 1s", "The command stopped waiting").await;
+
+    // Keep the rotation unfinished until the rerun has begun.
+    let mut terminal = Terminal::new();
+    let mut rerun = terminal.run(operator.command("domain-key rotate"));
+    terminal.expect_text("resuming the unfinished rotation to version 2").await;
+    operator.heal().await;
+    terminal.expect_text("back up the domain key now").await;
+    assert!(rerun.wait().unwrap().success());
+    assert_eq!(operator.active_version(US).await, 2);
 }
 
 /// Catches an old backup that puts a destroyed version back into the key file of running nodes.

@@ -91,13 +91,13 @@ impl Reconciler {
     async fn request<T: DeserializeOwned>(&self, region: &Region, request: &RecoveryRequest) -> Result<T, Failure> {
         let client = self.regions.get(region).ok_or_else(|| format!("{region} is unreachable"))?;
         let send = |node: AdminClient| async move { node.recovery(request).await };
-        let response = match request {
-            RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions => {
-                client.read(send).await
-            }
-            _ => client.write(send).await,
-        };
+        let response = if request.is_read() { client.read(send).await } else { client.write(send).await };
         Ok(response.map_err(|error| format!("{region}: {error}"))?)
+    }
+
+    /// Returns those of `keys` that lack some of their material in `region`. Fails on a node that is older than 1.10.0.
+    pub async fn keys_lacking_material(&self, region: &Region, keys: &[KeyRef]) -> Result<Vec<KeyRef>, Failure> {
+        self.request(region, &RecoveryRequest::KeysLackingMaterial(keys.to_vec())).await
     }
 
     /// Commits a step in one Region.

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
 use keyrum_state::KeyRef;
-use keyrum_state::recovery::{KeyView, MemberView};
+use keyrum_state::recovery::{KEY_VIEWS_MAX, KeyView, MemberView};
 use keyrum_types::{KeyState, Region};
 
 use super::Removal;
@@ -78,7 +78,11 @@ impl AffectedKeys {
             let members = views.values().filter_map(|view| view.member.as_ref());
             members.flat_map(|member| member.family.roster.keys()).any(|region| removed.contains(region))
         };
-        for (key, views) in reconciler.find_keys(loses_member).await? {
+        let mut keys = reconciler.find_keys(loses_member).await?;
+        for region in reconciler.regions.keys().filter(|region| !removed.contains(region)) {
+            anticipate_pending_import(reconciler, region, &mut keys).await;
+        }
+        for (key, views) in keys {
             affected.add(key, &views, removed);
         }
         Ok(affected)
@@ -112,6 +116,25 @@ impl AffectedKeys {
         lost_count(self) > lost_count(shown)
             || !self.lost.is_subset(&shown.lost)
             || !self.unusable.is_subset(&(&shown.unusable | &shown.lost))
+    }
+}
+
+/// Marks as PendingImport the members in `region` that will enter that state when they leave Creating or Updating.
+async fn anticipate_pending_import(
+    reconciler: &Reconciler,
+    region: &Region,
+    keys: &mut BTreeMap<KeyRef, BTreeMap<Region, KeyView>>,
+) {
+    let members = keys.iter_mut().filter_map(|(key, views)| Some((*key, views.get_mut(region)?.member.as_mut()?)));
+    let mut transient: BTreeMap<KeyRef, &mut MemberView> =
+        members.filter(|(_, member)| matches!(member.state, KeyState::Creating | KeyState::Updating)).collect();
+
+    for batch in Vec::from_iter(transient.keys().copied()).chunks(KEY_VIEWS_MAX) {
+        // An older node cannot tell. A needless warning is better than a missing one.
+        let lacking = reconciler.keys_lacking_material(region, batch).await.unwrap_or_else(|_| batch.to_vec());
+        for member in lacking.iter().filter_map(|key| transient.remove(key)) {
+            member.state = KeyState::PendingImport;
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_peers::codec;
 use keyrum_service::Service;
 use keyrum_state::recovery::{IdentityVersions, KeyQuery, RecoveryStep};
-use keyrum_state::{IdentityName, Message};
+use keyrum_state::{IdentityName, KeyRef, Message};
 use keyrum_types::{Region, byte_string};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,15 @@ pub enum RecoveryRequest {
         /// Whether this is the first part of the merge.
         is_first: bool,
     },
+    /// Returns those of these keys that lack some of their material, as a `Vec<KeyRef>`.
+    KeysLackingMaterial(Vec<KeyRef>),
+}
+
+impl RecoveryRequest {
+    /// Returns whether the request only inspects the Region's state, and so may be repeated.
+    pub fn is_read(&self) -> bool {
+        matches!(self, Self::Region | Self::Keys(_) | Self::IdentityVersions | Self::KeysLackingMaterial(_))
+    }
 }
 
 /// A part of an encoded state.
@@ -73,11 +82,12 @@ pub fn recovery_record<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
 
 /// Decodes and executes a [`RecoveryRequest`], and returns the encoded response.
 pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, AdminError> {
-    let request = recovery_record(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
+    let request: RecoveryRequest =
+        recovery_record(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
     let unavailable = |error: &dyn ToString| AdminError(503, error.to_string());
 
     // These requests inspect the local state, so first wait until it contains every committed write.
-    if let RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions = request {
+    if request.is_read() {
         service.group().read(ReadMode::Linearizable).await.map_err(|error| unavailable(&error))?;
     }
 
@@ -85,6 +95,11 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Ad
         RecoveryRequest::Region => service.inspect_state(|state| recovery_body(&state.region_view())).await,
         RecoveryRequest::Keys(query) => {
             service.inspect_state(move |state| recovery_body(&state.key_views(&query))).await
+        }
+        RecoveryRequest::KeysLackingMaterial(mut keys) => {
+            let state = service.group().state();
+            keys.retain(|key| state.lacks_material(*key));
+            recovery_body(&keys)
         }
         RecoveryRequest::Step(step) => service.replication().recover(step).await.map(|_| recovery_body(&()))?,
         RecoveryRequest::IdentityVersions => {

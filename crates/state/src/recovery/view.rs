@@ -9,6 +9,7 @@ use keyrum_types::{KeyState, MaterialId, Region};
 use serde::{Deserialize, Serialize};
 
 use crate::legacy::identity_merge;
+use crate::operations::key_state;
 use crate::operations::rotation_steps::rotation_of;
 use crate::{
     AutomaticRotation, Channel, Family, IdentityName, IdentityUpdate, KeyRef, Message, Stamp, State, multi_region,
@@ -173,6 +174,16 @@ impl State {
             }
         }
         views
+    }
+
+    /// Returns the stamp of the family of this Region's key, or `None` if the Region has no key with that ID.
+    pub fn family_stamp(&self, key: KeyRef) -> Option<Stamp> {
+        Some(multi_region::family_of(self, self.key(key)?).stamp)
+    }
+
+    /// Returns whether this Region has a key that lacks some of its material, and so cannot become Enabled.
+    pub fn lacks_material(&self, key: KeyRef) -> bool {
+        self.key(key).is_some_and(|key| !key_state::has_all_versions(self, key))
     }
 
     fn member_view(&self, key_ref: KeyRef) -> Option<MemberView> {
