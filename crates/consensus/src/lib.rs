@@ -36,7 +36,9 @@ pub use membership::connectivity::Connectivity;
 pub use membership::voters::Voters;
 pub use membership::{MembershipError, MembershipId};
 pub use multi_region::denied_moves::{DescribeDenial, MoveId};
-pub use multi_region::wire_types::{Delivery, DeliveryProgress, IdentityProgress, Receipt, Receiver, Undelivered};
+pub use multi_region::wire_types::{
+    Delivery, DeliveryProgress, IdentityProgress, KeyLookup, Receipt, Receiver, Undelivered,
+};
 pub use propose::{ProposalResult, ProposeError};
 pub use reads::{ReadError, ReadMode};
 pub use recovery::backup_image::{StateImage, StateSummary};

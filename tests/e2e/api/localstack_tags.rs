@@ -1,12 +1,15 @@
 //! LocalStack's special CreateKey tags, with which `keyrum dev` lets a caller choose the key's ID and material.
 
+use std::process::Command;
+
+use aws_sdk_kms::Client;
 use aws_sdk_kms::operation::create_key::builders::CreateKeyFluentBuilder;
 use aws_sdk_kms::primitives::Blob;
 use aws_sdk_kms::types::{KeySpec, KeyState, KeyUsageType, MacAlgorithmSpec, MultiRegionKeyType, SigningAlgorithmSpec};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_tests::sdk::{SECOND_REGION, assert_api_error};
-use keyrum_tests::{Dev, wait};
+use keyrum_tests::sdk::{FIRST_REGION, SECOND_REGION, assert_api_error};
+use keyrum_tests::{Dev, keyrum, wait};
 
 use crate::api::test_account::{TestAccount, tag};
 
@@ -14,6 +17,7 @@ const ID_TAG: &str = "_custom_id_";
 const MATERIAL_TAG: &str = "_custom_key_material_";
 const CUSTOM_ID: &str = "00000000-0000-0000-0000-000000000001";
 const MULTI_REGION_ID: &str = "mrk-00000000000000000000000000000001";
+const REPLICA_EXISTS: &str = "You can create only one replica of each primary key in each AWS Region.";
 
 /// A P-256 private key in SEC 1 format, encoded in Base64.
 const P256_PRIVATE_KEY: &str = "MHcCAQEEIMnOrUrXr8rwne7d8f01cfwmpS/w+K7jcyWmmeLDgWKaoAoGCCqGSM49AwEHoUQDQgAEYNMBBZ3h1ipuph1iO5k+yLvTs94UN71quXN3f0P/tprs2Fp2FEasM7m7XZ2xlDK3wcEAs1QEIoQjjwnhcptQ6A==";
@@ -27,6 +31,10 @@ fn with_tags(mut call: CreateKeyFluentBuilder, id: Option<&str>, material: Optio
         call = call.tags(tag(MATERIAL_TAG, material));
     }
     call
+}
+
+async fn has_replicas(account: &TestAccount, key: &str) -> bool {
+    !account.describe(key).await.multi_region_configuration.unwrap().replica_keys().is_empty()
 }
 
 /// Catches an ignored custom ID or material, material that can be read back as a tag, and a ciphertext that another
@@ -140,14 +148,57 @@ async fn replicas_keep_the_custom_id() {
         with_tags(call, Some(duplicate_id), None).send().await.unwrap();
     }
     let call = account.kms.replicate_key().key_id(duplicate_id);
-    call.replica_region(SECOND_REGION).send().await.unwrap();
-    // The ID is already in use in the other Region, so the primary drops the replica again and remains deletable.
-    let has_no_replicas = async || {
-        let family = account.describe(duplicate_id).await.multi_region_configuration;
-        family.unwrap().replica_keys().is_empty()
-    };
-    wait::until_true("removal of the conflicting replica", wait::LONG, has_no_replicas).await;
+    assert_api_error(call.replica_region(SECOND_REGION).send().await, "AlreadyExistsException", REPLICA_EXISTS);
+    assert!(!has_replicas(&account, duplicate_id).await);
     let described = second_region.describe_key().key_id(duplicate_id).send().await.unwrap();
     let family = described.key_metadata.unwrap().multi_region_configuration;
     assert_eq!(family.unwrap().multi_region_key_type(), Some(&MultiRegionKeyType::Primary));
+}
+
+/// Catches a ReplicateKey that succeeds although an unrelated key took the ID while the replica was on its way.
+#[tokio::test]
+async fn a_replica_and_a_new_key_cannot_both_get_an_id() {
+    let dev = Dev::start(&["--ephemeral", "--nodes", "1"]).await;
+    let account = TestAccount::at(&dev.ready.endpoint, "custom race");
+    let second_region = account.client_in(SECOND_REGION);
+    let create = |kms: &Client| with_tags(kms.create_key().multi_region(true), Some(MULTI_REGION_ID), None).send();
+    create(&account.kms).await.unwrap();
+    second_region.list_keys().send().await.unwrap();
+    let delay = ["fault", "delay", "400ms", FIRST_REGION, SECOND_REGION, "--data"];
+    assert!(Command::new(keyrum()).args(delay).arg(dev.ready.data()).output().unwrap().status.success());
+
+    let is_listed = async || has_replicas(&account, MULTI_REGION_ID).await;
+    let replicate = account.kms.replicate_key().key_id(MULTI_REGION_ID).replica_region(SECOND_REGION).send();
+    let (replicated, created) = tokio::join!(replicate, async {
+        wait::until_true("the replica in the roster", wait::LONG, &is_listed).await;
+        create(&second_region).await
+    });
+
+    // On a busy machine, the replica can win.
+    assert_ne!(replicated.is_ok(), created.is_ok());
+    if created.is_ok() {
+        assert_api_error(replicated, "AlreadyExistsException", REPLICA_EXISTS);
+        wait::until_true("removal of the replica", wait::LONG, async || !is_listed().await).await;
+    }
+}
+
+/// Catches a ReplicateKey or TagResource that stores CreateKey's material tag, or rejects it as too long.
+#[tokio::test]
+async fn only_create_key_uses_the_material_tag() {
+    let account = TestAccount::on_shared_dev("custom tags again").await;
+    let created = account.kms.create_key().multi_region(true).send().await.unwrap();
+    let key = created.key_metadata.unwrap().key_id;
+    let (material, other) = (tag(MATERIAL_TAG, &STANDARD.encode([7; 1200])), tag("a", "b"));
+
+    let tag_resource = || account.kms.tag_resource().key_id(&key).tags(material.clone());
+    tag_resource().send().await.unwrap();
+    tag_resource().tags(other.clone()).send().await.unwrap();
+    let replicate = account.kms.replicate_key().key_id(&key).replica_region(SECOND_REGION);
+    let replicated = replicate.tags(material.clone()).tags(other.clone()).send().await.unwrap();
+
+    let expected = [other];
+    assert_eq!(replicated.replica_tags(), expected);
+    for kms in [&account.kms, &account.client_in(SECOND_REGION)] {
+        assert_eq!(kms.list_resource_tags().key_id(&key).send().await.unwrap().tags(), expected);
+    }
 }

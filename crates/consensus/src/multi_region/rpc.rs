@@ -1,10 +1,10 @@
 //! Sends and serves the RPCs between Regions.
 //!
 //! A *courier* is the task on a Region's leader that sends *deliveries*, which are batches of messages, to a remote
-//! Region. A node of another Region may only deliver messages, and make three queries: for the feature level, for why
-//! its request to move a primary key was denied, and for whether the *identities* (accounts, users, roles and managed
-//! policies) have been sent to it. Every other RPC is rejected. This module does not interpret the messages. It passes
-//! them to the [`Receiver`] that the service registers.
+//! Region. A node of another Region may only deliver messages, and make four queries: for the feature level, for the
+//! family of a key ID, for why its request to move a primary key was denied, and for whether the *identities*
+//! (accounts, users, roles and managed policies) have been sent to it. Every other RPC is rejected. This module does
+//! not interpret the messages. It passes them to the [`Receiver`] that the service registers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use keyrum_peers::{RpcKind, codec};
 use keyrum_runtime::lock;
-use keyrum_state::{Caller, Feature};
+use keyrum_state::{Caller, Feature, KeyRef, Stamp};
 use keyrum_types::{NodeId, Region};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,10 +23,13 @@ use crate::ReadMode;
 use crate::group::{Group, Inner};
 use crate::multi_region::denied_moves::{DescribeDenial, MoveId};
 use crate::multi_region::wire_types::{
-    Delivery, DeliveryProgress, Extension, IdentityProgress, Receipt, Receiver, Undelivered,
+    Delivery, DeliveryProgress, Extension, IdentityProgress, KeyLookup, Receipt, Receiver, Undelivered,
 };
 use crate::reads::{ReadRequest, ReadResponse};
 use crate::rpc::pacer::transmit_allowance;
+
+/// The longest wait of [`KeyLookup::OncePresent`].
+const KEY_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Group {
     /// Registers the receiver for deliveries from other Regions. Until then, deliveries fail and their couriers retry.
@@ -124,6 +127,37 @@ impl Group {
         self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await
     }
 
+    /// Queries one node of another Region for the family stamp of its key `key`, which is `None` if it has no such key.
+    pub async fn family_stamp_in(
+        &self,
+        region: &Region,
+        node: NodeId,
+        key: KeyRef,
+        lookup: KeyLookup,
+    ) -> Result<Option<Stamp>, Undelivered> {
+        let request = (Delivery::probe(None), Extension::KeyQuery(key, lookup));
+        let writes = 0;
+        self.call_region(region, node, RpcKind::Deliver, &request, writes, 2 * KEY_WAIT_MAX).await
+    }
+
+    /// Returns the response to an [`Extension::KeyQuery`].
+    async fn look_up_key(&self, key: KeyRef, lookup: KeyLookup) -> Result<Option<Stamp>, String> {
+        if lookup == KeyLookup::Now {
+            let state = self.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+            return Ok(state.family_stamp(key));
+        }
+
+        let (mut applied, mut closing) = (self.applied(), self.inner.shutdown.watch_closing());
+        let present = async { while self.state().key(key).is_none() && applied.changed().await.is_ok() {} };
+        tokio::select! {
+            biased;
+            () = present => {}
+            _ = closing.wait_for(|is_closing| *is_closing) => {}
+            () = tokio::time::sleep(KEY_WAIT_MAX) => {}
+        }
+        Ok(self.state().family_stamp(key))
+    }
+
     /// Lets other Regions query why this Region denied their primary moves.
     pub fn describe_denied_moves(&self, describe: DescribeDenial) {
         lock(&self.inner.shared.denied_moves).describe = Some(describe);
@@ -210,6 +244,9 @@ pub(crate) async fn handle_cross_region_rpc(
             let (check, describe) = denied.ok_or("this node has no record of that denial")?;
             let (caller, details) = *caller;
             return Ok(codec::encode(&describe(check, &Caller { details, ..caller })));
+        }
+        Some(Extension::KeyQuery(key, lookup)) => {
+            return Ok(codec::encode(&Group { inner }.look_up_key(key, lookup).await?));
         }
         Some(Extension::LevelQuery) => {
             let supported_level = inner.supported_feature_level();

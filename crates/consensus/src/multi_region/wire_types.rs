@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use keyrum_peers::codec::{self, CodecError};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::{Caller, CallerDetails, IdentityBacklog, Message};
+use keyrum_state::{Caller, CallerDetails, IdentityBacklog, KeyRef, Message};
 use keyrum_types::{Region, SealedMaterial};
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,17 @@ pub(crate) enum Extension {
     /// Follows an empty delivery, and requests the description of a denied primary move instead of a receipt. A
     /// caller's encoding omits its details.
     DenialQuery(MoveId, Box<(Caller, CallerDetails)>),
+    /// Follows an empty delivery, and requests the family stamp of the Region's key, if it has one, instead of a receipt.
+    KeyQuery(KeyRef, KeyLookup),
+}
+
+/// When a Region looks up a key for another Region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyLookup {
+    /// At once, linearizably.
+    Now,
+    /// As soon as the responding node has a key with that ID, or after a few seconds. The key may be stale.
+    OncePresent,
 }
 
 impl Delivery {

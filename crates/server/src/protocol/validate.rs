@@ -31,7 +31,7 @@ pub fn check<'a>(operation: &OperationModel, body: &'a [u8]) -> Result<Fields<'a
     check_members(operation, json::parse_object(body), custom_tags)
 }
 
-/// Validates like [`check`]. If `custom_tags` is set, CreateKey accepts LocalStack's tag that provides the new key's
+/// Validates like [`check`]. If `custom_tags` is set, the operations that set tags accept LocalStack's tag for a key's
 /// material. That tag's value may be a whole private key, so it is exempt from the constraints on tag values.
 pub fn check_request<'a>(
     operation: &OperationModel,
@@ -53,7 +53,8 @@ fn check_members<'a>(
         violations: Vec::new(),
         in_secret_tag: false,
         in_material_tag: false,
-        allows_material: custom_tags && operation.id == Operation::CreateKey,
+        allows_material: custom_tags
+            && matches!(operation.id, Operation::CreateKey | Operation::ReplicateKey | Operation::TagResource),
     };
     validator.check_structure(operation.input, &mut members, None)?;
     if validator.violations.is_empty() {

@@ -42,7 +42,7 @@ use crate::multi_region::courier::{BACKOFF_MIN, Route};
 
 /// How long another Region may take to confirm that it has a quorum. With two seconds, one of 300 concurrent requests
 /// failed over a link with 2% packet loss.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why a delivery to another Region failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -7,6 +7,7 @@ mod levels;
 mod move_result;
 mod recovery;
 pub(crate) mod remote_regions;
+pub(crate) mod unrelated_keys;
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use keyrum_crypto::{MaterialSecret, parse_supplied_material, supplied_material_f
 use keyrum_types::{KeyId, KeySpec, Origin};
 use zeroize::Zeroizing;
 
-use crate::ServiceError;
+use crate::{Operations, ServiceError};
 
 /// The key of the tag whose value is a key ID.
 const ID: &str = "_custom_id_";
@@ -40,15 +40,7 @@ pub(crate) fn extract(
 ) -> Result<CustomKey, ServiceError> {
     let id = tags.iter().find(|(name, _)| name == ID).map(|(_, text)| parse_key_id(text, multi_region)).transpose()?;
 
-    let mut material_values = Vec::new();
-    tags.retain_mut(|(name, value)| {
-        let is_material = name == MATERIAL;
-        if is_material {
-            material_values.push(Zeroizing::new(std::mem::take(value)));
-        }
-        !is_material
-    });
-
+    let material_values = take_material(tags);
     let material = match &material_values[..] {
         [] => None,
         [text] if matches!(origin, Origin::AwsKms | Origin::External) => Some(parse_material(text, spec, partition)?),
@@ -60,6 +52,22 @@ pub(crate) fn extract(
         _ => return Err(keyrum_state::Refusal::DuplicateTags.into()),
     };
     Ok(CustomKey { id, material })
+}
+
+/// Removes the tags that contain key material, and returns their values.
+fn take_material(tags: &mut Vec<(String, String)>) -> Vec<Zeroizing<String>> {
+    let taken = tags.extract_if(.., |(name, _)| name == MATERIAL);
+    taken.map(|(_, value)| Zeroizing::new(value)).collect()
+}
+
+impl Operations {
+    /// Drops the material tag from the tags of an existing key in a test cluster. A setup that passes CreateKey's tags
+    /// to ReplicateKey or TagResource would otherwise store the key's material in plaintext.
+    pub(crate) fn drop_material_tag(&self, tags: &mut Vec<(String, String)>) {
+        if self.custom_tags {
+            take_material(tags);
+        }
+    }
 }
 
 fn parse_key_id(text: &str, multi_region: bool) -> Result<KeyId, ServiceError> {

@@ -1,4 +1,4 @@
-//! Implements ReplicateKey and UpdatePrimaryRegion, which change a multi-Region key's [`Family`](keyrum_state::Family).
+//! Implements ReplicateKey and UpdatePrimaryRegion, which change a multi-Region key's [`Family`].
 //!
 //! Only the log of the primary's Region decides these operations. The node first checks that the target Region has a
 //! quorum. If that Region does not confirm this within 3 seconds, the request fails without changing anything.
@@ -10,11 +10,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_state::{Command, Event, FamilyChange, KeyRef, Message, Refusal, State, command};
+use futures_util::future::try_join;
+use keyrum_state::{Command, Event, Family, FamilyChange, KeyRef, Message, Refusal, State, command};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
 
+use crate::multi_region::unrelated_keys::NewReplica;
 use crate::operations::lifecycle::missing_event;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
@@ -68,8 +70,9 @@ impl Operations {
     pub async fn replicate_key(
         &self,
         ctx: &RequestContext,
-        input: ReplicateKeyInput,
+        mut input: ReplicateKeyInput,
     ) -> Result<ReplicateKeyOutput, ServiceError> {
+        self.drop_material_tag(&mut input.tags);
         let deadline = Instant::now() + OPERATION_TIMEOUT;
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let description = input.description.unwrap_or_default();
@@ -118,8 +121,10 @@ impl Operations {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.replication().check_region_reachable(to, deadline).await?;
-        self.replication().require_readable(to, &preview).await?;
+        let replication = self.replication();
+        let replica = NewReplica { key, region: to, family: added_replica(&preview)?.0.stamp };
+        try_join(replication.check_region_reachable(to, deadline), replication.require_free_id(&replica)).await?;
+        replication.require_readable(to, &preview).await?;
 
         let proposed = timeout_at(deadline, self.log().propose_with_index(ctx, command(to)));
         let (index, events) = proposed.await.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
@@ -127,7 +132,13 @@ impl Operations {
         let view = view.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         let output = self.describe_new_replica(&view, key, to, &events, description, input.tags)?;
 
-        let stored = timeout_at(deadline, self.wait_for_replica(view, key, to)).await;
+        let delivery = self.wait_for_replica(view, key, to);
+        // The lookup waits for the replica too, and would hide the planted bug.
+        let stored = if planted::is(Bug::ReplicaWaitRenumbered) {
+            timeout_at(deadline, delivery).await
+        } else {
+            timeout_at(deadline, replication.require_created(&replica, delivery)).await
+        };
         stored.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         Ok(output)
     }
@@ -159,13 +170,7 @@ impl Operations {
         description: String,
         tags: Vec<(String, String)>,
     ) -> Result<ReplicateKeyOutput, ServiceError> {
-        let added = events.iter().find_map(|event| match event {
-            Event::FamilyChanged { change: FamilyChange::ReplicaAdded { .. }, family, sent: sent_messages, .. } => {
-                Some((family, sent_messages))
-            }
-            _ => None,
-        });
-        let (family, sent_messages) = added.ok_or_else(|| missing_event("ReplicateKey"))?;
+        let (family, sent_messages) = added_replica(events)?;
         let created = sent_messages.iter().find_map(|(_, message)| match message {
             Message::FirstRecord { created, .. } => Some(*created),
             _ => None,
@@ -254,4 +259,18 @@ impl Operations {
         let (caller, now) = (self.log().caller_for_log(ctx), self.world.clock.now());
         Ok(state.preview_move_request(&caller, key, now)?)
     }
+}
+
+/// Messages with the Regions to which they are sent.
+type Sent = [(Region, Message)];
+
+/// Returns the family and the messages that result from the events of ReplicateKey.
+fn added_replica(events: &[Event]) -> Result<(&Family, &Sent), ServiceError> {
+    let added = events.iter().find_map(|event| match event {
+        Event::FamilyChanged { change: FamilyChange::ReplicaAdded { .. }, family, sent, .. } => {
+            Some((family, &sent[..]))
+        }
+        _ => None,
+    });
+    added.ok_or_else(|| missing_event("ReplicateKey"))
 }

@@ -39,9 +39,10 @@ pub struct ListResourceTagsInput {
 impl Operations {
     /// Adds tags or replaces their values.
     pub async fn tag_resource(&self, ctx: &RequestContext, input: TagResourceInput) -> Result<(), ServiceError> {
+        let mut tags = input.tags;
+        self.drop_material_tag(&mut tags);
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let validation = check_tag_characters(&input.tags);
-        let tags = input.tags;
+        let validation = check_tag_characters(&tags);
         let mut command = Command::TagResource(command::TagResource { key, tags });
         if validation.is_err() {
             // Errors about the key or authorization take precedence over the invalid tag.
