@@ -26,6 +26,8 @@ use std::path::{Path, PathBuf};
 use keyrum_types::LogIndex;
 use serde::{Deserialize, Serialize};
 
+use crate::timeline::Timeline;
+
 /// How many times an append is attempted if the file is removed or truncated during the write.
 const APPEND_ATTEMPTS_MAX: usize = 3;
 
@@ -59,8 +61,8 @@ pub(crate) struct TrailPosition {
 /// before `position`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// The cluster that the history belongs to.
-    pub(crate) cluster: String,
+    #[serde(flatten)]
+    pub(crate) timeline: Timeline,
     /// The last log index whose records are complete.
     pub(crate) through: LogIndex,
     #[serde(rename = "place")]
@@ -358,16 +360,16 @@ impl TrailFile {
     }
 
     /// Syncs the appended records, and then saves a checkpoint for the log index `through` at the current position.
-    pub(crate) fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
+    pub(crate) fn save_checkpoint(&mut self, timeline: Timeline, through: LogIndex) -> io::Result<()> {
         if self.needs_rewrite() {
             self.follow_path()?;
         }
         self.sync_records()?;
-        self.write_checkpoint(&Checkpoint { cluster: cluster.to_owned(), through, position: self.position })
+        self.write_checkpoint(&Checkpoint { timeline, through, position: self.position })
     }
 
     /// Replaces the checkpoint file atomically and durably.
-    fn write_checkpoint(&self, checkpoint: &Checkpoint) -> io::Result<()> {
+    pub(crate) fn write_checkpoint(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let mut line = serde_json::to_vec(checkpoint)?;
         line.push(b'\n');
         let temporary_path = self.temporary_path();
@@ -561,7 +563,7 @@ mod tests {
         let mut file = TrailFile::open(&dir, "n", rotation, SYNC).unwrap();
         let current = dir.join("n.jsonl");
         file.append(b"1\n").unwrap();
-        file.save_checkpoint("c", 7).unwrap();
+        file.save_checkpoint(Timeline::default(), 7).unwrap();
         fs::remove_file(&current).unwrap();
         file.append(b"2\n").unwrap();
         assert_eq!(fs::read(&current).unwrap(), b"2\n");
@@ -593,14 +595,15 @@ mod tests {
             let id = keyrum_server::http::RequestUid::from_bytes([byte; 16]);
             format!("{{\"p\":{{\"eventID\":\"{}\"}},\"eventID\":\"{id}\",\"x\":1}}\n", "f".repeat(36))
         };
+        let timeline = Timeline { cluster: "c".to_owned(), start: 5, rewound_at: Some(4) };
         file.append(line(1).as_bytes()).unwrap();
-        file.save_checkpoint("c", 7).unwrap();
+        file.save_checkpoint(timeline.clone(), 7).unwrap();
         file.append(line(2).as_bytes()).unwrap();
         file.append(line(3).as_bytes()).unwrap();
         drop(file);
         let file = TrailFile::open(dir.path(), "n", SMALL_FILES, NO_SYNC).unwrap();
         let checkpoint = file.read_checkpoint().unwrap();
-        assert_eq!((checkpoint.cluster.as_str(), checkpoint.through), ("c", 7));
+        assert_eq!((checkpoint.timeline, checkpoint.through), (timeline, 7));
         let ids = file.event_ids_after(checkpoint.position).unwrap();
         assert_eq!(ids, BTreeSet::from([[2; 16], [3; 16]]));
         assert_eq!(file.event_ids_after(TrailPosition::default()).unwrap().len(), 3);
@@ -616,12 +619,12 @@ mod tests {
             let open = || TrailFile::open(dir.path(), "n", Rotation::default(), NO_SYNC).unwrap();
             let mut trail = open();
             trail.append(b"1\n").unwrap();
-            trail.save_checkpoint("c", 1).unwrap();
+            trail.save_checkpoint(Timeline::default(), 1).unwrap();
             trail.append(b"2\n").unwrap();
             // The sync of a pipe fails.
             let pipe = std::os::fd::OwnedFd::from(io::pipe().unwrap().1);
             let file = std::mem::replace(&mut trail.file, pipe.into());
-            trail.save_checkpoint("c", 2).unwrap_err();
+            trail.save_checkpoint(Timeline::default(), 2).unwrap_err();
             trail.file = file;
             assert_eq!(trail.read_checkpoint().unwrap().through, 1);
             if case == "restarts" {
@@ -635,7 +638,7 @@ mod tests {
                 fs::remove_file(&current).unwrap();
                 expected = "2\n";
             }
-            trail.save_checkpoint("c", 2).unwrap();
+            trail.save_checkpoint(Timeline::default(), 2).unwrap();
             assert_eq!(fs::read_to_string(&current).unwrap(), expected, "{case}");
         }
     }

@@ -28,25 +28,30 @@ use ring::digest::{Context, SHA256};
 
 use crate::key_metadata::key_metadata_json;
 use crate::record::{Actor, INTERNAL, Identity, Record, RequestSource, Resource, date};
+use crate::timeline::Timeline;
 
-/// The cluster and Region that an event history belongs to.
+/// The timeline and Region that an event history belongs to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HistoryScope<'a> {
-    pub(crate) cluster: &'a str,
+    pub(crate) timeline: &'a Timeline,
     pub(crate) region: &'a Region,
 }
 
 impl HistoryScope<'_> {
-    /// Returns the `sequence`th ID that the records of a log entry need. The ID is the same on every node and every
-    /// time that it is computed. It is formatted as a version 8 UUID, the version for application-defined IDs.
+    /// Returns the `sequence`th ID that the records of a log entry need. The ID is the same every time that this
+    /// node computes it. It is formatted as a version 8 UUID, the version for application-defined IDs.
     fn event_id(&self, entry: &HistoryEntry, sequence: u64) -> [u8; 16] {
         let mut hash = Context::new(&SHA256);
-        for text in [self.cluster, self.region.as_str()] {
+        for text in [self.timeline.cluster.as_str(), self.region.as_str()] {
             hash.update(&(text.len() as u64).to_be_bytes());
             hash.update(text.as_bytes());
         }
         hash.update(&entry.index.to_be_bytes());
         hash.update(&sequence.to_be_bytes());
+        if let Some(start) = self.timeline.rewound_at {
+            hash.update(&start.to_be_bytes());
+        }
+
         let mut id = [0; 16];
         id.copy_from_slice(&hash.finish().as_ref()[..16]);
         // Set the UUID's version and variant bits.

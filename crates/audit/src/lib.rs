@@ -6,7 +6,7 @@
 //! a crash after the commit loses no record. The node that received the request writes that record, even after a
 //! restart. A *checkpoint* saves the last log index whose records are complete, and a restarted node resumes from
 //! there. A record's `eventID` is derived from the log position, so the node can skip the records that it wrote after
-//! the checkpoint.
+//! the checkpoint. After a reset or a restore, the trail continues on a new `Timeline`.
 //!
 //! Deviation: a request from an unknown caller (missing or wrong signature, unknown Region) has no record, because
 //! anyone could fill the disk with such requests. A request that fails validation against the service model has a
@@ -20,6 +20,7 @@ mod record;
 mod request;
 mod shared_storage;
 mod storage;
+mod timeline;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -38,6 +39,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use file::Rotation;
 pub use storage::{EventId, MemoryTrail};
+pub use timeline::NodeStart;
 
 use file::TrailFile;
 use history::HistoryScope;
@@ -53,6 +55,7 @@ use request::{
 };
 use shared_storage::SharedStorage;
 use storage::TrailStorage;
+use timeline::Timeline;
 use writer::Trail;
 
 /// The interval between checkpoints while new log entries are being recorded.
@@ -63,8 +66,8 @@ const HISTORY_GAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between attempts to fetch missing history entries from peers.
 const HISTORY_GAP_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a stopping node waits for the records of its last applied entries to be written.
-const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stop or a flush waits for the outstanding records to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The operator's settings for a node's audit trail.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,7 +109,7 @@ pub struct Audit(Arc<Inner>);
 struct Inner {
     service: Service,
     trail: Trail,
-    cluster: String,
+    timeline: Timeline,
     required: bool,
     /// A random base for the event IDs of records that are written at response time. Each ID adds the next value of
     /// `event_id_counter` to this base.
@@ -129,6 +132,7 @@ impl Audit {
         wait_if_hung: Box<dyn Fn() + Send + Sync>,
         service: Service,
         cluster: &str,
+        start: NodeStart,
     ) -> Result<Self, AuditError> {
         let group = service.group();
         let name = format!("{}-{}", group.region(), group.node());
@@ -149,13 +153,24 @@ impl Audit {
         // Find the log index at which recording resumes, and the records that were written after the checkpoint.
         let trail = Trail::start(SharedStorage::new(storage, wait_if_hung, world.blocking), required);
         let resumed = trail.resume().await.map_err(open_error)?;
-        let (last_recorded_index, written_ids) = match resumed.filter(|(checkpoint, _)| checkpoint.cluster == cluster) {
-            Some((checkpoint, written_ids)) => (checkpoint.through, written_ids),
+        let mut timeline = Timeline { cluster: cluster.to_owned(), start: start.number, rewound_at: None };
+        let resumed = resumed.filter(|(checkpoint, _)| checkpoint.timeline.cluster == cluster);
+        let (last_recorded_index, written_ids) = match resumed {
+            Some((checkpoint, _)) if checkpoint.timeline.is_rewound_by(start) => {
+                timeline.rewound_at = Some(start.number);
+                trail.save_checkpoint(&timeline, start.history_end).await;
+                (start.history_end, BTreeSet::new())
+            }
+            Some((checkpoint, written_ids)) => {
+                timeline.rewound_at = checkpoint.timeline.rewound_at;
+                trail.update_timeline(&timeline).await;
+                (checkpoint.through, written_ids)
+            }
             None => {
                 // This cluster has no checkpoint, so the trail begins at the current end of the event history.
                 let last_recorded_index = group.history_ends();
-                trail.save_checkpoint(cluster, last_recorded_index).await;
-                (last_recorded_index, Default::default())
+                trail.save_checkpoint(&timeline, last_recorded_index).await;
+                (last_recorded_index, BTreeSet::new())
             }
         };
 
@@ -164,7 +179,7 @@ impl Audit {
         let audit = Self(Arc::new(Inner {
             service,
             trail,
-            cluster: cluster.to_owned(),
+            timeline,
             required,
             event_id_base,
             event_id_counter: AtomicU64::new(0),
@@ -179,10 +194,7 @@ impl Audit {
     /// running, but must have stopped accepting requests.
     pub async fn stop(&self) {
         let inner = &self.0;
-        let applied = *inner.service.group().applied().borrow();
-        let mut recorded_through = inner.recorded_through.subscribe();
-        let caught_up = recorded_through.wait_for(|recorded_through| *recorded_through >= applied);
-        if !matches!(timeout(STOP_TIMEOUT, caught_up).await, Ok(Ok(_))) {
+        if timeout(FLUSH_TIMEOUT, self.wait_for_applied_entries()).await.is_err() {
             tracing::warn!(
                 "shutting down before the audit trail has records for all committed writes; the missing records \
                  will be written at the next start"
@@ -190,8 +202,16 @@ impl Audit {
         }
         inner.closing.send_replace(true);
         let last_recorded_index = *inner.recorded_through.borrow();
-        inner.trail.save_checkpoint(&inner.cluster, last_recorded_index).await;
+        inner.trail.save_checkpoint(&inner.timeline, last_recorded_index).await;
         inner.trail.close().await;
+    }
+
+    /// Waits until the records of the entries that this node has applied have been written.
+    async fn wait_for_applied_entries(&self) {
+        let applied = *self.0.service.group().applied().borrow();
+        let mut recorded_through = self.0.recorded_through.subscribe();
+        // This cannot fail, because `self` owns the sender.
+        let _ = recorded_through.wait_for(|recorded_through| *recorded_through >= applied).await;
     }
 
     /// Writes the record of an STS or IAM request.
@@ -274,6 +294,18 @@ impl Auditor for Audit {
         Box::pin(self.record_query(call))
     }
 
+    fn flush(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let trail = &self.0.trail;
+            let written = async { tokio::join!(self.wait_for_applied_entries(), trail.flush()) };
+            tokio::select! {
+                biased;
+                _ = trail.wait_for_failure() => {}
+                _ = timeout(FLUSH_TIMEOUT, written) => {}
+            }
+        })
+    }
+
     fn error(&self) -> Option<String> {
         self.0.trail.error_message()
     }
@@ -347,7 +379,7 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
             inner.recorded_through.send_replace(last_recorded_index);
             if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
                 last_checkpoint = Instant::now();
-                inner.trail.save_checkpoint(&inner.cluster, last_recorded_index).await;
+                inner.trail.save_checkpoint(&inner.timeline, last_recorded_index).await;
             }
             continue;
         }
@@ -363,8 +395,8 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
 fn append_records(inner: &Inner, entries: &[HistoryEntry], written_ids: &mut BTreeSet<[u8; 16]>, lines: &mut Vec<u8>) {
     let group = inner.service.group();
     let state = group.state();
-    let scope = HistoryScope { cluster: &inner.cluster, region: group.region() };
-    for entry in entries {
+    let scope = HistoryScope { timeline: &inner.timeline, region: group.region() };
+    for entry in entries.iter().filter(|entry| !inner.timeline.predates_rewind(entry)) {
         history::build_records(scope, &state, entry, |record, recipient, shared_event_id| {
             if !written_ids.remove(&record.event_id) {
                 record.write(lines, recipient, shared_event_id);

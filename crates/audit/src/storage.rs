@@ -8,6 +8,7 @@ use keyrum_runtime::lock;
 use keyrum_types::LogIndex;
 
 use crate::file::{Checkpoint, TrailFile, TrailPosition, event_id};
+use crate::timeline::Timeline;
 
 /// The ID of an audit record.
 pub type EventId = [u8; 16];
@@ -21,7 +22,10 @@ pub(crate) trait TrailStorage: Send + 'static {
     fn append(&mut self, lines: &[u8]) -> io::Result<()>;
 
     /// Saves a checkpoint, which states that the records up to the log index `through` have been appended.
-    fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()>;
+    fn save_checkpoint(&mut self, timeline: Timeline, through: LogIndex) -> io::Result<()>;
+
+    /// Replaces the timeline of the last checkpoint, and keeps its log index and its position.
+    fn update_timeline(&mut self, timeline: Timeline) -> io::Result<()>;
 
     /// Tests that the storage can be written, without adding a line.
     fn probe(&mut self) -> io::Result<()>;
@@ -35,8 +39,15 @@ impl TrailStorage for TrailFile {
         TrailFile::append(self, lines)
     }
 
-    fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
-        TrailFile::save_checkpoint(self, cluster, through)
+    fn save_checkpoint(&mut self, timeline: Timeline, through: LogIndex) -> io::Result<()> {
+        TrailFile::save_checkpoint(self, timeline, through)
+    }
+
+    fn update_timeline(&mut self, timeline: Timeline) -> io::Result<()> {
+        match self.read_checkpoint() {
+            Some(checkpoint) => self.write_checkpoint(&Checkpoint { timeline, ..checkpoint }),
+            None => Ok(()),
+        }
     }
 
     fn probe(&mut self) -> io::Result<()> {
@@ -74,10 +85,17 @@ impl TrailStorage for MemoryTrail {
         Ok(())
     }
 
-    fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
+    fn save_checkpoint(&mut self, timeline: Timeline, through: LogIndex) -> io::Result<()> {
         let mut contents = lock(&self.0);
-        let checkpoint = Checkpoint { cluster: cluster.to_owned(), through, position: TrailPosition::default() };
+        let checkpoint = Checkpoint { timeline, through, position: TrailPosition::default() };
         contents.checkpoint = Some((checkpoint, contents.ids.len()));
+        Ok(())
+    }
+
+    fn update_timeline(&mut self, timeline: Timeline) -> io::Result<()> {
+        if let Some((checkpoint, _)) = &mut lock(&self.0).checkpoint {
+            checkpoint.timeline = timeline;
+        }
         Ok(())
     }
 

@@ -26,6 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::shared_storage::{SharedStorage, closed_error};
 use crate::storage::ResumePoint;
+use crate::timeline::Timeline;
 
 /// The buffer size at which requests have to wait for space.
 const BUFFERED_BYTES_MAX: usize = 8 << 20;
@@ -271,6 +272,12 @@ impl Trail {
         if current.written_bytes >= end { Ok(()) } else { Err(current.write_error()) }
     }
 
+    /// Waits until the lines that are now in the buffer are in the file, or writing fails.
+    pub(crate) async fn flush(&self) {
+        let end = lock(&self.shared.buffer).total_bytes;
+        let _ = self.wait_until_written(end).await;
+    }
+
     /// Waits until a write fails or the trail is closed.
     pub(crate) async fn wait_for_failure(&self) -> AuditWriteError {
         let mut progress = self.shared.progress.subscribe();
@@ -279,16 +286,24 @@ impl Trail {
     }
 
     /// Saves a checkpoint, which states that the records up to the log index `through` have been written.
-    pub(crate) async fn save_checkpoint(&self, cluster: &str, through: LogIndex) {
-        let cluster = cluster.to_owned();
+    pub(crate) async fn save_checkpoint(&self, timeline: &Timeline, through: LogIndex) {
+        let timeline = timeline.clone();
         // A closed trail has saved its last checkpoint.
         let saved = self
             .shared
             .storage
-            .run(move |storage| storage.map_or(Ok(()), |storage| storage.save_checkpoint(&cluster, through)));
+            .run(move |storage| storage.map_or(Ok(()), |storage| storage.save_checkpoint(timeline, through)));
         if let Err(error) = saved.await {
             // The previous checkpoint remains. If the records could not be synced, the next append retries that.
             tracing::warn!(%error, "cannot save the Raft log index up to which audit records have been written");
+        }
+    }
+
+    /// Replaces the timeline of the last checkpoint. After a failure, the next checkpoint does so.
+    pub(crate) async fn update_timeline(&self, timeline: &Timeline) {
+        let timeline = timeline.clone();
+        if let Err(error) = self.shared.storage.run(move |storage| storage?.update_timeline(timeline)).await {
+            tracing::warn!(%error, "cannot save this node's start number in the checkpoint of its audit trail");
         }
     }
 

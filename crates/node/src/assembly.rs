@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_audit::{Audit, AuditTarget};
+use keyrum_audit::{Audit, AuditTarget, NodeStart};
 use keyrum_consensus::{Group, NodeStatus, ReadMode, StopReason, last_start};
 use keyrum_crypto::Unlock;
 use keyrum_endpoint::{Endpoint, EndpointSettings, LocalRegions, ServedNode};
@@ -208,6 +208,7 @@ impl RunningNode {
         if let Some(faults) = &blueprint.storage.faults {
             links = links.with_faults(faults.clone());
         }
+        let (previous_number, history_end) = (last_start(&store)?, store.history_last().unwrap_or(0));
         let (config, peers_world) = (blueprint.group.clone(), blueprint.peers_world.clone());
         let group = match blueprint.host_routes {
             Some(_) => Group::start_multi_host(config, peers_world, store.clone(), links).await?,
@@ -215,14 +216,19 @@ impl RunningNode {
         };
         // Record this start outside the store too, so that a later start detects a store restored from a backup.
         let start_record = blueprint.start_record.clone();
-        let record_start = move || start_record.record_start(last_start(&store)?);
-        or_shut_down(&group, blueprint.world.blocking.run(record_start).await).await?;
+        let record_start = move || {
+            let number = last_start(&store)?;
+            start_record.record_start(number).map(|()| number)
+        };
+        let number = or_shut_down(&group, blueprint.world.blocking.run(record_start).await).await?;
         group.delay_eventual_reads(blueprint.propagation_delay);
-        Self::serve(blueprint, group).await
+        Self::serve(blueprint, group, Some(NodeStart { number, previous_number, history_end })).await
     }
 
     /// Starts everything that builds on the Raft group. If a step fails, shuts the group down.
-    async fn serve(blueprint: Blueprint, group: Group) -> Result<Self, NodeError> {
+    ///
+    /// `start` is `None` if the group was already running. Only a node without an audit trail is assembled in that way.
+    async fn serve(blueprint: Blueprint, group: Group, start: Option<NodeStart>) -> Result<Self, NodeError> {
         let name = blueprint.name;
         let world = blueprint.world;
         let storage = blueprint.storage;
@@ -244,7 +250,11 @@ impl RunningNode {
         }
         // The node rejects requests from here on, until the `admission` task finds that its Region can authorize them.
         let admission = service.identities().start_admission();
-        let audit = start_audit(&world, blueprint.audit, &storage, &service, &cluster_id).await;
+        assert!(
+            blueprint.audit.is_none() || start.is_some(),
+            "a node with an audit trail was rewound without a restart"
+        );
+        let audit = start_audit(&world, blueprint.audit.zip(start), &storage, &service, &cluster_id).await;
         let audit = or_shut_down(&group, audit).await?;
 
         // Build the handlers of the KMS API and the admin API, and open their listeners.
@@ -373,17 +383,17 @@ impl RunningNode {
 /// Starts writing audit records, if the node has a destination for them.
 async fn start_audit(
     world: &World,
-    target: Option<AuditTarget>,
+    target: Option<(AuditTarget, NodeStart)>,
     storage: &Storage,
     service: &Service,
     cluster_id: &str,
 ) -> Result<Option<Audit>, NodeError> {
-    let Some(target) = target else {
+    let Some((target, start)) = target else {
         return Ok(None);
     };
     let disk = storage.disk.clone();
     let wait_if_hung = Box::new(move || disk.wait_if_hung());
-    let audit = Audit::start(world, target, wait_if_hung, service.clone(), cluster_id).await?;
+    let audit = Audit::start(world, target, wait_if_hung, service.clone(), cluster_id, start).await?;
     Ok(Some(audit))
 }
 

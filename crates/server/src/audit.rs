@@ -23,6 +23,10 @@ pub trait Auditor: Send + Sync + 'static {
     /// Records an STS or IAM request.
     fn query<'a>(&'a self, call: QueryCall<'a>) -> BoxFuture<'a, Result<(), ApiError>>;
 
+    /// Waits briefly until the records of the completed requests and of the applied log entries are written. Returns at
+    /// once while writing fails, which [`error`](Self::error) reports.
+    fn flush(&self) -> BoxFuture<'_, ()>;
+
     /// Returns the error that currently prevents records from being written, if any.
     fn error(&self) -> Option<String>;
 

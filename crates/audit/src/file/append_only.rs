@@ -107,7 +107,7 @@ mod tests {
         /// Appends the record `9`, saves a checkpoint, and returns the file's text.
         fn finish(&self, mut trail: TrailFile) -> String {
             trail.append(b"9\n").unwrap();
-            trail.save_checkpoint("c", 1).unwrap();
+            trail.save_checkpoint(Default::default(), 1).unwrap();
             let text = fs::read_to_string(self.current()).unwrap();
             assert_eq!(trail.position.bytes, text.len() as u64);
             text

@@ -62,6 +62,6 @@ impl StandbyNode {
     ) -> StartFuture<'static> {
         let (storage, group) = (self.storage.clone(), self.group.clone());
         let blueprint = read_blueprint::read(storage, world, data_dir, topology, &self.name, unlock);
-        Box::pin(async move { RunningNode::serve(blueprint?, group).await })
+        Box::pin(async move { RunningNode::serve(blueprint?, group, None).await })
     }
 }
