@@ -73,7 +73,7 @@ impl Supervisor {
         }
     }
 
-    /// Executes one request. Requests that change nodes fail as busy during a reset.
+    /// Executes one request. During a reset, those that change nodes fail as busy, unless they take turns.
     async fn execute(self: &Arc<Self>, request: Request, abandoned: &CancelFlag) -> Result<Reply, SupervisorError> {
         let changes_cluster =
             !matches!(request, Request::Processes | Request::Stop | Request::ApiFaults { .. } | Request::Ledger { .. });
@@ -116,8 +116,7 @@ impl Supervisor {
         let root = self.data_dir().root().to_owned();
         match CommandLock::try_acquire(&root, command) {
             Ok(Some(turn)) => return Ok(Some(turn)),
-            Ok(None) if self.is_ready() => {}
-            Ok(None) => return Err(SupervisorError::Busy),
+            Ok(None) => {}
             Err(error) => return self.check_directory_present().and(Err(error.into())),
         }
 
@@ -130,7 +129,10 @@ impl Supervisor {
         };
         if replaces_data {
             command_lock::announce_reset(&root);
-            self.clear_node_faults().await;
+            // A restart of all nodes has already cleared their faults.
+            if self.is_ready() {
+                self.clear_node_faults().await;
+            }
         }
 
         let turn = CommandLock::acquire(&root, command).await?;
