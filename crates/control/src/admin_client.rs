@@ -224,7 +224,7 @@ impl AdminClient {
 
     /// Makes the node commit the records of when each key was last used, which it has so far kept only in memory.
     pub async fn commit_last_uses(&self) -> Result<(), AdminError> {
-        self.request_json::<IgnoredAny>(Method::POST, "/uses", None, LOCAL_TIMEOUT).await.map(drop)
+        self.request_json::<IgnoredAny>(Method::POST, "/uses", None, READ_TIMEOUT).await.map(drop)
     }
 
     /// Returns whether any process accepts TCP connections at the admin address.

@@ -40,8 +40,8 @@ type NodeFault = (NodeName, u64, Fault);
 enum WaitFor {
     /// The delivery of every message that is not held.
     Deliveries,
-    /// The deliveries, and the custom key stores that are changing their state. The wait also ends *propagation
-    /// delays*, during which nodes hide new writes to emulate eventual consistency.
+    /// The deliveries, and the custom key stores that are changing their state. Each node also commits its
+    /// pending work, and ends its *propagation delay*, which hides new writes to emulate eventual consistency.
     Everything,
 }
 

@@ -15,7 +15,7 @@ use keyrum_consensus::NodeStatus;
 use keyrum_runtime::lock;
 use keyrum_service::PropagationQuery;
 use keyrum_types::Region;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;
@@ -39,6 +39,12 @@ const SILENCE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long those status requests may fail before the request is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
+
+/// How often a node's readiness is checked while it works on a request that goes to every node.
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a node may take to respond to that check.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a request to a Region failed.
 #[derive(Debug, thiserror::Error)]
@@ -116,6 +122,11 @@ impl RegionClient {
         response.map_err(|error| {
             if is_unavailable(&error) { RegionError::OutcomeUnknown(error) } else { RegionError::Failed(error) }
         })
+    }
+
+    /// Returns a client for each of the Region's nodes.
+    pub(crate) fn nodes(&self) -> &[AdminClient] {
+        &self.nodes
     }
 
     /// Returns the status of a node that has applied every write that was acknowledged before this call.
@@ -202,6 +213,39 @@ async fn wait_for_silence(node: &AdminClient) -> AdminError {
             Err(error) if is_unavailable(&error) && responded_at.elapsed() > SILENCE_MAX => return error,
             Err(_) => {}
             Ok(_) => responded_at = Instant::now(),
+        }
+    }
+}
+
+/// Sends a request to all of these nodes, and returns those on which it has succeeded. Stops waiting for a node that is
+/// silent or not ready.
+pub(crate) async fn send_to_ready_nodes<T, F>(
+    nodes: Vec<AdminClient>,
+    request: impl Fn(AdminClient) -> F,
+) -> Vec<AdminClient>
+where
+    F: Future<Output = Result<T, AdminError>>,
+{
+    let requests = Vec::from_iter(nodes.into_iter().map(|node| {
+        let response = request(node.clone());
+        async move {
+            tokio::select! {
+                biased;
+                response = response => response.ok().map(|_| node.clone()),
+                () = wait_until_unready(&node) => None,
+            }
+        }
+    }));
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+/// Waits until a node is silent, or reports that it is not ready.
+async fn wait_until_unready(node: &AdminClient) {
+    loop {
+        sleep(READINESS_POLL_INTERVAL).await;
+        let status = timeout(READINESS_TIMEOUT, node.status()).await;
+        if !matches!(status, Ok(Ok(status)) if status.not_ready.is_none()) {
+            return;
         }
     }
 }

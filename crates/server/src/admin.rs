@@ -36,7 +36,7 @@
 //! | `POST /faults/rules` | Injects the missing faults of the rules in the data directory |
 //! | `DELETE /faults?number=N` | Clears one fault, or all faults if there is no query |
 //! | `POST /propagation` | Reports the messages that wait for other Regions, and releases held ones; the body is a `PropagationQuery` |
-//! | `POST /uses` | Commits the node's buffered records of when each key was last used |
+//! | `POST /uses` | Commits the node's buffered records of when each key was last used, and writes its buffered audit records |
 //! | `POST /snapshot` | Takes a snapshot now |
 //!
 //! Responses are JSON, with the members of each object sorted by name. An error response is `{"error": TEXT}`. A body
@@ -63,7 +63,7 @@ use hyper::{Method, Response};
 use keyrum_consensus::{MembershipError, NodeStatus};
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{Service, ServiceError};
+use keyrum_service::{PropagationQuery, Service, ServiceError};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -260,9 +260,9 @@ impl Admin {
             (&Method::POST, "/faults") => faults::inject(&self.service, self.faults.as_ref(), body).await,
             (&Method::POST, "/faults/counts") => faults::take_counts(self.faults.as_ref()),
             (&Method::POST, "/faults/rules") => faults::apply_rules(self.fault_rules.as_ref()).await,
-            (&Method::POST, "/propagation") => Ok(json!(self.service.faults().propagation(&parse_body(body)?).await?)),
+            (&Method::POST, "/propagation") => self.propagation(&parse_body(body)?).await,
             (&Method::DELETE, "/faults") => faults::clear(&self.service, self.faults.as_ref(), query).await,
-            (&Method::POST, "/uses") => empty_response(self.service.uses().commit_uses().await),
+            (&Method::POST, "/uses") => empty_response(self.commit_buffered().await),
             (&Method::POST, "/snapshot") => self.take_snapshot().await,
             (method, path) => Err(AdminError(404, format!("the node's admin API has no route {method} {path}"))),
         }
@@ -322,6 +322,7 @@ impl Admin {
         let advanced = if advance.is_step {
             self.service.scheduler().advance_clock(advance.by_ms).await?
         } else {
+            self.commit_buffered().await?;
             self.service.scheduler().advance_clock_and_settle(advance.by_ms).await?
         };
         Ok(json!(ClockAdvanceResult {
@@ -330,6 +331,33 @@ impl Admin {
             keys_rotated: advanced.keys_rotated,
             rotations_waiting: advanced.rotations_waiting,
         }))
+    }
+
+    /// Commits the uses of keys, and writes the audit records, that this node so far has only in memory.
+    async fn commit_buffered(&self) -> Result<(), ServiceError> {
+        let committed = self.service.uses().commit_uses().await;
+        self.flush_audit().await;
+        committed
+    }
+
+    async fn flush_audit(&self) {
+        if let Some(audit) = &self.audit {
+            audit.flush().await;
+        }
+    }
+
+    /// Reports the Region's progress. For `settle`, also completes the work that this node would do a little later.
+    async fn propagation(&self, query: &PropagationQuery) -> Result<Value, AdminError> {
+        if !query.reveal {
+            return Ok(json!(self.service.faults().propagation(query).await?));
+        }
+
+        // A node that cannot write must still reveal the past writes, so its error comes last.
+        let committed = self.service.scheduler().commit_pending().await;
+        let progress = self.service.faults().propagation(query).await?;
+        self.flush_audit().await;
+        committed?;
+        Ok(json!(progress))
     }
 
     async fn remote_regions(&self) -> Result<Value, AdminError> {

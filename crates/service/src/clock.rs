@@ -67,6 +67,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::faults::FaultEffects;
+use crate::faults::propagation::stores_in_transition;
 use crate::log::LogClient;
 use crate::multi_region::Replication;
 use crate::operations::last_use::UseRecorder;
@@ -139,6 +140,12 @@ pub struct ClockOutlook {
     pub keys_rotated: u64,
     /// The number of automatic rotations that started after the query's time, and are waiting for other Regions.
     pub rotations_waiting: u64,
+    /// The `hold_transient` setting, in milliseconds.
+    #[serde(default)]
+    pub hold_transient_ms: u64,
+    /// How many custom key stores are connecting or disconnecting.
+    #[serde(default)]
+    pub stores_in_transition: usize,
 }
 
 /// The result of advancing a Region's clock.
@@ -362,6 +369,8 @@ impl Scheduler {
             clock_ms: state.clock().0,
             deletions_in_ms: deletions.map(|due| due.0.saturating_sub(now.0)),
             rotations_in_ms: rotations.map(|(_, due)| due.0.saturating_sub(now.0)),
+            hold_transient_ms: u64::try_from(self.faults.hold().setting.as_millis()).unwrap_or(u64::MAX),
+            stores_in_transition: stores_in_transition(&state),
             ..ClockOutlook::default()
         };
 
@@ -449,6 +458,15 @@ impl Scheduler {
             drop(state);
             self.run_due_work().await?;
         }
+    }
+
+    /// Commits what [`run_clock`](Self::run_clock) would commit a little later: this node's uses of keys and, on the
+    /// leader, the work that is due. Writes nothing if there is none.
+    pub async fn commit_pending(&self) -> Result<(), ServiceError> {
+        self.uses.commit_uses().await?;
+        // A batch without events ends the loop, even if the work is overdue by this node's clock alone.
+        while self.group.is_leader() && !self.has_unconfirmed_jump() && self.run_due_work().await? > 0 {}
+        Ok(())
     }
 
     /// Runs a bounded batch of the due work, and returns the number of resulting events.

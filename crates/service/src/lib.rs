@@ -251,7 +251,7 @@ impl Service {
         let faults = FaultEffects::new(&group, &world, &settings);
         let secrets = Secrets::new(&group, &world, &settings, keyring, region_key);
         let log = LogClient::new(&group, &world, &settings, &faults, &secrets);
-        let quotas = Quotas::new(&world, &settings);
+        let quotas = Quotas::new(&group, &settings);
         let recipients = Recipients::new(&world, &settings);
         let domain_key = DomainKeyRotation::new(&group, &world, &secrets, &log);
         let replication = Replication::new(&group, &world, couriers, &log, &quotas);

@@ -8,7 +8,8 @@
 //! - A write is visible on a node at the latest one propagation delay after that node applied it.
 //! - Successive reads on one node never go back in time, because older views are gone.
 //!
-//! Visibility does not depend on a timer. The only timer frees expired views.
+//! The time counts both real time and the advances of a test clock. Visibility does not depend on a timer. The only
+//! timer frees expired views.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -39,6 +40,8 @@ struct ViewQueue {
     /// How far reads currently lag behind.
     lag: Duration,
     lag_drawn_at: Instant,
+    /// The sum of the clock advances that have been counted. The times in this queue include it.
+    advanced: Duration,
 }
 
 impl RecentViews {
@@ -48,14 +51,15 @@ impl RecentViews {
             superseded: VecDeque::new(),
             lag: random_duration(delay, &*entropy),
             lag_drawn_at: Instant::now(),
+            advanced: Duration::ZERO,
         };
         Self { delay, entropy, queue: Mutex::new(queue) }
     }
 
     /// Keeps the view that is about to be superseded, unless another view was kept very recently.
     pub(crate) fn keep(&self, view: impl FnOnce() -> Arc<View>) {
-        let now = Instant::now();
         let mut queue = lock(&self.queue);
+        let now = queue.now();
         queue.drop_older_than(now, self.delay);
 
         let spacing = self.delay / VIEWS_MAX;
@@ -67,8 +71,8 @@ impl RecentViews {
 
     /// Returns the view that a read sees now, or `None` if the read sees the current state.
     pub(crate) fn lagging_view(&self) -> Option<Arc<View>> {
-        let now = Instant::now();
         let mut queue = lock(&self.queue);
+        let now = queue.now();
         if now >= queue.lag_drawn_at + self.delay {
             queue.lag = random_duration(self.delay, &*self.entropy);
             queue.lag_drawn_at = now;
@@ -79,6 +83,12 @@ impl RecentViews {
         queue.superseded.front().map(|(_, view)| view.clone())
     }
 
+    /// Counts an advance of the Region's clock as time that has passed.
+    pub(crate) fn count_advance(&self, by: Duration) {
+        // One delay ends every lag, and the limit keeps the times from overflowing.
+        lock(&self.queue).advanced += by.min(self.delay);
+    }
+
     /// Drops every view, so that reads see all entries that have been applied so far.
     pub(crate) fn clear(&self) {
         lock(&self.queue).superseded.clear();
@@ -87,12 +97,17 @@ impl RecentViews {
     /// Drops the views that no read can see any more, and returns whether none are left.
     pub(crate) fn prune(&self) -> bool {
         let mut queue = lock(&self.queue);
-        queue.drop_older_than(Instant::now(), self.delay);
+        let now = queue.now();
+        queue.drop_older_than(now, self.delay);
         queue.superseded.is_empty()
     }
 }
 
 impl ViewQueue {
+    fn now(&self) -> Instant {
+        Instant::now() + self.advanced
+    }
+
     /// Drops the views that were superseded at least `age` ago.
     fn drop_older_than(&mut self, now: Instant, age: Duration) {
         while self.superseded.front().is_some_and(|(superseded_at, _)| *superseded_at + age <= now) {

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use keyrum_runtime::lock;
@@ -224,12 +225,18 @@ impl SharedState {
         digests.get(offset).filter(|(at, _)| *at == index).map(|(_, digest)| *digest)
     }
 
-    /// Copies the frequently read values from the state to their atomics.
+    /// Copies the frequently read values from the state to their atomics, and counts a clock advance toward the
+    /// propagation delay.
     pub(crate) fn update_cached_values(&self, live: &LiveState) {
         let state = &live.state;
         self.key_count.store(state.total_keys(), Ordering::Relaxed);
-        self.clock_offset_ms.store(state.clock_offset_ms(), Ordering::Relaxed);
         self.newest_start_number.store(state.newest_boot(self.node), Ordering::Relaxed);
+
+        let previous_offset_ms = self.clock_offset_ms.swap(state.clock_offset_ms(), Ordering::Relaxed);
+        if let Some(recent_views) = self.recent_views.get() {
+            recent_views
+                .count_advance(Duration::from_millis(state.clock_offset_ms().saturating_sub(previous_offset_ms)));
+        }
     }
 
     /// Records the state's digest right after the entry at `index`, and discards the oldest digest if there are too

@@ -10,6 +10,12 @@
 //!
 //! Messages that a fault blocks are not awaited, as they would not arrive during short advances either.
 //!
+//! Before the first step, every node commits its pending uses of keys. After the last one, every node catches up, so that
+//! its reads see the new time in any read mode.
+//!
+//! The `hold_transient` setting delays messages and key stores until enough time has passed, and the end of one such
+//! delay can start the next. While a delay may be running, a step is therefore no longer than that setting.
+//!
 //! Trade-off: a key that rotates until the year 9999 would need 32,000 steps. After [`STEPS_MAX`] steps or the caller's
 //! time limit, the advance no longer stops at rotation dates, and its report has a warning.
 
@@ -19,12 +25,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_server::admin::bodies::{AdvanceClockRequest, ClockAdvanceResult};
-use keyrum_service::{CLOCK_STEP_WINDOW_MS, ClockOutlook, ClockOutlookQuery};
+use keyrum_service::{CLOCK_STEP_WINDOW_MS, ClockOutlook, ClockOutlookQuery, PropagationQuery};
 use keyrum_types::{Region, UnixMillis};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::region_client::{RegionClient, RegionError};
+use crate::admin_client::AdminClient;
+use crate::region_client::{RegionClient, RegionError, send_to_ready_nodes};
 
 /// The number of steps after which rotation dates are skipped. A century has 406 dates with the shortest period.
 const STEPS_MAX: usize = 2000;
@@ -34,11 +41,17 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait without progress for the messages that a step has caused.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the nodes may take to apply the last step. A node that was just partitioned still reports that it is ready.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The rounds for any message and all that it causes. The longest exchange is a move that then completes a rotation,
 /// with six messages. Rounds without a message cost nothing.
 const BACKLOG_ROUNDS: usize = 8;
 /// The rounds for a step's own messages. A rotation has three: the new material, its confirmation and the completion.
 const STEP_ROUNDS: usize = 4;
+
+/// The most steps for the `hold_transient` setting. A new replica that becomes the primary needs three.
+const HOLD_STEPS_MAX: usize = 4;
 
 /// The message number through which a channel is abandoned for the rest of the advance.
 const ALL_MESSAGES: u64 = u64::MAX;
@@ -110,6 +123,8 @@ struct RegionClock {
     outlook: Option<ClockOutlook>,
     /// The number of the last message to each other Region that is no longer awaited.
     abandoned: BTreeMap<Region, u64>,
+    /// The nodes that have committed their uses of keys. The advance does not wait for the others again.
+    responsive_nodes: Vec<AdminClient>,
     result: ClockAdvanceResult,
     /// Why the Region is excluded from the rest of the advance.
     failure: Option<String>,
@@ -129,8 +144,8 @@ pub async fn advance_in_steps(
     let started = Instant::now();
     let mut report = ClockReport::default();
     let mut reset = pin!(reset);
-    let mut is_canceled =
-        interrupts(&mut reset, wait_for_messages(&mut clocks, BACKLOG_ROUNDS, BACKLOG_TIMEOUT, |sent| sent)).await;
+    let mut is_canceled = interrupts(&mut reset, prepare(&mut clocks)).await;
+    let mut hold_steps = 0;
     // On a slow link, the backlog's exchanges continue during the steps.
     let has_backlog = clocks.iter().any(|clock| !clock.abandoned.is_empty());
     let rounds = if has_backlog { BACKLOG_ROUNDS } else { STEP_ROUNDS };
@@ -165,12 +180,24 @@ pub async fn advance_in_steps(
         };
         let step_ms = step_ms.unwrap_or(remaining_ms);
 
+        if hold_steps < HOLD_STEPS_MAX
+            && let Some(hold_ms) = running_hold_ms(&clocks)
+        {
+            hold_steps += 1;
+            join_all(clocks.iter_mut().map(|clock| clock.step(step_ms.min(hold_ms)))).await;
+            is_canceled = interrupts(&mut reset, wait_for_released(&mut clocks)).await;
+            continue;
+        }
+
         join_all(clocks.iter_mut().map(|clock| clock.step(step_ms))).await;
         // Wait only once for each stalled channel.
         is_canceled =
             interrupts(&mut reset, wait_for_messages(&mut clocks, rounds, STALL_TIMEOUT, |_| ALL_MESSAGES)).await;
     }
 
+    if !is_canceled {
+        interrupts(&mut reset, catch_up(&clocks)).await;
+    }
     for clock in &clocks {
         for (to, _) in clock.abandoned.iter().filter(|(_, through)| **through == ALL_MESSAGES) {
             report.stalled.entry(clock.region().clone()).or_default().push(to.clone());
@@ -180,6 +207,51 @@ pub async fn advance_in_steps(
         clock.add_to(&mut report);
     }
     report
+}
+
+/// Waits for the messages that were sent before the advance, and commits the uses of keys that nodes have in memory.
+async fn prepare(clocks: &mut [RegionClock]) {
+    wait_for_messages(clocks, BACKLOG_ROUNDS, BACKLOG_TIMEOUT, |sent| sent).await;
+    join_all(clocks.iter_mut().map(RegionClock::commit_uses)).await;
+}
+
+/// Makes the nodes apply all steps, by means of a linearizable read.
+async fn catch_up(clocks: &[RegionClock]) {
+    let moved = clocks.iter().filter(|clock| clock.failure.is_none());
+    let nodes = moved.flat_map(|clock| clock.responsive_nodes.clone()).collect();
+    let read = |node: AdminClient| async move { node.propagation(&PropagationQuery::default()).await };
+    let _ = timeout(CATCH_UP_TIMEOUT, send_to_ready_nodes(nodes, read)).await;
+}
+
+/// Returns the `hold_transient` setting of a moving Region in which it may be delaying a key store or a message.
+fn running_hold_ms(clocks: &[RegionClock]) -> Option<u64> {
+    let hold_ms = |receiver: &RegionClock| {
+        let outlook = receiver.outlook.as_ref()?;
+        let is_stalled = |sender: &RegionClock| {
+            let received = outlook.received.get(sender.region()).copied().unwrap_or(0);
+            sender.abandoned.get(receiver.region()).is_some_and(|through| *through > received)
+        };
+        let is_waiting = outlook.stores_in_transition > 0 || clocks.iter().any(is_stalled);
+        (is_waiting && outlook.hold_transient_ms > 0).then_some(outlook.hold_transient_ms)
+    };
+    clocks.iter().filter(|clock| clock.is_moving()).filter_map(hold_ms).max()
+}
+
+/// Waits for the messages and key stores whose `hold_transient` delay a step has ended. Others may still be delayed, so
+/// the wait is short.
+async fn wait_for_released(clocks: &mut [RegionClock]) {
+    let deadline = Instant::now() + BACKLOG_TIMEOUT;
+    for clock in clocks.iter_mut() {
+        clock.abandoned.retain(|_, through| *through == ALL_MESSAGES);
+    }
+    wait_for_messages(clocks, BACKLOG_ROUNDS, BACKLOG_TIMEOUT, |sent| sent).await;
+
+    let has_transition =
+        |clock: &RegionClock| clock.outlook.as_ref().is_some_and(|outlook| outlook.stores_in_transition > 0);
+    while clocks.iter().any(has_transition) && Instant::now() < deadline {
+        sleep(BACKOFF_MAX).await;
+        join_all(clocks.iter_mut().map(RegionClock::refresh)).await;
+    }
 }
 
 /// Runs `work` until it ends or `signal` completes, and returns whether the signal came first.
@@ -279,6 +351,7 @@ impl RegionClock {
             start_ms: None,
             outlook: None,
             abandoned: BTreeMap::new(),
+            responsive_nodes: Vec::new(),
             result: ClockAdvanceResult::default(),
             failure: None,
             may_have_moved: false,
@@ -314,6 +387,14 @@ impl RegionClock {
                 (self.start_ms, self.outlook) = (self.start_ms.or(clock_ms), outlook);
             }
             Err(error) => self.fail(error),
+        }
+    }
+
+    /// Makes each node commit the uses of keys that it has in memory, if the Region's clock is about to move.
+    async fn commit_uses(&mut self) {
+        if self.is_moving() {
+            let commit = |node: AdminClient| async move { node.commit_last_uses().await };
+            self.responsive_nodes = send_to_ready_nodes(self.plan.client.nodes().to_vec(), commit).await;
         }
     }
 

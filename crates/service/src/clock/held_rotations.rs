@@ -31,7 +31,7 @@ impl Scheduler {
     /// many are in a required wait.
     pub(super) async fn complete_released_rotations(&self) -> Result<usize, ServiceError> {
         let released = self.faults.released_rotations(&self.group.state());
-        let elapsed = self.faults.hold().elapsed_rotations(&released);
+        let elapsed = self.faults.hold().elapsed_rotations(&self.group.state(), &released);
         self.complete_rotations(&elapsed).await?;
         Ok(released.len() - elapsed.len())
     }

@@ -20,7 +20,8 @@
 //! with `outcome unknown`. A message that rejects an UpdatePrimaryRegion is never delayed on purpose, because a request
 //! is waiting for it.
 //!
-//! The delay is tracked only in memory, so it starts over if the receiving node fails.
+//! Advances of the receiving Region's clock count toward the delay. It is tracked only in memory, so it starts over if
+//! the receiving node fails.
 
 mod fault;
 mod required;
@@ -57,12 +58,31 @@ enum TransientPeriod {
     Rotating(KeyRef, MaterialId),
 }
 
+/// The start of a delay toward which both real time and the advances of the Region's clock count.
+#[derive(Clone, Copy)]
+pub(crate) struct HoldStart {
+    at: Instant,
+    clock_offset_ms: u64,
+}
+
+impl HoldStart {
+    pub(crate) fn now(state: &State) -> Self {
+        Self { at: Instant::now(), clock_offset_ms: state.clock_offset_ms() }
+    }
+
+    /// Returns how much is left of a delay of this `duration`.
+    pub(crate) fn remaining(self, duration: Duration, state: &State) -> Duration {
+        let advanced = Duration::from_millis(state.clock_offset_ms().saturating_sub(self.clock_offset_ms));
+        duration.saturating_sub(self.at.elapsed() + advanced)
+    }
+}
+
 /// Tracks when each delayed message first arrived.
 pub(crate) struct TransientHold {
     /// The `hold_transient` setting.
     pub(crate) setting: Duration,
     pub(crate) required_waits: Option<RequiredWaits>,
-    first_arrivals: Mutex<BTreeMap<TransientPeriod, Instant>>,
+    first_arrivals: Mutex<BTreeMap<TransientPeriod, HoldStart>>,
     /// The Region's time at the last `settle`, the control operation that completes pending propagation. Rotations up
     /// to that time are no longer reported as in progress.
     pub(crate) settled_at_ms: AtomicU64,
@@ -85,7 +105,7 @@ impl TransientHold {
         self.forget_old_arrivals();
         let mut first = None;
         for (number, period) in ended_periods(state, events) {
-            if self.must_continue(period) {
+            if self.must_continue(state, period) {
                 first = first.or(Some(number));
             }
         }
@@ -94,26 +114,32 @@ impl TransientHold {
 
     /// Returns those of the pending rotations that have lasted long enough. Their keys have no replicas, and so no
     /// message to delay.
-    pub(crate) fn elapsed_rotations(&self, pending: &[(KeyRef, MaterialId)]) -> Vec<(KeyRef, MaterialId)> {
+    pub(crate) fn elapsed_rotations(
+        &self,
+        state: &State,
+        pending: &[(KeyRef, MaterialId)],
+    ) -> Vec<(KeyRef, MaterialId)> {
         self.forget_old_arrivals();
         let pending = pending.iter().copied();
-        pending.filter(|&(key, material)| !self.must_continue(TransientPeriod::Rotating(key, material))).collect()
+        pending
+            .filter(|&(key, material)| !self.must_continue(state, TransientPeriod::Rotating(key, material)))
+            .collect()
     }
 
     /// Returns whether it is too early to end a period. The first call for a period starts its delay.
-    fn must_continue(&self, period: TransientPeriod) -> bool {
+    fn must_continue(&self, state: &State, period: TransientPeriod) -> bool {
         if matches!(period, TransientPeriod::Rotating(..)) && self.required_waits.is_none() {
             return false;
         }
 
-        let since = *lock(&self.first_arrivals).entry(period).or_insert_with(Instant::now);
-        let is_skipped = self.required_waits.as_ref().is_some_and(|waits| waits.is_skipped(since));
-        since.elapsed() < self.duration() && !is_skipped
+        let since = *lock(&self.first_arrivals).entry(period).or_insert_with(|| HoldStart::now(state));
+        let is_skipped = self.required_waits.as_ref().is_some_and(|waits| waits.is_skipped(since.at));
+        !since.remaining(self.duration(), state).is_zero() && !is_skipped
     }
 
     fn forget_old_arrivals(&self) {
         let now = Instant::now();
-        lock(&self.first_arrivals).retain(|_, since| now < *since + self.duration() + ARRIVAL_RETENTION);
+        lock(&self.first_arrivals).retain(|_, since| now < since.at + self.duration() + ARRIVAL_RETENTION);
     }
 }
 

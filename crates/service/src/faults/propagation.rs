@@ -22,7 +22,7 @@ pub struct PropagationQuery {
     /// Releases the held messages to a Region, up to and including this number.
     pub release: Option<(Region, u64)>,
     /// Makes past writes visible at once, by ending their simulated propagation delay. Past rotations are no longer
-    /// reported as in progress either.
+    /// reported as in progress either. The admin API also completes the node's pending work first.
     pub reveal: bool,
     /// Ends the [required waits](crate::RequiredWaits) that are in progress, in all Regions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -93,13 +93,9 @@ impl FaultEffects {
             let committed = query.committed.get(peer).copied().unwrap_or(0);
             (peer.clone(), self.channel_progress(&state, peer, committed))
         };
-        let connections = state.key_stores_in_region().map(|store| &store.connection);
-        let in_transition = connections.filter(|connection| {
-            matches!(connection, KeyStoreConnection::Connecting | KeyStoreConnection::Disconnecting)
-        });
         Ok(Propagation {
             channels: state.peer_regions().map(channel).collect(),
-            stores_in_transition: in_transition.count(),
+            stores_in_transition: stores_in_transition(&state),
             hsm_keys_to_destroy: state.backing_keys_to_destroy().count(),
             rotations_released: self.released_rotations(&state).len(),
         })
@@ -122,6 +118,14 @@ impl FaultEffects {
             }),
         }
     }
+}
+
+/// Returns how many custom key stores are connecting or disconnecting.
+pub(crate) fn stores_in_transition(state: &State) -> usize {
+    let connections = state.key_stores_in_region().map(|store| &store.connection);
+    connections
+        .filter(|connection| matches!(connection, KeyStoreConnection::Connecting | KeyStoreConnection::Disconnecting))
+        .count()
 }
 
 fn message_kind(message: &Message) -> &'static str {

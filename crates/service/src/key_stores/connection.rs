@@ -15,9 +15,10 @@ use keyrum_state::{
     BACKING_KEYS_MAX, Command, KeyRef, KeyStore, KeyStoreBackend, KeyStoreConnection, KeyStoreRef, command,
 };
 use keyrum_types::{ConnectionError, key_arn};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backend::{BackendCall, BackendError};
+use crate::faults::hold::HoldStart;
 use crate::key_stores::KeyStoreClients;
 
 /// How long to wait after a proposal failed.
@@ -161,7 +162,7 @@ impl KeyStoreClients {
     /// Completes a connect or disconnect attempt. For tests, the `hold_transient` setting and the `hold` fault keep the
     /// store CONNECTING or DISCONNECTING for longer.
     async fn complete_connection_attempt(&self, store: &KeyStore) {
-        let started = Instant::now();
+        let started = HoldStart::now(&self.group.state());
         let mut failure = None;
         if store.connection == KeyStoreConnection::Connecting {
             for _ in 0..CONNECT_TRIES_MAX {
@@ -174,7 +175,7 @@ impl KeyStoreClients {
             }
         }
 
-        sleep_until(started + self.hold_transient).await;
+        self.wait_for_hold_transient(started).await;
         self.faults.wait_until_hold_cleared().await;
 
         let command = Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
@@ -186,6 +187,18 @@ impl KeyStoreClients {
             tracing::debug!(store = %store.id, %error, "cannot write the connection state of a custom key store to \
                 the Raft log");
             sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the time of the `hold_transient` setting has passed. Any log entry may advance the clock that far.
+    async fn wait_for_hold_transient(&self, started: HoldStart) {
+        let mut applied = self.group.applied();
+        loop {
+            applied.borrow_and_update();
+            let remaining = started.remaining(self.hold_transient, &self.group.state());
+            if remaining.is_zero() || !matches!(timeout(remaining, applied.changed()).await, Ok(Ok(()))) {
+                return;
+            }
         }
     }
 

@@ -1,8 +1,8 @@
 //! Implements GetKeyLastUsage, and tracks the last use of each key.
 //!
 //! Using a key writes nothing to the log. Each node remembers every key's last use in memory, and commits the new uses
-//! at most once a minute and when it shuts down. A node that crashes loses the uses of its last minute. AWS KMS also
-//! reports usage up to an hour late.
+//! at most once a minute, when it shuts down, and when a test calls `settle` or advances the clock. A node that crashes
+//! loses the uses of its last minute. AWS KMS also reports usage up to an hour late.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

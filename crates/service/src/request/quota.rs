@@ -1,8 +1,8 @@
 //! Enforces request quotas, which limit each account's requests per second.
 //!
 //! A request is counted in one of its account's *buckets*, on the node that receives it. Cryptographic operations share
-//! one bucket per key type, and every other operation has its own. The counters cover one second of the system clock,
-//! and nothing carries over to the next second.
+//! one bucket per key type, and every other operation has its own. The counters cover one second of the system clock
+//! plus the advances of a test clock, and nothing carries over to the next second.
 //!
 //! An operation with its own bucket is counted before any other check. A cryptographic operation is counted only after
 //! the key lookup and all checks, because its bucket depends on the key.
@@ -19,7 +19,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use keyrum_runtime::{World, lock};
+use keyrum_consensus::Group;
+use keyrum_runtime::lock;
 use keyrum_state::{Event, FamilyChange, Key, KeyStoreRef};
 use keyrum_types::{AccountId, DataKeyPairSpec, KeyFamily, Operation, Rate, Region, UnixMillis};
 
@@ -224,13 +225,13 @@ fn second(now: UnixMillis) -> u64 {
 
 /// Counts a node's requests against their quotas, if it has any.
 pub struct Quotas {
-    pub(crate) world: World,
+    group: Group,
     request_quotas: Option<Arc<RequestQuotas>>,
 }
 
 impl Quotas {
-    pub(crate) fn new(world: &World, settings: &Settings) -> Arc<Self> {
-        Arc::new(Self { world: world.clone(), request_quotas: settings.request_quotas.clone() })
+    pub(crate) fn new(group: &Group, settings: &Settings) -> Arc<Self> {
+        Arc::new(Self { group: group.clone(), request_quotas: settings.request_quotas.clone() })
     }
 
     /// Counts a request against its operation's own quota, if it has one.
@@ -268,7 +269,7 @@ impl Quotas {
     /// Counts a use of a custom key store's keys.
     pub(crate) fn charge_key_store(&self, store: KeyStoreRef) -> Result<(), ServiceError> {
         match &self.request_quotas {
-            Some(quotas) => quotas.consume_for_store(store, self.world.clock.now()),
+            Some(quotas) => quotas.consume_for_store(store, self.group.shifted_now()),
             None => Ok(()),
         }
     }
@@ -289,7 +290,7 @@ impl Quotas {
             return Ok(());
         };
         let account = ctx.caller.account;
-        let now = self.world.clock.now();
+        let now = self.group.shifted_now();
         bucket().map_or(Ok(()), |bucket| quotas.consume(account, bucket, now))
     }
 
@@ -299,7 +300,7 @@ impl Quotas {
         let Some(quotas) = &self.request_quotas else {
             return;
         };
-        let now = self.world.clock.now();
+        let now = self.group.shifted_now();
         for event in events {
             let (account, operation, requests) = match event {
                 Event::KeyReplicated { key, .. } => (key.account, Operation::CreateKey, 2),

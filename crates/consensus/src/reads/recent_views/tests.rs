@@ -108,6 +108,25 @@ async fn a_write_becomes_visible_after_the_lag() {
     assert_eq!(undelayed.visible_index(), 1);
 }
 
+/// Catches a clock advance that does not count toward the lag, ends it early, or shortens that of later writes.
+#[tokio::test(start_paused = true)]
+async fn a_clock_advance_counts_toward_the_lag() {
+    let mut node = Node::new(Some(fixed_fractions(&[0.5])));
+    let shared = node.shared.clone();
+    let advance_clock = |secs| shared.recent_views.get().unwrap().count_advance(Duration::from_secs(secs));
+    node.apply_entry().await;
+
+    advance_clock(10);
+    advance(Duration::from_secs(4)).await;
+    assert_eq!(node.visible_index(), 0);
+    advance_clock(1);
+    assert_eq!(node.visible_index(), 1);
+
+    advance_clock(u64::MAX);
+    node.apply_entry().await;
+    assert_eq!(node.visible_index(), 1);
+}
+
 /// Catches reads that go back in time or exceed the delay as the lag changes, and a lag that never changes.
 #[tokio::test(start_paused = true)]
 async fn eventual_reads_never_go_back_in_time() {
