@@ -1,8 +1,11 @@
 //! Tests the clock, resets, snapshots and the mock HSM against each other.
 
+use std::collections::BTreeSet;
+
 use keyrum_tests::Dev;
 
 use super::*;
+use crate::audit::trail::{read_records, string_field};
 
 async fn start_ephemeral() -> (Dev, Operator) {
     let dev = Dev::start(&["--ephemeral", "--nodes", "1"]).await;
@@ -32,6 +35,10 @@ impl Operator {
         let store = self.call(US, "CreateCustomKeyStore", request).await;
         self.call(US, "ConnectCustomKeyStore", store.clone()).await;
         store
+    }
+
+    async fn key_state(&self, region: &str, key: &Value) -> Value {
+        self.call(region, "DescribeKey", json!({ "KeyId": key })).await["KeyMetadata"]["KeyState"].clone()
     }
 
     /// Creates a key with a fixed ID, once its store is connected.
@@ -138,4 +145,130 @@ async fn the_mock_hsm_follows_the_log() {
     operator.run("clock advance 8d").await;
     operator.run("test settle").await;
     assert_eq!(std::fs::read_dir(operator.data.join("key-stores/cluster/keys")).unwrap().count(), 0);
+}
+
+/// Catches a reset, a snapshot or a restore that fails as busy instead of waiting for its turn.
+#[tokio::test(flavor = "multi_thread")]
+async fn resets_and_snapshots_take_turns() {
+    let (_cluster, operator) = start(&[(US, 1)]).await;
+    let restore = format!("test restore {}", operator.run("test snapshot").await.trim());
+
+    let lines = ["test reset", "test snapshot", &restore, "test reset"];
+    futures_util::future::join_all(lines.map(|line| operator.run(line))).await;
+}
+
+/// Catches an audit trail that omits or repeats writes after a reset or a restore, or reuses their event IDs. Also
+/// catches a `settle` that returns before the records are written.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_trail_continues_after_a_reset_and_a_restore() {
+    let audit = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&["--ephemeral", "--regions", US, "--audit", audit.path().to_str().unwrap()]).await;
+    let operator = Operator::of(&dev.ready);
+    let mut keys = vec![operator.create_key(US, json!({})).await];
+    let restore = format!("test restore {}", operator.run("test snapshot").await.trim());
+
+    for line in [&restore, &restore, "test reset", "test snapshot", "test reset", &restore] {
+        operator.run(line).await;
+        for _ in 0..3 {
+            keys.push(operator.create_key(US, json!({})).await);
+        }
+        operator.run("test settle").await;
+
+        let records = read_records(audit.path());
+        let created = records.iter().filter(|record| record["eventName"] == "CreateKey");
+        assert_eq!(created.count(), keys.len(), "after {line}");
+        let ids = BTreeSet::from_iter(records.iter().map(|record| string_field(record, "eventID")));
+        assert_eq!(ids.len(), records.len(), "after {line}");
+    }
+}
+
+/// Catches a use of a key that stays in a node's memory after `settle` or a clock advance, so that a guard on
+/// `kms:TrailingDaysWithoutKeyUsage` misses it. Also catches a write for uses although none is pending.
+#[tokio::test(flavor = "multi_thread")]
+async fn settling_and_advancing_commit_the_uses_of_every_node() {
+    let dev = Dev::start(&["--ephemeral", "--regions", US]).await;
+    let operator = Operator::of(&dev.ready);
+    let policy = json!({ "Version": "2012-10-17", "Statement": [
+        { "Effect": "Allow", "Principal": "*", "Action": "kms:*", "Resource": "*" },
+        { "Effect": "Deny", "Principal": "*", "Action": "kms:DisableKey", "Resource": "*",
+          "Condition": { "NumericLessThan": { "kms:TrailingDaysWithoutKeyUsage": "30" } } },
+    ] });
+    let key = operator.create_key(US, json!({ "Policy": policy.to_string() })).await;
+    let disable = async || operator.try_call(US, "DisableKey", &json!({ "KeyId": key })).await.text();
+
+    for node in dev.ready.nodes() {
+        let at_node = Operator { endpoint: node.api.clone(), ..Operator::of(&dev.ready) };
+        for line in ["test settle", "clock advance 1d"] {
+            operator.run("clock advance 90d").await;
+            at_node.encrypt(US, &key).await;
+            operator.run(line).await;
+            assert!(disable().await.contains("AccessDeniedException"), "after {line}");
+        }
+    }
+
+    let last_index = async || {
+        operator.run("test settle").await;
+        let nodes = operator.json("cluster status").await;
+        nodes[0]["status"]["applied"].as_u64().unwrap()
+    };
+    let before = last_index().await;
+    operator.run("clock advance 90d").await;
+    assert_eq!(last_index().await, before + 1);
+    assert!(!disable().await.contains("Exception"));
+}
+
+/// Catches a propagation delay that ignores a clock advance on any node.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_advance_ends_the_propagation_delay() {
+    let dev = Dev::start(&["--ephemeral", "--regions", US, "--propagation-delay", "5m"]).await;
+    let operator = Operator::of(&dev.ready);
+    let key = operator.create_key(US, json!({})).await;
+
+    operator.run("clock advance 5m").await;
+    for node in dev.ready.nodes() {
+        let at_node = Operator { endpoint: node.api.clone(), ..Operator::of(&dev.ready) };
+        assert_eq!(at_node.key_state(US, &key).await, "Enabled");
+    }
+}
+
+/// Catches a transient state that ignores a clock advance or ends after a shorter one, and a long advance that ends only
+/// the first of several consecutive delays.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_advance_counts_toward_transient_states() {
+    let regions = format!("{US},{EU}");
+    let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--regions", &regions, "--hold-transient", "5m"]).await;
+    let operator = Operator::of(&dev.ready);
+    let key = operator.create_key(US, json!({ "MultiRegion": true })).await;
+    operator.call(US, "ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": EU })).await;
+    let store = operator.connect_hsm().await;
+
+    for (by, key_state, store_state) in [("2m", "Creating", "CONNECTING"), ("4m", "Enabled", "CONNECTED")] {
+        operator.run(&format!("clock advance {by}")).await;
+        assert_eq!(operator.key_state(EU, &key).await, key_state);
+        let stores = operator.call(US, "DescribeCustomKeyStores", store.clone()).await;
+        assert_eq!(stores["CustomKeyStores"][0]["ConnectionState"], store_state);
+    }
+
+    operator.call(US, "UpdatePrimaryRegion", json!({ "KeyId": key, "PrimaryRegion": EU })).await;
+    for (by, expected) in [("1m", "Updating"), ("1d", "Enabled")] {
+        operator.run(&format!("clock advance {by}")).await;
+        for region in [US, EU] {
+            assert_eq!(operator.key_state(region, &key).await, expected, "{region} after {by}");
+        }
+    }
+}
+
+/// Catches a request quota that stays exhausted after a clock advance.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_advance_renews_request_quotas() {
+    let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--request-quotas=0.0001"]).await;
+    let operator = Operator::of(&dev.ready);
+    let advance =
+        RawRequest { body: br#"{"by_ms":1000}"#.to_vec(), ..RawRequest::keyrum_route("POST", "clock/advance") };
+
+    // The quota is one request per second, and these rounds take less than a second each.
+    for _ in 0..5 {
+        operator.create_key(US, json!({})).await;
+        assert_eq!(advance.send(&operator.endpoint).await.unwrap().status, 200);
+    }
 }
