@@ -173,8 +173,10 @@ impl Model {
             return self.read_back(lag.region(), read_back).await;
         };
 
-        // The follower first serves the old result, so that its caches hold what the snapshot must replace.
-        if probe.is_served_locally(&old) && self.snapshot_round < self.rounds && self.rng.percent(SNAPSHOT_PERCENT) {
+        // The follower first serves the old result, so that its caches hold what the snapshot must replace. The wait for
+        // that snapshot also waits for all messages, so none may be held.
+        let may_need_snapshot = self.snapshot_round < self.rounds && self.held_key.is_none();
+        if may_need_snapshot && probe.is_served_locally(&old) && self.rng.percent(SNAPSHOT_PERCENT) {
             self.snapshot_round = self.rounds;
             self.next_target = Some((lag.follower, ReadMode::Local));
             self.send_probe(&probe, old).await?;

@@ -487,7 +487,7 @@ impl Scenario {
         kinds
     }
 
-    /// Returns whether the scenario may inject an [`effect::Effect::Service`].
+    /// Returns whether the scenario or its reference model may inject an [`effect::Effect::Service`].
     pub fn has_service_faults(&self) -> bool {
         let scripted = self.script().into_iter().flat_map(|script| script.fault_kinds());
         self.has_conformance() || scripted.chain(self.fault_kinds()).any(|kind| kind.component() == Component::Api)
