@@ -201,7 +201,7 @@ impl DataDir {
         let regions = self.record.regions.iter().map(|r| r.name.as_str());
         // Delete `cluster.json` first: without it, the remaining files are ignored.
         let names = ["cluster.json", SPARE_RECORD_FILE, "topology.toml", "certs", "key-stores"].into_iter();
-        for name in names.chain(regions).chain(["lock"]) {
+        for name in names.chain(regions).chain([COMMAND_LOCK, "lock"]) {
             let _ = files::remove_all(&self.root.join(name));
         }
         gitignore::remove_if_alone(&self.root);
@@ -561,10 +561,12 @@ fn has_data(node_dir: &Path) -> bool {
     node_dir.join("started").exists() || node_dir.join("store").join("mark").exists()
 }
 
+/// The file on whose lock commands take turns. Every version omits a `.tmp` file from its backups.
+const COMMAND_LOCK: &str = "command-lock.tmp";
+
 /// Opens the file on whose lock commands take turns, and creates it if `root` is a cluster's data directory.
 pub fn open_command_lock(root: &Path) -> std::io::Result<File> {
-    // Every version omits a `.tmp` file from its backups.
-    let path = root.join("command-lock.tmp");
+    let path = root.join(COMMAND_LOCK);
     let create = root.join(RECORD_FILE).exists();
     File::open(&path).or_else(|_| OpenOptions::new().create(create).append(true).mode(0o600).open(&path))
 }
