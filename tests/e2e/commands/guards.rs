@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use keyrum_store::{RealDisk, Store, StoreConfig};
 
 use super::*;
@@ -71,6 +73,18 @@ async fn a_preview_counts_the_members_that_can_decrypt() {
 async fn a_preview_knows_which_new_replicas_lack_material() {
     let (_cluster, operator) = start(&[(US, 1), (EU, 1)]).await;
     let external = operator.create_key(EU, json!({ "MultiRegion": true, "Origin": "EXTERNAL" })).await;
+    let algorithm = "RSAES_OAEP_SHA_256";
+    let request = json!({ "KeyId": external, "WrappingAlgorithm": algorithm, "WrappingKeySpec": "RSA_2048" });
+    let parameters = operator.call(EU, "GetParametersForImport", request).await;
+    let public_key = STANDARD.decode(parameters["PublicKey"].as_str().unwrap()).unwrap();
+    let request = json!({
+        "KeyId": external,
+        "ImportToken": parameters["ImportToken"],
+        "EncryptedKeyMaterial": STANDARD.encode(keyrum_tests::import::wrap(algorithm, &public_key, &[7; 32])),
+        "ExpirationModel": "KEY_MATERIAL_DOES_NOT_EXPIRE",
+    });
+    operator.call(EU, "ImportKeyMaterial", request).await;
+
     let generated = operator.create_key(EU, json!({ "MultiRegion": true })).await;
     operator.run("fault hold").await;
     for key in [&external, &generated] {
