@@ -46,11 +46,24 @@ pub(crate) enum Excuse<'g> {
     Accepted,
 }
 
+/// What the loaded files show about the use of a key before the outage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyUse {
+    /// A principal can use the key.
+    Known,
+    /// No principal can, but the key allows a use. A principal may lack only a permission that is unknown.
+    Possible,
+    /// The key's own policy and grants allow no use, whatever permissions a principal has.
+    Impossible,
+}
+
 impl<'g> Gaps<'g> {
     pub(crate) fn new(gaps: &'g [Gap]) -> Self {
         let mut all = Self::default();
         for gap in gaps {
-            all.general.extend(gap.keys.is_empty().then_some(gap));
+            if gap.keys.is_empty() {
+                all.general.push(gap);
+            }
             for id in &gap.keys {
                 all.by_key_id.entry(id.as_str()).or_default().push(gap);
             }
@@ -60,8 +73,8 @@ impl<'g> Gaps<'g> {
 
     /// Returns whether a gap concerns the permissions of this very principal.
     pub(crate) fn name_principal(&self, actor: &Actor) -> bool {
-        let is_grantee = |gap: &Gap| matches!(&gap.value, Some(UnknownValue::Grant { grantee: Some(arn), .. }) if *arn == actor.name);
-        self.general.iter().chain(self.by_key_id.values().flatten()).any(|gap| is_about(gap, actor) || is_grantee(gap))
+        let mut all = self.general.iter().chain(self.by_key_id.values().flatten());
+        all.any(|gap| is_about(gap, actor) || is_grant_to(gap, actor))
     }
 
     /// Returns the gaps that concern a key. `survivors` are the Regions of its replicas that may take over, and `to` is
@@ -73,19 +86,20 @@ impl<'g> Gaps<'g> {
         to: Option<&Region>,
         selection: &'g Selection,
     ) -> KeyGaps<'g> {
-        let concerns = |gap: &&Gap| {
-            let region = gap.region.as_ref();
-            match gap.kind {
-                GapKind::Key => {
-                    lost.key.multi_region.is_some()
-                        && region.is_none_or(|region| region != lost.region() && to.is_none_or(|to| to == region))
-                }
-                GapKind::KeySettings => {
-                    region.is_none_or(|region| region == lost.region() || survivors.contains(&region))
-                }
-                GapKind::Permissions => gap.principal.as_ref().is_none_or(|arn| selection.checks_principal(arn)),
-            }
+        let concerns = |gap: &&Gap| match (gap.kind, &gap.region) {
+            // An unknown key matters if it may be a replica in a Region that may take over.
+            (GapKind::Key, _) if lost.key.multi_region.is_none() => false,
+            (GapKind::Key, None) => true,
+            (GapKind::Key, Some(region)) => region != lost.region() && to.is_none_or(|to| to == region),
+
+            // Unknown settings matter on both sides of the comparison.
+            (GapKind::KeySettings, None) => true,
+            (GapKind::KeySettings, Some(region)) => region == lost.region() || survivors.contains(&region),
+
+            // Unknown permissions matter unless they belong to a principal that is not checked.
+            (GapKind::Permissions, _) => gap.principal.as_ref().is_none_or(|arn| selection.checks_principal(arn)),
         };
+
         let named = self.by_key_id.get(lost.key.id.to_string().as_str()).cloned().unwrap_or_default();
         let gaps = named.into_iter().chain(self.general.iter().copied()).filter(concerns).collect();
         KeyGaps { gaps, lost_region: lost.region(), selection }
@@ -100,16 +114,13 @@ impl<'g> KeyGaps<'g> {
 
     /// Returns how the gaps change a principal's failure with this cause, or `None` if it stays broken.
     pub(crate) fn excuse(&self, cause: Cause, actor: &Actor) -> Option<Excuse<'g>> {
-        let mut excuse = None;
-        for &gap in self.gaps.iter().filter(|gap| self.may_repair(gap, cause, actor)) {
-            if !self.selection.accepts_gap(gap) {
-                return Some(Excuse::Doubt(gap));
-            }
-            if gap.is_specific() {
-                excuse = Some(Excuse::Accepted);
-            }
+        let repairing = || self.gaps.iter().copied().filter(|gap| self.may_repair(gap, cause, actor));
+        if let Some(gap) = repairing().find(|gap| !self.selection.accepts_gap(gap)) {
+            return Some(Excuse::Doubt(gap));
         }
-        excuse
+
+        // The user has accepted all of them. That accepts the failure only if one names its keys or its principal.
+        repairing().any(Gap::is_specific).then_some(Excuse::Accepted)
     }
 
     /// Returns the gaps that the user must accept for such a failure to be accepted. Empty if it would stay broken.
@@ -118,18 +129,23 @@ impl<'g> KeyGaps<'g> {
         if gaps.iter().any(|gap| gap.is_specific()) { gaps } else { Vec::new() }
     }
 
+    /// Returns whether the part that a gap lacks could remove a principal's failure with this cause.
     fn may_repair(&self, gap: &Gap, cause: Cause, actor: &Actor) -> bool {
-        // The failures that depend on such a value have been taken out already.
+        // `key_check::unknown_values` has already taken out the failures that depend on such a value.
         if gap.is_known_after_apply() && !self.selection.accepts_gap(gap) {
             return false;
         }
 
         match gap.kind {
+            // A gap that may be any key could supply a missing replica. One that names this key could be a better
+            // replica than the loaded ones, whatever they lack.
             GapKind::Key => cause == Cause::NoReplica || !gap.keys.is_empty(),
             GapKind::KeySettings => match cause {
+                // No setting supplies a replica, key material or a principal.
                 Cause::NoReplica | Cause::MissingMaterial | Cause::IdentityMissing => false,
                 // These compare the two keys, so the lost key's unknown settings may be what differs.
                 Cause::KeyPolicy | Cause::Grant | Cause::Tag => true,
+                // Only a survivor's settings can repair the other causes.
                 _ => gap.region.as_ref() != Some(self.lost_region),
             },
             GapKind::Permissions => {
@@ -138,28 +154,39 @@ impl<'g> KeyGaps<'g> {
         }
     }
 
-    /// Returns the gaps that may hide a failure. Permissions matter if the key `is_in_use`. They may be all that a
-    /// principal lacks for a use, so they also matter if the key `has_allow` for one.
-    pub(crate) fn threats(&self, is_in_use: bool, has_allow: bool) -> impl Iterator<Item = &'g Gap> {
+    /// Returns the gaps that may hide a failure of the key.
+    pub(crate) fn hiding_failures(&self, key_use: KeyUse) -> impl Iterator<Item = &'g Gap> {
         self.gaps.iter().copied().filter(move |gap| match gap.kind {
+            // A further replica breaks nothing.
             GapKind::Key => false,
             GapKind::KeySettings => true,
-            GapKind::Permissions => is_in_use || has_allow,
+            GapKind::Permissions => key_use != KeyUse::Impossible,
         })
     }
 }
 
 /// Returns the gaps of the keys that a policy allows, but that their Region lacks.
 pub(crate) fn of_undefined_keys(notes: &[Note], states: &[State]) -> Vec<Gap> {
-    let is_missing = |gap: &Gap| {
-        let state = states.iter().find(|state| gap.region.as_ref() == Some(state.region()))?;
-        let key = KeyRef { account: Arn::parse(&gap.name)?.account.parse().ok()?, id: gap.keys.first()?.parse().ok()? };
-        Some(state.key(key).is_none())
-    };
-    Vec::from_iter(notes.iter().filter_map(|note| match note {
-        Note::UndefinedKey(gap) if is_missing(gap) == Some(true) => Some(gap.clone()),
+    let undefined = notes.iter().filter_map(|note| match note {
+        Note::UndefinedKey(gap) => Some(gap),
         _ => None,
-    }))
+    });
+    undefined.filter(|gap| is_missing_from_its_region(gap, states)).cloned().collect()
+}
+
+/// Returns whether the cluster has the Region of an undefined key, and that Region lacks the key.
+fn is_missing_from_its_region(gap: &Gap, states: &[State]) -> bool {
+    let Some(state) = states.iter().find(|state| gap.region.as_ref() == Some(state.region())) else {
+        return false;
+    };
+    undefined_key(gap).is_some_and(|key| state.key(key).is_none())
+}
+
+/// Returns the key that the gap of a [`Note::UndefinedKey`] names, or `None` if its ARN or ID is malformed.
+fn undefined_key(gap: &Gap) -> Option<KeyRef> {
+    let account = Arn::parse(&gap.name)?.account.parse().ok()?;
+    let id = gap.keys.first()?.parse().ok()?;
+    Some(KeyRef { account, id })
 }
 
 /// Adds a finding for each gap that may hide a key of a lost Region, unless a key's finding already names that gap.
@@ -168,23 +195,39 @@ pub(crate) fn add_unknown_keys(gaps: &[Gap], request: &Request, selection: &Sele
     let reported = BTreeSet::from_iter(findings.filter_map(|finding| finding.resource.clone()));
 
     for gap in gaps.iter().filter(|gap| gap.kind == GapKind::Key && selection.includes_keys_of(gap)) {
-        // The hidden key may be a replica of a key that Keyrum has, and is then in another Region than that key.
-        let keys = || outages.iter().flat_map(|outage| &outage.keys);
-        let is_loaded = !gap.keys.is_empty() && gap.keys.iter().all(|id| keys().any(|key| key.key_id == *id));
-        let may_be_lost = match (&gap.region, &request.lose) {
-            (Some(region), Some(lose)) => region == lose,
-            (Some(region), None) => request.to.as_ref() != Some(region),
-            (None, lose) => lose.is_none() || !is_loaded,
-        };
         let is_accepted = selection.accepts_gap(gap) || selection.accepts_keys_of(gap);
-        if !may_be_lost || is_accepted || selection.defers(gap) || reported.contains(&gap.name) {
+        if is_accepted || selection.defers(gap) || reported.contains(&gap.name) {
+            continue;
+        }
+        if !may_hide_lost_key(gap, request, outages) {
             continue;
         }
 
+        // Report it under the loss of its own Region, or else of the first Region that has keys.
         let own = outages.iter().position(|outage| gap.region.as_ref() == Some(&outage.lost));
         let index = own.or_else(|| outages.iter().position(|outage| !outage.keys.is_empty())).unwrap_or(0);
         outages[index].findings.extend(without_key(diagnosis(gap), Some(gap)));
     }
+}
+
+/// Returns whether the key that a gap hides may be in a Region whose loss is checked.
+fn may_hide_lost_key(gap: &Gap, request: &Request, outages: &[Outage]) -> bool {
+    match (&gap.region, &request.lose) {
+        (Some(region), Some(lose)) => region == lose,
+        // Without `--lose`, every Region is lost in turn, except that of `--to`.
+        (Some(region), None) => request.to.as_ref() != Some(region),
+        (None, None) => true,
+        // If the lost Region already has the gap's keys, the gap hides their replicas, which are in other Regions.
+        (None, Some(_)) => {
+            let is_loaded = |id: &String| outages.iter().flat_map(|outage| &outage.keys).any(|key| key.key_id == *id);
+            gap.keys.is_empty() || !gap.keys.iter().all(is_loaded)
+        }
+    }
+}
+
+/// Returns whether a gap is a grant whose grantee is this principal.
+fn is_grant_to(gap: &Gap, actor: &Actor) -> bool {
+    matches!(&gap.value, Some(UnknownValue::Grant { grantee: Some(arn), .. }) if *arn == actor.name)
 }
 
 /// Returns whether a gap names this principal.

@@ -37,7 +37,7 @@ use crate::diagnose::doubt::unseen_callers;
 use crate::diagnose::key::{not_imported, unusable};
 use crate::findings::{Failure, Findings, Remark};
 use crate::footnotes::{Flag, Footnotes};
-use crate::gaps::{self, KeyGaps};
+use crate::gaps::{self, KeyGaps, KeyUse};
 use crate::notes::Gap;
 use crate::operations::Operations;
 use crate::outage_check::OutageCheck;
@@ -345,9 +345,7 @@ impl<'s> KeyCheck<'s> {
     fn add_gaps(&self, is_in_use: bool, record: &mut Record<'_>) -> bool {
         let selection = self.outage.selection;
         let mut has_gap = false;
-        let has_allow =
-            self.lost.rules.iter().any(|rule| !rule.is_deny && !(rule.operations & self.operations).is_empty());
-        for gap in self.gaps.threats(is_in_use, has_allow) {
+        for gap in self.gaps.hiding_failures(self.key_use(is_in_use)) {
             has_gap = true;
             if selection.accepts_gap(gap) || selection.accepts_key(self.lost.key) {
                 // A gap that names neither key nor principal is no sign of a use, so it leaves an unused key unused.
@@ -361,6 +359,16 @@ impl<'s> KeyCheck<'s> {
             }
         }
         has_gap
+    }
+
+    fn key_use(&self, is_in_use: bool) -> KeyUse {
+        if is_in_use {
+            return KeyUse::Known;
+        }
+
+        let mut allows = self.lost.rules.iter().filter(|rule| !rule.is_deny);
+        let allows_use = allows.any(|rule| !(rule.operations & self.operations).is_empty());
+        if allows_use { KeyUse::Possible } else { KeyUse::Impossible }
     }
 
     /// Records that the key's verdict depends on a gap.

@@ -131,13 +131,13 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let mut states = cluster.states.clone();
     let mut placeholders = Placeholders::default();
     states.iter_mut().for_each(|state| placeholders.add_to(state, &detached));
-    let (widened_states, widened) = placeholders.widened(&states);
+    let widened = placeholders.widened(&states);
 
     // Resolve what to check.
     let lost_regions = request.lost_regions(&cluster.regions, &loaded_gaps)?;
     let interner = Interner::default();
     let sites = Vec::from_iter(states.iter().map(|state| Site::new(state, cluster.now, &interner)));
-    let widened_sites = Vec::from_iter(widened_states.iter().map(|state| Site::new(state, cluster.now, &interner)));
+    let widened_sites = Vec::from_iter(widened.states.iter().map(|state| Site::new(state, cluster.now, &interner)));
     let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);
 
     loaded_gaps.extend(guessed_accounts::gaps(&loader_notes, &sites));
@@ -177,7 +177,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
             warns_about_grants: request.operations.is_empty(),
         };
         let mut outage = outage_check.run(&mut notes);
-        outage_check.add_assumed_failures(&widened_sites, &widened, &mut outage);
+        outage_check.add_widened_failures(&widened_sites, &widened.placeholders, &mut outage);
         data_copies::examine(&copies, &outage_check, &mut outage, &mut notes);
         listed_policies::examine(&listed, &outage_check, &mut outage);
         outages.push(outage);

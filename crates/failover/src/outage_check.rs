@@ -67,7 +67,10 @@ impl OutageCheck<'_> {
 
         let findings = findings.finish(self.lost.interner);
         let warnings = further_warnings(warnings.finish(self.lost.interner), &findings);
-        notes.sentences.extend((!warnings.is_empty()).then(|| CREATE_GRANT_NOTE.to_owned()));
+        if !warnings.is_empty() {
+            notes.sentences.insert(CREATE_GRANT_NOTE.to_owned());
+        }
+
         // `Report::conclude` fills in the summary.
         Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings, warnings }
     }
@@ -94,27 +97,45 @@ impl OutageCheck<'_> {
         Some(check.run(&mut Footnotes::default()))
     }
 
-    /// Repeats the check in `sites`, whose `placeholders` have assumed Allows. A key of `outage` without findings gets
-    /// those of that check, as unchecked.
-    pub(crate) fn add_assumed_failures(&self, sites: &[Site<'_>], placeholders: &Placeholders, outage: &mut Outage) {
-        let Some(assumed) = self.repeat_in(sites, placeholders, self.selection) else {
+    /// Adds to `outage` the failures that show only if the principals that no file defines have further permissions.
+    ///
+    /// For example, the files give such a role two policies. One allows Encrypt, and the other denies Decrypt outside
+    /// the lost Region. [`run`](Self::run) finds no failure, because nothing allows Decrypt. But a policy that Keyrum
+    /// has not seen may allow it. In `widened_sites`, the role is allowed all that it does not deny, so Decrypt fails.
+    ///
+    /// The permission is only assumed, so these findings are unchecked, and go only to the keys that have no others.
+    /// Without such a principal, `widened_sites` is empty, and nothing changes.
+    pub(crate) fn add_widened_failures(
+        &self,
+        widened_sites: &[Site<'_>],
+        placeholders: &Placeholders,
+        outage: &mut Outage,
+    ) {
+        let Some(widened) = self.repeat_in(widened_sites, placeholders, self.selection) else {
             return;
         };
 
-        // Both checks list the same keys in the same order.
-        let Outage { keys, findings, .. } = outage;
-        let mut new_indexes = BTreeMap::new();
-        for (key, other) in keys.iter_mut().zip(&assumed.keys).filter(|(key, _)| key.findings.is_empty()) {
-            for &index in &other.findings {
-                key.findings.push(*new_indexes.entry(index).or_insert_with(|| {
-                    findings.push(Finding { status: Status::Unchecked, ..assumed.findings[index].clone() });
-                    findings.len() - 1
-                }));
-                key.survivors.retain(|region| other.survivors.contains(region));
+        // Keys share findings, so each is copied once. This maps its index in `widened` to its index in `outage`.
+        let mut copied = BTreeMap::new();
+        for (key, widened_key) in outage.keys.iter_mut().zip(&widened.keys) {
+            assert_eq!(key.arn, widened_key.arn, "widening changes only principals, so both checks list the same keys");
+            if !key.findings.is_empty() || widened_key.findings.is_empty() {
+                continue;
             }
+
+            for &widened_index in &widened_key.findings {
+                let index = *copied.entry(widened_index).or_insert_with(|| {
+                    let finding = widened.findings[widened_index].clone();
+                    outage.findings.push(Finding { status: Status::Unchecked, ..finding });
+                    outage.findings.len() - 1
+                });
+                key.findings.push(index);
+            }
+            key.survivors.retain(|region| widened_key.survivors.contains(region));
         }
     }
 
+    /// Returns how the check treats a principal. Only principals with the same treatment may stand for each other.
     fn treatment(&self, actor: &Actor) -> Treatment {
         let name = &actor.name;
         if self.selection.has_mapping(name)

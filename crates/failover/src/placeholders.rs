@@ -52,6 +52,14 @@ pub(crate) struct Placeholders {
     unused: BTreeSet<String>,
 }
 
+/// Copies of the Regions in which each placeholder with both an Allow and a Deny is allowed all that it does not deny.
+pub(crate) struct Widened {
+    /// Empty if there is no such placeholder.
+    pub(crate) states: Vec<State>,
+    /// The placeholders, with remarks that name the assumption.
+    pub(crate) placeholders: Placeholders,
+}
+
 impl Placeholders {
     /// Adds placeholders to a copy of a Region's state, for the `detached` policies and for its own unused ones.
     pub(crate) fn add_to(&mut self, state: &mut State, detached: &[DetachedPolicy]) {
@@ -99,15 +107,14 @@ impl Placeholders {
         }
     }
 
-    /// Returns copies of the states and of the placeholders, in which those with both an Allow and a Deny are widened.
-    /// Returns no states if there is no such placeholder.
-    pub(crate) fn widened(&self, states: &[State]) -> (Vec<State>, Self) {
+    /// Returns copies of the states for the second check of the placeholders that have both an Allow and a Deny.
+    pub(crate) fn widened(&self, states: &[State]) -> Widened {
         let mut states = if self.mixed.is_empty() { Vec::new() } else { states.to_vec() };
         let mut widened = self.clone();
         for state in &mut states {
             self.mixed.iter().for_each(|holder| widened.assume_allow(state, holder));
         }
-        (states, widened)
+        Widened { states, placeholders: widened }
     }
 
     /// Returns the remark of the placeholder with an ARN, or `None` for any other principal.
