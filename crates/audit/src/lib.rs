@@ -33,7 +33,7 @@ use std::time::Duration;
 use keyrum_consensus::HistoryEntry;
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_service::Service;
-use keyrum_types::{LogIndex, Region};
+use keyrum_types::{LogIndex, Region, account_id_of};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -219,10 +219,8 @@ impl Audit {
         let QueryCall { service, read_only, action, role, request, context, parameters, response, error } = call;
         let metadata = RequestMetadata::of(request);
         let source = metadata.source_text();
-        // The account ID is the fifth field of an ARN.
-        let role = role.and_then(|arn| {
-            Some(Resource { account: arn.split(':').nth(4)?.parse().ok()?, arn: arn.to_owned(), is_alias: false })
-        });
+        let role =
+            role.and_then(|arn| Some(Resource { account: account_id_of(arn)?, arn: arn.to_owned(), is_alias: false }));
 
         let record = Record {
             region: self.region(),

@@ -1,5 +1,6 @@
 //! A conservative evaluator of key policies and grants. It decides only what they certainly allow or forbid.
 
+use keyrum_types::{ArnParts, last_field_of, resource_of};
 use serde_json::Value;
 
 use crate::experiment::{Call, Experiment};
@@ -49,7 +50,7 @@ impl<'c> Caller<'c> {
         let identity = match (&call.decision, &call.role) {
             _ if let Some(service) = call.service_principal() => Identity::Service(service),
             (Some(decision), _) => {
-                let resource = decision.principal.splitn(6, ':').last().unwrap_or_default();
+                let resource = resource_of(&decision.principal).unwrap_or_else(|| last_field_of(&decision.principal));
                 match resource.split('/').collect::<Vec<_>>()[..] {
                     ["root"] => Identity::Root,
                     ["assumed-role", role, _] if is_by_application => Identity::LimitedRole(role),
@@ -94,11 +95,11 @@ impl<'c> Caller<'c> {
 
     /// Matches one AWS principal of a statement.
     fn matches(self, principal: &str) -> Match {
-        let (account, resource) = match principal.splitn(6, ':').collect::<Vec<_>>()[..] {
-            ["*"] => return Match::Yes,
-            [account] if account.bytes().all(|byte| byte.is_ascii_digit()) => (account, "root"),
-            ["arn", _, _, _, account, resource] => (account, resource),
-            _ => return Match::Maybe,
+        let (account, resource) = match ArnParts::parse(principal) {
+            Some(arn) => (arn.account, arn.resource),
+            None if principal == "*" => return Match::Yes,
+            None if principal.bytes().all(|byte| byte.is_ascii_digit()) => (principal, "root"),
+            None => return Match::Maybe,
         };
         match self.identity {
             Identity::Service(_) => Match::No,

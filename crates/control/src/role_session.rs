@@ -7,6 +7,7 @@ use hyper::body::Bytes;
 use keyrum_server::sigv4::iso_date;
 use keyrum_server::sts::{CREATE_SESSION, percent_encode};
 use keyrum_server::{SelectedRole, role_url};
+use keyrum_types::account_id_of;
 use serde_json::{Value, json};
 
 use crate::api_client::EndpointUrl;
@@ -95,7 +96,7 @@ impl RoleSession {
         let arn = text(&result["AssumedRoleUser"]["Arn"])?;
         let mut names = arn.rsplit('/').map(str::to_owned);
         let (session_name, name) = (names.next()?, names.next()?);
-        let role = SelectedRole { account: arn.split(':').nth(4)?.parse().ok()?, name, session_name, source_arn };
+        let role = SelectedRole { account: account_id_of(&arn)?, name, session_name, source_arn };
 
         Some(Self {
             arn,

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyrum_server::ApiAction;
-use keyrum_types::{Operation, hex};
+use keyrum_types::{Operation, hex, last_field_of, resource_of};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
@@ -249,8 +249,7 @@ impl RunTracker {
 
 /// Returns the key ID or alias name in a key identifier, which may be an ARN.
 pub(crate) fn resource(text: &str) -> &str {
-    // An ARN has the form `arn:PARTITION:kms:REGION:ACCOUNT:RESOURCE`.
-    let resource = text.splitn(6, ':').last().unwrap_or(text);
+    let resource = resource_of(text).unwrap_or_else(|| last_field_of(text));
     resource.strip_prefix("key/").unwrap_or(resource)
 }
 

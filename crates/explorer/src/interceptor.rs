@@ -33,7 +33,7 @@ use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, ca
 use keyrum_server::metrics::error_of;
 use keyrum_server::role_url::route_path;
 use keyrum_server::{ApiAction, ApiRequest, ApiService, sts};
-use keyrum_types::Operation;
+use keyrum_types::{Operation, account_of};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -411,8 +411,8 @@ impl Interceptor {
         let names = [&body["KeyId"], &body["KeyMetadata"]["Arn"], &call.input["KeyId"]];
         let key = names.into_iter().find_map(Value::as_str).unwrap_or_default();
 
-        // Find the key's account: the fifth part of its ARN, or else the caller's account.
-        let account = key.split(':').nth(4).or(self.accounts.get(&summary.access_key).map(String::as_str));
+        // Find the key's account: the one in its ARN, or else the caller's account.
+        let account = account_of(key).or(self.accounts.get(&summary.access_key).map(String::as_str));
         let alias = summary.alias.as_deref().filter(|_| fault == Fault::AliasMoved);
         // Make the change as that account's root user, whose access key is the account ID.
         let operator = Operator {

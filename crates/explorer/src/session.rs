@@ -51,6 +51,7 @@ use keyrum_server::ApiAction;
 use keyrum_server::http::{Handler, IncomingRequest, Options, Server};
 use keyrum_server::paths::LOCALSTACK_RESET;
 use keyrum_server::role_url::route_path;
+use keyrum_types::account_of;
 use tokio::process::Command;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -352,8 +353,7 @@ impl ExploreSession {
     /// Makes later commands run as a role of the saved state.
     pub(crate) async fn act_as(&mut self, role: &SessionRequest) -> Result<(), Failure> {
         let session = role.send(&self.cluster.url.to_string()).await?;
-        // The ARN has the form `arn:aws:sts::ACCOUNT:assumed-role/...`.
-        let account = session.arn.split(':').nth(4).unwrap_or_default();
+        let account = account_of(&session.arn).unwrap_or_default();
         self.accounts.insert(session.access_key.clone(), account.to_owned());
         self.environment.session = Some(session);
         Ok(())

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 use keyrum_authz::{NamedPrincipal, PrincipalKind, matches_wildcards};
-use keyrum_types::{AccountId, KeyId, PrincipalName};
+use keyrum_types::{AccountId, ArnParts, KeyId, PrincipalName};
 
 use crate::interner::{ResourcesId, TermsId};
 use crate::managed_policies::UnevaluatedPolicy;
@@ -317,7 +317,7 @@ fn caller_tests(rule: &Rule) -> Vec<CallerTest> {
         let is_text = (condition.operator_has("string") || condition.operator_has("arn"))
             && !condition.operator_has("ignorecase");
         for value in condition.values.iter().filter(|_| !condition.operator_has("null")) {
-            let is_short_arn = value.starts_with("arn:") && value.matches(':').count() < 5;
+            let is_short_arn = value.starts_with("arn:") && ArnParts::parse(value).is_none();
             let is_plain = is_text && !is_short_arn && !value.contains("${");
             tests.push(if is_plain { test(&condition.key, value, false) } else { test(&condition.key, "*", true) });
         }

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::account_of;
+
 use crate::notes::{Gap, Note};
 use crate::operations::Operations;
 use crate::regional_key::RegionalKey;
@@ -61,7 +63,7 @@ fn is_limited_to(rule: &Rule, account: &str) -> bool {
 
 /// Returns whether an admitted principal may include the identity with the ARN `guess`, in another account.
 fn may_stand_for(admitted: &str, guess: &str) -> bool {
-    let is_elsewhere = admitted.split(':').nth(4).is_some_and(|account| Some(account) != guess.split(':').nth(4));
+    let is_elsewhere = account_of(admitted).is_some_and(|account| Some(account) != account_of(guess));
 
     // A group or a managed policy can belong to a principal of any name.
     let is_principal = guess.contains(":role/") || guess.contains(":user/");

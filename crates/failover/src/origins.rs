@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::{StackResource, Stacks};
-use keyrum_types::PrincipalName;
+use keyrum_types::{PrincipalName, key_id_of};
 
 use crate::notes::{Note, Source};
 use crate::report::{Cause, Finding};
@@ -47,8 +47,7 @@ impl<'n> Origins<'n> {
         }
 
         for resource in stacks.iter().filter(|resource| !resource.logical_id.is_empty()) {
-            let key_id = resource.arn.rsplit_once(":key/").map(|(_, id)| id);
-            if let Some(members) = key_id.and_then(|id| origins.invented.get_mut(id)) {
+            if let Some(members) = key_id_of(&resource.arn).and_then(|id| origins.invented.get_mut(id)) {
                 members.push(resource);
             }
         }

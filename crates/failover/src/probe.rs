@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::ConditionValues;
 use keyrum_state::{RequestConditions, SOURCE_ACCOUNT, encryption_context_values};
-use keyrum_types::Region;
+use keyrum_types::{Region, account_of};
 use serde::{Deserialize, Serialize};
 
 use crate::regional_values::{is_written_by_service, translate};
@@ -57,8 +57,7 @@ impl Probe {
     /// probe may set `aws:SourceAccount` only if its source ARN has no account, as with an S3 bucket.
     /// Otherwise the server takes that value from the ARN, and a request without a source ARN has none.
     pub(crate) fn is_possible(&self) -> bool {
-        // The layout is `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`.
-        let account_in_arn = self.source_arn.as_deref().and_then(|arn| arn.split(':').nth(4));
+        let account_in_arn = self.source_arn.as_deref().and_then(account_of);
         let has_valid_source = account_in_arn == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT);
         has_valid_source && self.encryption_context.values().all(|value| !value.is_empty())
     }

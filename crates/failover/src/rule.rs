@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use keyrum_authz::{Element, PolicyKind, RawPolicy, RawStatement, Statement};
 use keyrum_state::{Grant, GrantConstraints, StoredPolicy};
-use keyrum_types::{AccountId, GrantOperation, KeyId};
+use keyrum_types::{AccountId, ArnParts, GrantOperation, KeyId, key_id_of};
 
 use crate::interner::{Interner, ResourcesId, TermsId};
 use crate::operations::Operations;
@@ -268,8 +268,10 @@ impl Rule {
 
 /// Returns false for an entry of `Resource` that names an alias, or a resource of another service.
 fn may_match_key(resource: &str) -> bool {
-    match Vec::from_iter(resource.splitn(6, ':'))[..] {
-        ["arn", partition, service, _, _, name] if !format!("{partition}{service}").contains(['*', '?', '$']) => {
+    match ArnParts::parse(resource) {
+        Some(ArnParts { partition, service, resource: name, .. })
+            if !format!("{partition}{service}").contains(['*', '?', '$']) =>
+        {
             service.eq_ignore_ascii_case("kms") && !name.starts_with("alias/")
         }
         _ => true,
@@ -280,7 +282,7 @@ fn key_ids_in(resources: &[String]) -> Option<HashSet<KeyId>> {
     resources
         .iter()
         .filter(|resource| may_match_key(resource))
-        .map(|resource| resource.rsplit_once(":key/")?.1.parse().ok())
+        .map(|resource| key_id_of(resource)?.parse().ok())
         .collect()
 }
 

@@ -2,6 +2,7 @@
 //! failover check. Templates and Terraform share one table, so that a deployment cannot pass in only one of its forms.
 
 use keyrum_authz::{Element, RawPolicy, RawStatement};
+use keyrum_types::service_of;
 
 use crate::deployed::repair::policy_concerns_kms;
 
@@ -190,6 +191,6 @@ fn may_restrict_kms(service: Option<&str>, policy: &PropertyValue) -> bool {
 }
 
 fn may_be_key(arn: &PropertyValue) -> bool {
-    let service = arn.text().and_then(|arn| arn.strip_prefix("arn:")?.split(':').nth(1));
+    let service = arn.text().filter(|arn| arn.starts_with("arn:")).and_then(service_of);
     service.is_none_or(|service| service == "kms" || service.contains('*'))
 }

@@ -9,7 +9,7 @@ use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use keyrum_authz::is_service_name;
 use keyrum_state::{Caller, CallerDetails, SOURCE_ACCOUNT};
-use keyrum_types::{AccountId, Region};
+use keyrum_types::{AccountId, ArnParts, Region};
 
 use crate::ApiError;
 
@@ -110,8 +110,8 @@ pub fn not_allowed() -> ApiError {
 
 /// Validates a source ARN, and returns its account if it has one.
 pub(crate) fn source_account(arn: &str) -> Result<Option<AccountId>, String> {
-    let account = match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
-        ["arn", partition, service, _, account, resource]
+    let account = match ArnParts::parse(arn) {
+        Some(ArnParts { partition, service, account, resource, .. })
             if arn.len() <= ARN_BYTES_MAX && ![partition, service, resource].contains(&"") =>
         {
             Some(account).filter(|id| !id.is_empty()).map(str::parse).transpose().ok()

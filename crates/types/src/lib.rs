@@ -33,7 +33,10 @@ pub mod text;
 mod units;
 
 pub use alias::{ALIAS_NAME_CHARS_MAX, AliasName, InvalidAliasName};
-pub use arn::{Arn, Resource, alias_arn, key_arn, resource_of};
+pub use arn::{
+    Arn, ArnParts, Resource, account_id_of, account_of, alias_arn, key_arn, key_id_of, last_field_of, partition_of,
+    region_of, resource_of, root_arn, service_of,
+};
 pub use aws_managed::{ManagedService, via_service};
 pub use clock_and_entropy::{Clock, Entropy};
 pub use code_probe::CodeProbe;

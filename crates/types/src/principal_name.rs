@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::{AccountId, similar_names};
+use crate::{AccountId, ArnParts, similar_names};
 
 /// The most ARNs that an error lists.
 const LISTED_MAX: usize = 5;
@@ -73,8 +73,8 @@ impl FromStr for PrincipalName {
 impl PrincipalName {
     /// Splits an IAM or STS ARN, or `ACCOUNT:RESOURCE`, into the account and the resource.
     pub fn split_account(text: &str) -> Option<(AccountId, &str)> {
-        let (account, resource) = match text.splitn(6, ':').collect::<Vec<_>>()[..] {
-            ["arn", _, "iam" | "sts", "", account, resource] => (account, resource),
+        let (account, resource) = match ArnParts::parse(text) {
+            Some(ArnParts { service: "iam" | "sts", region: "", account, resource, .. }) => (account, resource),
             _ => text.split_once(':')?,
         };
         Some((account.parse().ok()?, resource))

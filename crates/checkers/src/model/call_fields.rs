@@ -2,7 +2,7 @@
 //!
 //! Key IDs and aliases are returned *qualified*, which means with their account (see [`Scope::qualify`]).
 
-use keyrum_types::Operation;
+use keyrum_types::{ArnParts, Operation, account_of, last_field_of};
 use serde_json::Value;
 
 use crate::experiment::{Call, DEFAULT_ACCOUNT, Experiment, Outcome};
@@ -46,17 +46,11 @@ pub(crate) fn account_of_name(name: &str) -> &str {
 /// Parses a key ID, an alias or the ARN of either. Returns `None` if the text is malformed, or an ARN in another
 /// Region.
 pub(crate) fn parse_identifier(text: &str, scope: Scope<'_>) -> Option<KeyIdentifier> {
-    let (scope, resource) = match text.strip_prefix("arn:") {
-        None => (scope, text),
-        Some(arn) => {
-            // partition:kms:region:account:resource
-            let mut parts = arn.splitn(5, ':');
-            if parts.nth(2)? != scope.region {
-                return None;
-            }
-            let account = parts.next()?;
-            (Scope { account, ..scope }, parts.next()?)
-        }
+    let (scope, resource) = if text.starts_with("arn:") {
+        let arn = ArnParts::parse(text).filter(|arn| arn.region == scope.region)?;
+        (Scope { account: arn.account, ..scope }, arn.resource)
+    } else {
+        (scope, text)
     };
     if resource.starts_with("alias/") {
         return Some(KeyIdentifier::Alias(scope.qualify(resource)));
@@ -72,7 +66,7 @@ pub(crate) fn name_in(value: &Value, field: &str, call: &Call) -> Option<String>
 
 /// Returns the account ID in an ARN.
 pub(crate) fn account_of_arn(arn: &str) -> Option<&str> {
-    arn.strip_prefix("arn:")?.split(':').nth(3)
+    if arn.starts_with("arn:") { account_of(arn) } else { None }
 }
 
 /// Returns a string field of a request or response.
@@ -181,8 +175,8 @@ pub(crate) fn array_field<'v>(response: &'v Value, field: &str) -> &'v [Value] {
 /// Returns a policy in a canonical form, so that differences in formatting do not matter.
 pub(crate) fn canonical_policy(text: &str) -> String {
     // The service turns an account ID into the root's ARN. The partition does not matter for the comparison.
-    let account_of = |arn: &str| Some(arn.strip_suffix(":root")?.rsplit(':').next()?.to_owned());
-    let text = keyrum_authz::replace_principals(text, account_of);
+    let account_of_root = |arn: &str| Some(last_field_of(arn.strip_suffix(":root")?).to_owned());
+    let text = keyrum_authz::replace_principals(text, account_of_root);
     let text = keyrum_authz::normalize_policy(&text, "aws");
     serde_json::from_str::<Value>(&text).map_or(text, |parsed| parsed.to_string())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_endpoint::api_faults::{can_name_key, operation_named, operations_selected_by};
-use keyrum_types::{AliasName, ManagedService, Region};
+use keyrum_types::{AliasName, ManagedService, Region, last_field_of};
 use keyrum_xks::KeyStoreFault;
 use tokio::time::timeout;
 
@@ -66,8 +66,7 @@ fn iam_elsewhere(injector: &FaultInjector, operations: &[String], region: Option
 
 /// Returns whether a name or an ARN is the alias of an AWS managed key.
 fn is_created_on_first_use(key: &str) -> bool {
-    let name = key.rsplit_once(':').map_or(key, |(_, name)| name);
-    AliasName::new(name).is_ok_and(|alias| ManagedService::from_alias(&alias).is_some())
+    AliasName::new(last_field_of(key)).is_ok_and(|alias| ManagedService::from_alias(&alias).is_some())
 }
 
 /// Returns whether a node has the key, or a Region has no node that responds. A follower may lack a new key.

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use keyrum_control::propagation::StepResponse;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, LoggedCall};
 use keyrum_terminal::output;
-use keyrum_types::escape_for_terminal;
+use keyrum_types::{escape_for_terminal, last_field_of};
 use serde_json::json;
 
 use crate::selection::controller;
@@ -90,7 +90,7 @@ fn table(list: &CallList) -> String {
         let role = call
             .undeclared_role
             .as_deref()
-            .and_then(|arn| arn.rsplit(':').next())
+            .map(last_field_of)
             .map(|role| format!(" (undeclared {})", escape_for_terminal(role)));
         rows.push([
             call.number.to_string(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::last_field_of;
 use serde_json::Value;
 
 use super::indexes::RegionIndex;
@@ -84,7 +85,7 @@ impl CallLog {
 
 /// Reduces an ARN to the key ID, the alias or the name in it.
 fn short_name(member: &Value) -> Option<String> {
-    let resource = member.as_str()?.rsplit(':').next()?;
+    let resource = last_field_of(member.as_str()?);
     let name = if resource.starts_with("alias/") { resource } else { resource.rsplit('/').next()? };
     Some(name.to_owned())
 }

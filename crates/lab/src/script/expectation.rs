@@ -2,6 +2,7 @@
 //! of a KMS response, as in the service model.
 
 use keyrum_server::protocol::model::{Kind, Model};
+use keyrum_types::key_id_of;
 use serde_json::Value;
 
 use super::values::{MemberPath, Scope, Template, unknown_name_error};
@@ -229,8 +230,7 @@ impl Comparison {
             (_, Value::Array(items), _) if !expected.is_array() => items.iter().any(|item| self.holds(item, expected)),
             // A key's ARN counts as equal to its ID, because responses use either form.
             (Self::Equal, Value::String(one), Value::String(other)) => {
-                let is_arn_of =
-                    |arn: &str, id| arn.rsplit_once(":key/").is_some_and(|(_, arn_key_id)| arn_key_id == id);
+                let is_arn_of = |arn: &str, id: &str| key_id_of(arn) == Some(id);
                 one == other || is_arn_of(one, other) || is_arn_of(other, one)
             }
             (Self::Equal, ..) => numbers.map_or(actual == expected, |(one, other)| one == other),

@@ -23,7 +23,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use keyrum_runtime::World;
-use keyrum_types::Operation;
+use keyrum_types::{Operation, key_id_of};
 use serde_json::{Value, json};
 
 use super::ClientHost;
@@ -163,7 +163,7 @@ impl Auditor {
 
 /// Returns the key ID in a key ARN, and any other text unchanged.
 fn key_id(key: &str) -> &str {
-    key.rsplit_once(":key/").map_or(key, |(_, id)| id)
+    key_id_of(key).unwrap_or(key)
 }
 
 /// Returns the items of a response's list.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{RawPolicy, one_or_many};
 use keyrum_control::failover::GapKind;
-use keyrum_types::alias_arn;
+use keyrum_types::{account_of, alias_arn};
 use serde_json::{Value, json};
 
 use super::inventory::{Holder, HolderKind, Inventory, Key, KeyPlace};
@@ -124,7 +124,7 @@ fn normalized(value: &Value, name: &str) -> String {
         let text = item.as_str().map_or_else(|| item.to_string(), str::to_owned);
         match name {
             "Action" | "NotAction" => text.to_ascii_lowercase(),
-            "AWS" if text.ends_with(":root") => text.split(':').nth(4).unwrap_or_default().to_owned(),
+            "AWS" if text.ends_with(":root") => account_of(&text).unwrap_or_default().to_owned(),
             _ => text,
         }
     };

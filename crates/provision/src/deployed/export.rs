@@ -12,14 +12,17 @@ use keyrum_control::failover::GapKind;
 use keyrum_node::deployment::SeedSource;
 use keyrum_state::command::SeededGrant;
 use keyrum_state::{GrantConstraints, GrantTerms, KeyRef};
-use keyrum_types::{AccountId, GrantOperation, KeySpec, KeyUsage, Origin, Region, RotationDays, escape_for_terminal};
+use keyrum_types::{
+    AccountId, GrantOperation, KeySpec, KeyUsage, Origin, Region, RotationDays, account_id_of, escape_for_terminal,
+    partition_of,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::format::{ExportedKey, ExportedRegion, Grant, Iam, KeyMetadata, Principal, Unreadable};
 use super::inventory::{
-    Entity, HolderKind, HolderName, InlinePolicy, Inventory, Key, KeyPlace, ManagedPolicy, account_of, grant_id,
-    grant_principal, parse_key_id,
+    Entity, HolderKind, HolderName, InlinePolicy, Inventory, Key, KeyPlace, ManagedPolicy, grant_id, grant_principal,
+    parse_key_id,
 };
 use super::report::Definition;
 use crate::catalog::StackFormat;
@@ -88,8 +91,8 @@ impl Export {
         let arns =
             Vec::from_iter(lists.map(|list| list.get_or_insert_default().first().map(|first| first.arn.clone())));
         let arn = arns.into_iter().flatten().next().unwrap_or_default();
-        let account = account_of(&arn).ok_or("the file has no role, user or group")?;
-        Ok(Self { account, partition: arn.split(':').nth(1).unwrap_or("aws").to_owned(), iam, regions: Vec::new() })
+        let account = account_id_of(&arn).ok_or("the file has no role, user or group")?;
+        Ok(Self { account, partition: partition_of(&arn).unwrap_or("aws").to_owned(), iam, regions: Vec::new() })
     }
 
     /// Returns whether two exports of one account show different identities, or different keys in one Region.
@@ -186,7 +189,7 @@ impl Export {
                 continue;
             };
 
-            if account_of(&policy.arn).is_none() {
+            if account_id_of(&policy.arn).is_none() {
                 inventory.aws_documents.insert(policy.arn.clone(), document);
                 continue;
             }
@@ -359,6 +362,6 @@ fn grant_of(grant: &Grant, account: AccountId) -> SeededGrant {
             source_arn: grant.constraints.get("SourceArn").and_then(Value::as_str).map(str::to_owned),
         },
     };
-    let issuer = grant.issuing_account.as_deref().and_then(account_of).unwrap_or(account);
+    let issuer = grant.issuing_account.as_deref().and_then(account_id_of).unwrap_or(account);
     SeededGrant { id: grant_id(Some(&grant.grant_id), ""), issuer, terms }
 }

@@ -14,7 +14,7 @@ use keyrum_state::{
     IamSettings, Identity, ManagedPolicy, PolicyArn, PolicyVersion, Role, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
     StoredPolicy, User, aws_policies,
 };
-use keyrum_types::{AccountId, UnixMillis};
+use keyrum_types::{AccountId, UnixMillis, partition_of};
 
 use super::inventory::{self, Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory};
 use super::repair::{allowing_nothing, make_readable, policy_concerns_kms, without_other_services};
@@ -247,7 +247,7 @@ impl Builder<'_> {
         }
         // An unknown boundary must not let the principal do more than it can in AWS.
         iam.boundary_arn = entity.boundary_arn.as_ref().map(|boundary| {
-            let partition = arn.split(':').nth(1).unwrap_or("aws");
+            let partition = partition_of(arn).unwrap_or("aws");
             let resolved = self.attachable(account, arn, boundary, definition, UnknownValue::Boundary);
             resolved.unwrap_or_else(|| format!("arn:{partition}:iam::aws:policy/AWSDenyAll"))
         });

@@ -13,8 +13,8 @@ use keyrum_control::failover::GapKind;
 use keyrum_state::command::SeededGrant;
 use keyrum_state::{GrantPrincipal, KeyRef};
 use keyrum_types::{
-    AccountId, AliasName, Arn, GrantId, KeyId, KeySpec, KeyUsage, Origin, Region, Resource, RotationDays, alias_arn,
-    key_arn,
+    AccountId, AliasName, Arn, GrantId, KeyId, KeySpec, KeyUsage, Origin, Region, Resource, RotationDays,
+    account_id_of, alias_arn, key_arn, partition_of,
 };
 use twox_hash::XxHash3_128;
 
@@ -76,11 +76,6 @@ pub(super) fn parse_key_id(text: &str) -> Option<KeyId> {
         Some(digits) => format!("mrk-{}", digits.replace('-', "")).parse().ok(),
         None => text.parse().ok(),
     }
-}
-
-/// Returns the account in an ARN.
-pub(super) fn account_of(arn: &str) -> Option<AccountId> {
-    arn.split(':').nth(4)?.parse().ok()
 }
 
 /// A key or a replica.
@@ -285,7 +280,7 @@ impl Inventory {
     /// Defines the holder with an ARN, and returns it. If another file defines it too, the first definition counts, and
     /// the holder has the policies of both.
     pub(super) fn define_holder(&mut self, kind: HolderKind, arn: &str, entity: Entity) -> Option<&mut Holder> {
-        let parts = (account_of(arn), arn.split(':').nth(1), arn.rsplit_once('/'));
+        let parts = (account_id_of(arn), partition_of(arn), arn.rsplit_once('/'));
         let (Some(account), Some(partition), Some((_, name))) = parts else {
             self.report.permissions_gap(&entity.definition, None, "its ARN is malformed, so it is not loaded");
             return None;
@@ -302,7 +297,7 @@ impl Inventory {
 
     /// Adds a customer managed policy, unless another file has defined it.
     pub(super) fn add_policy(&mut self, arn: String, policy: ManagedPolicy) {
-        self.accounts.extend(account_of(&arn));
+        self.accounts.extend(account_id_of(&arn));
         self.policies.entry(arn).or_insert(policy);
     }
 }

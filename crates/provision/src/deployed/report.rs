@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use keyrum_control::failover::{Gap, GapCause, GapKind, Note, UnknownValue};
-use keyrum_types::{KeyId, Region, escape_for_terminal};
+use keyrum_types::{KeyId, Region, account_of, escape_for_terminal};
 
 use crate::catalog::{Catalog, LoadedResource, LoadedStack, StackFormat};
 use crate::position::Position;
@@ -250,7 +250,7 @@ fn describe(stack: &LoadedStack, skipped: usize) -> String {
     let mut accounts = BTreeSet::<&str>::new();
     for resource in stack.resources.values() {
         *counts.entry(resource.kind.rsplit("::").next().unwrap_or_default()).or_default() += 1;
-        accounts.extend(resource.arn.split(':').nth(4));
+        accounts.extend(account_of(&resource.arn));
     }
 
     let mut text = format!("  stack {}", stack.name);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use keyrum_service::Service;
 use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, Key, KeyRef, StackResource, Stacks, State};
-use keyrum_types::{AliasName, Arn, Region, Resource};
+use keyrum_types::{AliasName, Arn, Region, Resource, partition_of};
 use tokio::time::{Instant, sleep};
 
 use super::canonical_name::{CanonicalName, arn_of, has_generated_id, id_of};
@@ -123,7 +123,7 @@ impl<'a> Regions<'a> {
     /// Returns the ARN that a resource has now. An identity's differs from the template's until a new path is applied.
     pub(super) fn actual_arn(&self, arn: &str) -> String {
         if let Some(identity) = self.identities.get(&CanonicalName::of_arn(arn))
-            && let Some(partition) = arn.split(':').nth(1)
+            && let Some(partition) = partition_of(arn)
             && let Some(actual) = arn_of(identity, partition)
         {
             return actual;

@@ -1,7 +1,7 @@
 //! Reads the keys under which a template's secrets and buckets are copied to another Region, for the failover check.
 
 use keyrum_control::failover::{DataCopy, Note};
-use keyrum_types::Region;
+use keyrum_types::{Region, last_field_of};
 
 use super::functions::{Evaluator, Scope};
 use super::node::TemplateNode;
@@ -64,7 +64,7 @@ fn bucket_copies(scope: Scope<'_>, bucket: &Resource) -> Option<Vec<DataCopy>> {
 
 /// Returns the Region of the stack that defines the bucket with an ARN.
 fn region_of_bucket(scope: Scope<'_>, arn: &str) -> Option<Region> {
-    let name = arn.rsplit(':').next()?;
+    let name = last_field_of(arn);
     let (owner, _) = scope.evaluator.resources().find(|(scope, resource)| {
         resource.kind == BUCKET
             && scope.is_deployed(&resource.node).unwrap_or(false)

@@ -21,7 +21,7 @@
 //! | `{path}` | The IAM path |
 //! | `{busSEPARATOR}` | A rule's event bus and the separator, unless it is the default bus |
 
-use keyrum_types::KeyId;
+use keyrum_types::{KeyId, last_field_of};
 
 use super::node::Result;
 use super::references::REF;
@@ -48,7 +48,7 @@ fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
 
 /// Returns the name at the end of an ARN, or else the whole text.
 fn name_without_arn(text: &str) -> String {
-    text.rsplit(':').next().unwrap_or(text).to_owned()
+    last_field_of(text).to_owned()
 }
 
 /// Returns an attribute of a resource, or its `Ref` if `attribute` is [`REF`]. Returns `None` if it cannot be

@@ -4,6 +4,8 @@
 //! If both stacks are loaded, [`Scope::import`] finds the export and evaluates it in the scope of `keys`. Otherwise the
 //! value is *missing*, unless the user has *supplied* it with `--seed-parameter key=VALUE`.
 
+use keyrum_types::account_id_of;
+
 use super::functions::Scope;
 use super::node::{Needs, Result, TemplateNode, Value};
 use crate::position::Position;
@@ -78,7 +80,7 @@ impl<'a> Scope<'a> {
         let output = fields.require("OutputName")?.text()?;
         let region = fields.text_of("Region")?.unwrap_or(own.region.as_str());
         // The stack is in the account of `RoleArn`, if that is given.
-        let account_of_role = fields.text_of("RoleArn")?.and_then(|arn| arn.split(':').nth(4)?.parse().ok());
+        let account_of_role = fields.text_of("RoleArn")?.and_then(account_id_of);
         let account = account_of_role.unwrap_or(own.account);
 
         let producer = self.evaluator.scopes().find(|scope| {

@@ -11,7 +11,7 @@ use keyrum_authz::PolicyKind;
 use keyrum_control::failover::Note;
 use keyrum_service::{CUSTOM_MATERIAL_TAG, RegionalSettings, RotationSeed};
 use keyrum_state::KeyRef;
-use keyrum_types::{AliasName, KeySpec, KeyUsage, Origin, Region, RotationDays};
+use keyrum_types::{AliasName, ArnParts, KeySpec, KeyUsage, Origin, Region, RotationDays};
 
 use super::node::{Result, TemplateNode};
 use super::policy::to_document;
@@ -98,10 +98,12 @@ impl Keys {
 
         let arn = item.properties.require("PrimaryKeyArn")?;
         let expected = || arn.expected("the ARN of a key in another Region of this stack's account");
-        let [_, _, "kms", primary_region, account, _] = arn.text()?.split(':').collect::<Vec<_>>()[..] else {
+        let Some(ArnParts { service: "kms", region: primary_region, account, resource, .. }) =
+            ArnParts::with_any_prefix(arn.text()?)
+        else {
             return Err(expected());
         };
-        if account != key.account.to_string() || primary_region == region.as_str() {
+        if account != key.account.to_string() || primary_region == region.as_str() || resource.contains(':') {
             return Err(expected());
         }
 

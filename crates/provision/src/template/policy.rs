@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 
 use keyrum_authz::{Element, Policy, PolicyKind, RawPolicy};
+use keyrum_types::{region_of, service_of};
 use serde_json::Value as Json;
 
 use super::document;
@@ -193,8 +194,9 @@ fn is_other_services_arn(node: &TemplateNode) -> bool {
         Value::Unknown(problem) => problem.missing.as_ref().map_or("", |missing| &missing.prefix),
         _ => node.text().unwrap_or_default(),
     };
-    // The pattern requires a colon after the service, because without it the service's name may be incomplete.
-    matches!(prefix.split(':').collect::<Vec<_>>()[..], ["arn", _, service, _, ..] if is_other_service(service))
+    // Without a colon after it, the service's name may be incomplete.
+    let has_whole_service = prefix.starts_with("arn:") && region_of(prefix).is_some();
+    has_whole_service && service_of(prefix).is_some_and(is_other_service)
 }
 
 /// Returns whether a service is certainly not KMS, STS or IAM. A wildcard or a policy variable could be any of them.

@@ -14,7 +14,7 @@ use keyrum_authz::{
     PrincipalKind, RawPolicy, RawStatement, Requester, check_for_iam, locks_out,
 };
 use keyrum_state::{Enforcement, State};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, account_id_of, root_arn};
 use serde_json::json;
 
 use super::node::TemplateNode;
@@ -87,10 +87,6 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
     }
 }
 
-fn account_of(arn: &str) -> Option<AccountId> {
-    arn.split(':').nth(4)?.parse().ok()
-}
-
 /// Adds to the report each principal in the stacks' accounts that no template defines. Those of other accounts cannot
 /// be checked.
 fn note_unknown_principals(
@@ -101,7 +97,7 @@ fn note_unknown_principals(
     report: &mut Report,
 ) {
     for arn in statement.aws_principals() {
-        let is_in_stack_account = account_of(arn).is_some_and(|account| accounts.contains(&account));
+        let is_in_stack_account = account_id_of(arn).is_some_and(|account| accounts.contains(&account));
         // Services create their own roles, and every account has a root user.
         let needs_no_definition = arn.contains(":role/aws-service-role/") || arn.ends_with(":root");
         // With `AllAccounts`, a name that no template defines does not fall back to the root user.
@@ -155,9 +151,9 @@ fn locks_out_deployer(key: &Evaluated<'_>, raw: &RawPolicy, report: &Report) -> 
 
     // The deployer may be the root user, or a principal of the account that the policy names. It cannot be a user or
     // role of the same stack, which does not exist until the stack is deployed.
-    let root = format!("arn:{}:iam::{account}:root", key.scope.stack.target.region.partition());
+    let root = root_arn(key.scope.stack.target.region.partition(), account);
     let named = policy.named_principals().filter_map(|principal| match principal {
-        NamedPrincipal::Arn(arn) if account_of(arn) == Some(account) => Some(arn),
+        NamedPrincipal::Arn(arn) if account_id_of(arn) == Some(account) => Some(arn),
         _ => None,
     });
     let outside_stack = named.filter(|arn| !report.defines(key.resource.stack, arn));

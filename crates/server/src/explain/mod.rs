@@ -19,7 +19,7 @@ use keyrum_authz::Evidence;
 use keyrum_consensus::ReadMode;
 use keyrum_service::{AuditTrace, RequestContext, Service, with_evidence};
 use keyrum_state::{Caller, Key, UNDECLARED_ROLE};
-use keyrum_types::{AccountId, PrincipalError, PrincipalName};
+use keyrum_types::{AccountId, PrincipalError, PrincipalName, account_id_of};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -202,7 +202,7 @@ fn service_account(state: &keyrum_state::State, question: &Question) -> Result<A
     let Some(key) = question.key.as_deref().or(in_request) else {
         return Err("a service can be allowed only by a key's policy or grants; specify a key".to_owned());
     };
-    if let Some(account) = key.split(':').nth(4).and_then(|account| account.parse().ok()) {
+    if let Some(account) = account_id_of(key) {
         return Ok(account);
     }
     let is_named = |candidate: &Key| {

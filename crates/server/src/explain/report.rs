@@ -9,7 +9,7 @@ use keyrum_authz::{
 };
 use keyrum_service::CUSTOM_MATERIAL_TAG;
 use keyrum_state::{Caller, Feature, GrantPrincipal, Key, KeyRef, State};
-use keyrum_types::{Arn, GrantOperation, Resource};
+use keyrum_types::{Arn, GrantOperation, Resource, resource_of};
 use serde_json::Value;
 
 use super::DryRunResult;
@@ -136,8 +136,8 @@ impl ExplanationContext<'_> {
         let account = self.caller.account;
         let arn = &self.caller.arn;
 
-        // Look up the caller's identity by the resource part of its ARN, which follows the fifth colon.
-        let resource = arn.splitn(6, ':').nth(5).unwrap_or_default();
+        // Look up the caller's identity by the resource part of its ARN.
+        let resource = resource_of(arn).unwrap_or_default();
         let parts: Vec<_> = resource.split('/').collect();
         let (principal, permissions) = match parts[..] {
             ["user", .., name] => {

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keyrum_authz::{ConditionValues, IamDocument, MalformedPolicy, Policy, PolicyKind, check_for_iam};
 use keyrum_service::IamTransaction;
 use keyrum_state::{Account, Identity, IdentityName, ManagedPolicy, PolicyArn, State, StoredPolicy, policy_length};
-use keyrum_types::{AccountId, UnixMillis};
+use keyrum_types::{AccountId, UnixMillis, root_arn};
 
 use super::entity::Entity;
 use super::{Kind, Request, conflict, invalid_input, no_such_entity, parameters, service_linked};
@@ -143,7 +143,7 @@ impl<'c, 'a> Call<'c, 'a> {
         }));
         self.name = "root".to_owned();
         if self.kind == Kind::User {
-            self.arn = format!("arn:{}:iam::{account}:root", self.partition());
+            self.arn = root_arn(self.partition(), account);
         }
         Ok(())
     }

@@ -1,10 +1,10 @@
 //! Reads single values from the responses of STS and IAM, whether Keyrum or another emulator sent them.
 
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, account_id_of};
 
 /// Returns the account of the first ARN in a response.
 pub fn account_in(response: &[u8]) -> Option<AccountId> {
-    member(response, "Arn")?.split(':').nth(4)?.parse().ok()
+    account_id_of(&member(response, "Arn")?)
 }
 
 /// Returns the text of the first member with this name in an XML or JSON response of the Query protocol. Escapes are

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_crypto::hash_parts;
 use keyrum_state::{Caller, Feature, UNDECLARED_ROLE};
-use keyrum_types::UnixMillis;
+use keyrum_types::{UnixMillis, partition_of};
 use zeroize::Zeroizing;
 
 use super::credentials::{CredentialError, caller_of_role, with_session};
@@ -72,7 +72,7 @@ pub(crate) fn caller(reads: &mut IdentityReads<'_>, session: &Session) -> Option
         return None;
     }
     // The ARN has the form `arn:PARTITION:iam::ACCOUNT:role/PATH/NAME`.
-    let partition = role_arn.split(':').nth(1)?;
+    let partition = partition_of(role_arn)?;
     let (account, name) = (session.account, role_arn.rsplit('/').next()?);
     let arn = format!("arn:{partition}:sts::{account}:assumed-role/{name}/{session_name}");
     let mut caller = caller_of_role(session, arn, role_arn.clone(), format!("{id}:{session_name}"));

@@ -16,7 +16,7 @@ use keyrum_state::{
     Command, Event, Feature, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
     cross_account_denial, permit_account, permit_key,
 };
-use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn};
+use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn, root_arn};
 
 use crate::request::pagination::{LIST_GRANTS, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, invisible_resource};
@@ -355,7 +355,7 @@ fn grant_entry(state: &State, grant: &Grant) -> GrantEntry {
     let (partition, issuer) = (region.partition(), grant.issuer);
     GrantEntry {
         key_arn: key_arn(region, grant.key.account, grant.key.id),
-        issuer_arn: format!("arn:{partition}:iam::{issuer}:root"),
+        issuer_arn: root_arn(partition, issuer),
         grant: Arc::new(Grant { terms: state.unbind_grant(&grant.terms), ..*grant }),
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use keyrum_authz::{MalformedPolicy, PrincipalKind};
 use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, Feature, NoFallback, Role, State};
-use keyrum_types::{AccountId, Region, UnixMillis};
+use keyrum_types::{AccountId, ArnParts, Region, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::fallback::{explain_unknown_role, warn_about_fallback};
@@ -474,8 +474,8 @@ fn access_denied(caller: &Caller, action: &str, resource: &str) -> StsError {
 
 /// Parses a role's ARN into its account and its name without the path.
 fn parse_role_arn<'t>(arn: &'t str, partition: &str) -> Option<(AccountId, &'t str)> {
-    let parts: Vec<&str> = arn.splitn(6, ':').collect();
-    let ["arn", arn_partition, "iam", "", account, resource] = parts[..] else {
+    let ArnParts { partition: arn_partition, service: "iam", region: "", account, resource } = ArnParts::parse(arn)?
+    else {
         return None;
     };
     let path = resource.strip_prefix("role/")?;

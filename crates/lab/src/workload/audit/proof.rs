@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::Operation::{self, *};
+use keyrum_types::account_of;
 use serde_json::{Value, json};
 
 use super::panel::{Panel, Question};
@@ -82,7 +83,7 @@ impl Proof {
         request.as_object_mut()?.retain(|_, value| !value.is_null());
 
         let arn = response["KeyId"].as_str()?;
-        let account = arn.split(':').nth(4)?.to_owned();
+        let account = account_of(arn)?.to_owned();
         Some(Self { region, account, key: key_id(arn).to_owned(), operation, input: request, expected })
     }
 

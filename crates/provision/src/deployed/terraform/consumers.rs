@@ -2,6 +2,7 @@
 
 use keyrum_authz::one_or_many;
 use keyrum_control::failover::{DataCopy, Note};
+use keyrum_types::last_field_of;
 use serde_json::Value;
 
 use super::context::Context;
@@ -54,7 +55,7 @@ impl Context<'_> {
         Vec::from_iter(rules.iter().filter(|rule| rule["status"] == "Enabled").filter_map(|rule| {
             let destination = &rule["destination"];
             let target_bucket =
-                find_text(destination, "bucket").and_then(|arn| self.of_bucket(Kind::Bucket, arn.rsplit(':').next()?));
+                find_text(destination, "bucket").and_then(|arn| self.of_bucket(Kind::Bucket, last_field_of(arn)));
             Some(DataCopy {
                 resource: instance.address.clone(),
                 region: self.region(instance),

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_node::deployment::default_account;
-use keyrum_types::{AccountId, Region};
+use keyrum_types::{AccountId, Region, account_id_of, partition_of, region_of};
 
 use super::document::State;
 use super::instance::{Instance, Kind};
 use super::outlook::Outlook;
-use crate::deployed::inventory::{Inventory, account_of};
+use crate::deployed::inventory::Inventory;
 use crate::deployed::report::Definition;
 use crate::target::Target;
 use crate::unread::Rule;
@@ -55,11 +55,11 @@ impl<'a> Context<'a> {
                 continue;
             };
 
-            partition = partition.or(arn.split(':').nth(1));
+            partition = partition.or(partition_of(arn));
             let of_provider = instance.provider.as_deref().map(|provider| by_provider.entry(provider).or_default());
             for evidence in of_provider.into_iter().chain([&mut in_file]) {
-                evidence.accounts.extend(account_of(arn));
-                evidence.regions.extend(arn.split(':').nth(3).and_then(|region| region.parse::<Region>().ok()));
+                evidence.accounts.extend(account_id_of(arn));
+                evidence.regions.extend(region_of(arn).and_then(|region| region.parse::<Region>().ok()));
             }
         }
 
@@ -128,7 +128,7 @@ impl<'a> Context<'a> {
 
     /// Returns a resource's Region, if it is known. The attribute `region` exists from version 6 of the provider.
     pub(super) fn region(&self, instance: &Instance) -> Option<Region> {
-        let in_arn = || instance.text("arn")?.split(':').nth(3);
+        let in_arn = || region_of(instance.text("arn")?);
         let own = instance.text("region").or_else(in_arn).and_then(|name| name.parse().ok());
         if instance.is_unknown("region") {
             return own;

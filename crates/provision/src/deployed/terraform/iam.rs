@@ -5,14 +5,12 @@
 //! or group.
 
 use keyrum_control::failover::{ListedPolicies, Note, UnknownValue};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, account_id_of, partition_of};
 use serde_json::{Value, json};
 
 use super::context::{Context, only};
 use super::instance::{Instance, Kind};
-use crate::deployed::inventory::{
-    Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory, ManagedPolicy, account_of,
-};
+use crate::deployed::inventory::{Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory, ManagedPolicy};
 use crate::deployed::repair::policy_concerns_kms;
 use crate::deployed::report::Definition;
 
@@ -109,7 +107,7 @@ impl Context<'_> {
         let arn = data.text("arn").unwrap_or_default();
         let is_its_kind = |kind: &HolderKind| arn.contains(&format!(":{}/", kind.word()));
         let kind = [HolderKind::Role, HolderKind::User].into_iter().find(is_its_kind);
-        let parts = (kind, account_of(arn), arn.split(':').nth(1), arn.rsplit('/').next());
+        let parts = (kind, account_id_of(arn), partition_of(arn), arn.rsplit('/').next());
         if let (Some(kind), Some(account), Some(partition), Some(name)) = parts {
             let holder = inventory.holder(kind, account, partition, name);
             if holder.entity.is_none() {
@@ -361,7 +359,7 @@ impl Context<'_> {
 }
 
 fn holder_name(kind: HolderKind, arn: &str) -> Option<HolderName> {
-    Some(HolderName::new(kind, account_of(arn)?, arn.rsplit('/').next()?))
+    Some(HolderName::new(kind, account_id_of(arn)?, arn.rsplit('/').next()?))
 }
 
 /// Returns the names in a list such as `roles`, and `None` for those that a plan does not know.

@@ -4,7 +4,7 @@
 
 use keyrum_authz::{Policy, PolicyKind};
 use keyrum_state::{Caller, State, TRANSITIVE_TAGS};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, account_of};
 
 use super::{AssumeRoleInput, StsError, check_length, check_name_characters, constraint_violation};
 use crate::identities::SessionOptions;
@@ -73,7 +73,7 @@ pub(super) fn inherit(options: &mut SessionOptions, caller: &Caller) -> Result<(
 pub(super) fn check_policy_arns(state: &State, account: AccountId, options: &SessionOptions) -> Result<(), StsError> {
     let account = account.to_string();
     let is_usable = |arn: &str| {
-        let owner = arn.split(':').nth(4).unwrap_or_default();
+        let owner = account_of(arn).unwrap_or_default();
         (owner == "aws" || owner == account) && state.managed_policy_document(arn).is_some()
     };
     match options.policy_arns.iter().find(|arn| !is_usable(arn)) {

@@ -10,7 +10,7 @@ use keyrum_authz::{
     PrincipalKind, Requester, ResourceSide, decide, names_provider,
 };
 use keyrum_state::{Caller, Feature, Role, SOURCE_ACCOUNT, State, global_condition_values};
-use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName, UnixMillis};
+use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName, UnixMillis, account_id_of};
 
 use super::{
     AssumeRoleInput, HOUR_SECONDS, ROLE_SECONDS_MAX, RoleRequest, StsError, access_denied, role_chaining_limit_error,
@@ -126,7 +126,7 @@ fn trusted_services(role: &Role) -> Vec<&str> {
 
 /// Returns the account of the resource for which an AWS service assumes a role.
 pub(super) fn source_account(role: &Role, source_arn: Option<&str>) -> AccountId {
-    source_arn.and_then(|arn| arn.split(':').nth(4)?.parse().ok()).unwrap_or(role.account)
+    source_arn.and_then(account_id_of).unwrap_or(role.account)
 }
 
 /// Checks that the policies allow the request's applicant to assume the role for the requested time.
