@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_types::{AccountId, GrantOperation, Region};
+use keyrum_types::{AccountId, ArnParts, GrantOperation, Region, partition_of};
 
-use crate::principal::{NamedPrincipal, PrincipalMatch, partition_of};
+use crate::principal::{NamedPrincipal, PrincipalMatch};
 use crate::request::{PrincipalKind, Requester};
 
 /// A grant's constraints. Every constraint that is present must be met.
@@ -60,7 +60,7 @@ pub fn match_grant_principal(principal: &str, requester: &Requester<'_>, revised
         Some("") if requester.kind != PrincipalKind::Root => PrincipalMatch::Direct,
         Some(rest) if rest.starts_with(':') && requester.kind == PrincipalKind::AssumedRole => PrincipalMatch::Role,
         _ => match account_root(principal) {
-            Some((partition, _)) if revised_rules && partition_of(requester.arn) != partition => {
+            Some((partition, _)) if revised_rules && partition_of(requester.arn).unwrap_or_default() != partition => {
                 PrincipalMatch::NoMatch
             }
             Some((_, account)) => NamedPrincipal::Account(account).match_requester(requester, revised_rules),
@@ -70,10 +70,10 @@ pub fn match_grant_principal(principal: &str, requester: &Requester<'_>, revised
 }
 
 /// Returns the partition and the account if `arn` is the ARN of an account's root.
-fn account_root(arn: &str) -> Option<(&str, AccountId)> {
-    let rest = arn.strip_prefix("arn:")?;
-    let (partition, rest) = rest.split_once(':')?;
-    let account = rest.strip_prefix("iam::")?.strip_suffix(":root")?;
+pub(crate) fn account_root(arn: &str) -> Option<(&str, AccountId)> {
+    let ArnParts { partition, service: "iam", region: "", account, resource: "root" } = ArnParts::parse(arn)? else {
+        return None;
+    };
     Some((partition, account.parse().ok()?))
 }
 

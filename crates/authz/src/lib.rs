@@ -28,6 +28,8 @@
 //! The files in `tests/rules/table` list the rules, one per line. `tests/rules/compare.rs` compares this evaluator with
 //! an independent one, and lists their differences.
 
+#[cfg(test)]
+mod arn_tests;
 pub mod decide;
 mod decision;
 mod evidence;

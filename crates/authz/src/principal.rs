@@ -4,7 +4,7 @@
 //!
 //! Source: IAM User Guide, "AWS JSON policy elements: Principal"; AWS KMS Developer Guide, "Key policies".
 
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, ArnParts, account_id_of, partition_of};
 
 use crate::request::{PrincipalKind, Requester};
 
@@ -66,9 +66,7 @@ pub fn check_grant_principal(arn: &str) -> Result<AccountId, InvalidPrincipal> {
         return Err(InvalidPrincipal::Invalid);
     }
     NamedPrincipal::parse(arn)?;
-    // An ARN has the form `arn:partition:service:region:account:resource`.
-    let account = arn.split(':').nth(4).and_then(|account| account.parse().ok());
-    account.ok_or(InvalidPrincipal::Invalid)
+    account_id_of(arn).ok_or(InvalidPrincipal::Invalid)
 }
 
 impl NamedPrincipal {
@@ -84,8 +82,7 @@ impl NamedPrincipal {
         if !text.starts_with("arn:") {
             return Err(InvalidPrincipal::Invalid);
         }
-        let parts: Vec<&str> = text.splitn(6, ':').collect();
-        let [_, partition, service, region, account, resource] = parts[..] else {
+        let Some(ArnParts { partition, service, region, account, resource }) = ArnParts::parse(text) else {
             return Err(InvalidPrincipal::MalformedArn);
         };
         if partition.is_empty() || service.is_empty() || resource.is_empty() {
@@ -133,7 +130,9 @@ impl NamedPrincipal {
         };
         match self {
             Self::Anyone => PrincipalMatch::Direct,
-            Self::Root { partition, .. } if revised_rules && partition_of(requester.arn) != partition => {
+            Self::Root { partition, .. }
+                if revised_rules && partition_of(requester.arn).unwrap_or_default() != partition =>
+            {
                 PrincipalMatch::NoMatch
             }
             Self::Account(account) | Self::Root { account, .. } => match requester.kind {
@@ -232,23 +231,17 @@ fn is_misspelled_region(label: &str) -> bool {
     !is_region && DIRECTIONS.iter().any(|word| rest.starts_with(word))
 }
 
-/// Returns the partition of an ARN, or an empty string if it has none.
-pub(crate) fn partition_of(arn: &str) -> &str {
-    arn.split(':').nth(1).unwrap_or_default()
-}
-
 /// Returns whether `session` is a session of `role`. A session's ARN omits the role's path.
-fn is_session_of_role(role: &str, session: &str) -> bool {
-    let role: Vec<&str> = role.splitn(6, ':').collect();
-    let session: Vec<&str> = session.splitn(6, ':').collect();
-    let ([_, _, "iam", _, role_account, role_resource], [_, _, "sts", _, session_account, session_resource]) =
-        (&role[..], &session[..])
-    else {
+pub(crate) fn is_session_of_role(role: &str, session: &str) -> bool {
+    let (Some(role), Some(session)) = (ArnParts::with_any_prefix(role), ArnParts::with_any_prefix(session)) else {
         return false;
     };
-    let role_name = role_resource.strip_prefix("role/").and_then(|path| path.rsplit('/').next());
-    let assumed_role_name = session_resource.strip_prefix("assumed-role/").and_then(|rest| rest.split('/').next());
-    role_account == session_account && role_name.is_some() && role_name == assumed_role_name
+    let role_name = role.resource.strip_prefix("role/").and_then(|path| path.rsplit('/').next());
+    let assumed_role_name = session.resource.strip_prefix("assumed-role/").and_then(|rest| rest.split('/').next());
+    (role.service, session.service) == ("iam", "sts")
+        && role.account == session.account
+        && role_name.is_some()
+        && role_name == assumed_role_name
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! Source: IAM User Guide, "Grammar of the IAM JSON policy language" and "IAM identifiers"; the errors of AWS that
 //! LocalStack and moto have recorded.
 
-use keyrum_types::Region;
+use keyrum_types::{Region, account_of, partition_of, region_of, resource_of, service_of};
 
 use crate::policy::json::Json;
 
@@ -81,16 +81,19 @@ fn check_resource(resource: &str) -> Result<(), String> {
     }
 
     let masked = mask_variables(resource);
-    let parts: Vec<&str> = masked.splitn(6, ':').collect();
+    let fields =
+        [partition_of(&masked), service_of(&masked), region_of(&masked), account_of(&masked), resource_of(&masked)];
+    let (has_service, is_complete) = (service_of(&masked).is_some(), resource_of(&masked).is_some());
     // IAM completes a partial ARN with wildcards.
-    let [partition, service, region, account, path] = [1, 2, 3, 4, 5].map(|at| *parts.get(at).unwrap_or(&"*"));
+    let [partition, service, region, account, path] = fields.map(|field| field.unwrap_or("*"));
+
     if !has_wildcard(partition) && !Region::is_partition(partition) || resource.starts_with("arn:${") {
         return Err(format!("Partition \"{partition}\" is not valid for resource \"{resource}\"."));
     }
-    if parts.len() < 3 || has_wildcard(service) && service != "*" {
+    if !has_service || has_wildcard(service) && service != "*" {
         return Err("Resource vendor must be fully qualified and cannot contain regexes.".to_owned());
     }
-    if service.is_empty() || parts.len() < 6 && masked.contains("::") {
+    if service.is_empty() || !is_complete && masked.contains("::") {
         return Err("The policy failed legacy parsing".to_owned());
     }
 
@@ -100,7 +103,7 @@ fn check_resource(resource: &str) -> Result<(), String> {
     }
 
     // The remaining rules apply only to complete IAM ARNs.
-    if service != "iam" || parts.len() < 6 {
+    if service != "iam" || !is_complete {
         return Ok(());
     }
     if !region.is_empty() {

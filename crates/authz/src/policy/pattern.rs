@@ -6,6 +6,8 @@
 
 use std::borrow::Cow;
 
+use keyrum_types::ArnParts;
+
 /// The number of colon-separated parts in `arn:partition:service:region:account:resource`.
 const ARN_PARTS: usize = 6;
 
@@ -436,14 +438,14 @@ impl ArnPattern {
 
     /// Returns whether `text` is an ARN that matches, or `None` if a variable has no value.
     pub(crate) fn matches(&self, text: &str, variables: &dyn Variables) -> Option<bool> {
-        if text.splitn(ARN_PARTS, ':').count() < ARN_PARTS || !text.starts_with("arn:") {
+        let Some(ArnParts { partition, service, region, account, resource }) = ArnParts::parse(text) else {
             return Some(false);
-        }
+        };
         match self {
             Self::Any => Some(true),
             Self::Nothing => Some(false),
             Self::Parts(parts) => {
-                for (pattern, field) in parts.iter().zip(text.splitn(ARN_PARTS, ':')) {
+                for (pattern, field) in parts.iter().zip(["arn", partition, service, region, account, resource]) {
                     if !pattern.matches(field, variables)? {
                         return Some(false);
                     }

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use keyrum_authz::{
     MalformedPolicy, Policy, PolicyKind, default_policy, format_policy, normalize_policy, replace_principals,
 };
+use keyrum_types::ArnParts;
 
 use crate::{Enforcement, Feature, GrantPrincipal, GrantTerms, Identity, Key, Role, State, StoredPolicy};
 
@@ -19,10 +20,7 @@ impl State {
         if !self.has(Feature::BoundPrincipals) {
             return None;
         }
-        let parts: Vec<&str> = arn.splitn(6, ':').collect();
-        let [_, _, _, _, account, resource] = parts[..] else {
-            return None;
-        };
+        let ArnParts { account, resource, .. } = ArnParts::with_any_prefix(arn)?;
         let account = account.parse().ok()?;
         let id = match resource.split('/').collect::<Vec<_>>()[..] {
             ["user", .., name] => self.user(account, name)?.id.clone(),

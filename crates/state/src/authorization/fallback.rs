@@ -9,7 +9,7 @@
 //! node and not part of the state, so a reset, a restore or a new Region cannot lose it. Each command carries it in its
 //! caller, as [`ENFORCE_IAM`].
 
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, ArnParts};
 
 use crate::Feature;
 use crate::records::caller::{Caller, ENFORCE_IAM, SEED_FILE};
@@ -136,8 +136,7 @@ impl State {
             return self.identity_with_id(id).is_some();
         }
 
-        let parts: Vec<&str> = principal.splitn(6, ':').collect();
-        let [_, partition, service, _, account, resource] = parts[..] else {
+        let Some(ArnParts { partition, service, account, resource, .. }) = ArnParts::parse(principal) else {
             return false;
         };
         let Ok(account) = account.parse::<AccountId>() else {

@@ -8,7 +8,7 @@ use keyrum_authz::{
     GrantMatch, PrincipalKind, PrincipalMatch, Requester, checks_encryption_context, constraints_met,
     match_grant_principal, regional_service_name,
 };
-use keyrum_types::{AccountId, GrantOperation, Region};
+use keyrum_types::{AccountId, GrantOperation, Region, partition_of};
 
 use crate::Feature;
 use crate::authorization::condition_keys::RequestConditions;
@@ -101,9 +101,6 @@ fn grantee_names<'a>(region: &Region, requester: &Requester<'a>) -> [Option<Cow<
 }
 
 /// Returns the ARN of the account's root user, in the partition of `arn`.
-fn root_arn(arn: &str, account: AccountId) -> Option<String> {
-    let partition = arn.split(':').nth(1)?;
-    let account = account.digits();
-    let account = std::str::from_utf8(&account).expect("digits are ASCII");
-    Some(["arn:", partition, ":iam::", account, ":root"].concat())
+pub(super) fn root_arn(arn: &str, account: AccountId) -> Option<String> {
+    Some(keyrum_types::root_arn(partition_of(arn)?, account))
 }

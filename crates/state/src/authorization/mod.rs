@@ -3,6 +3,8 @@
 
 pub(crate) mod access;
 mod arn_partition;
+#[cfg(test)]
+mod arn_tests;
 mod binding;
 pub(crate) mod condition_keys;
 pub(crate) mod fallback;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use keyrum_types::{AccountId, Region, UnixMillis};
+use keyrum_types::{AccountId, Region, UnixMillis, last_field_of, root_arn};
 use serde::{Deserialize, Serialize};
 
 use crate::records::identity::IdentityName;
@@ -53,7 +53,7 @@ impl Caller {
     pub fn root(region: &Region, account: AccountId) -> Self {
         Self {
             account,
-            arn: format!("arn:{}:iam::{account}:root", region.partition()),
+            arn: root_arn(region.partition(), account),
             conditions: BTreeMap::new(),
             grant_tokens: Vec::new(),
             details: CallerDetails::default(),
@@ -62,8 +62,7 @@ impl Caller {
 
     /// Returns the name of the account, user or role that the caller's ARN names. It need not exist.
     pub fn identity_name(&self) -> IdentityName {
-        let resource = self.arn.rsplit(':').next().unwrap_or_default();
-        match resource.split('/').collect::<Vec<_>>()[..] {
+        match last_field_of(&self.arn).split('/').collect::<Vec<_>>()[..] {
             ["user", .., name] => IdentityName::User(self.account, name.to_owned()),
             ["assumed-role", name, _] => IdentityName::Role(self.account, name.to_owned()),
             _ => IdentityName::Account(self.account),
