@@ -35,11 +35,6 @@ fn unescape(text: &str) -> String {
 
 /// Parses a policy document, which IAM returns percent-encoded. Returns `null` if it is invalid.
 pub(super) fn document(encoded: &Value) -> Value {
-    let mut parts = encoded.as_str().unwrap_or_default().split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
-        bytes.extend(u8::from_str_radix(digits, 16));
-        bytes.extend(rest.as_bytes());
-    }
+    let bytes = Vec::from_iter(percent_encoding::percent_decode_str(encoded.as_str().unwrap_or_default()));
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
