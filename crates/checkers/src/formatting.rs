@@ -3,17 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-pub use keyrum_types::text::shell_quote;
-
-/// Returns a number followed by the singular or plural of what it counts, such as "1 fault".
-pub fn count(value: usize, singular: &str, plural: &str) -> String {
-    format!("{value} {}", noun(value, singular, plural))
-}
-
-/// Returns the singular for 1, and the plural otherwise.
-pub fn noun<'w>(value: usize, singular: &'w str, plural: &'w str) -> &'w str {
-    if value == 1 { singular } else { plural }
-}
+pub use keyrum_types::text::{count, noun, shell_quote};
 
 /// Returns the items separated by commas, or "none" if there are no items.
 pub fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::text::shell_quote;
 use keyrum_types::{AliasName, Arn, Region, resource_of};
 
 use crate::findings::{Diagnosis, Fix, without_key};
@@ -15,7 +16,6 @@ use crate::notes::DataCopy;
 use crate::outage_check::OutageCheck;
 use crate::report::{Cause, Finding, KeyResult, Outage, Status};
 use crate::site::Site;
-use crate::text::shell_word;
 
 const SCOPE_NOTE: &str =
     "Replica secrets and S3 replication were examined. Other consumers of keys, such as databases, are not examined.";
@@ -139,6 +139,6 @@ fn advise(key: &KeyResult, mut sentences: Vec<String>, findings: &mut [Finding])
     findings[index].reason = sentences.join(" ");
     findings[index].fix = format!(
         "That design needs no multi-Region key. If all of this key's data is copied, use --accept-key {}.",
-        shell_word(&key.name)
+        shell_quote(&key.name)
     );
 }

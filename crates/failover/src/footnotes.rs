@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::text::{count, shell_quote};
+
 use crate::notes::Gap;
 use crate::report::Finding;
 use crate::selection::Selection;
 use crate::site::label;
-use crate::text::{count, full_list, shell_word};
+use crate::text::full_list;
 
 pub(crate) const PREDICTED_POLICIES: &str =
     "A plan does not show what functions or dynamic blocks add to a policy. Check a fresh plan after the apply.";
@@ -60,7 +62,7 @@ impl Footnotes {
         }
 
         for selector in &selection.closed_gaps {
-            let name = shell_word(selector);
+            let name = shell_quote(selector);
             notes.sentences.insert(format!("Warning: --accept-gap {name} has no effect, because that is not a gap."));
         }
         notes
@@ -101,7 +103,7 @@ impl Footnotes {
                     (Flag::Gap, Some(failures)) => {
                         lines.push(format!(
                             "Accepted with --accept-gap {}: {}.",
-                            shell_word(name),
+                            shell_quote(name),
                             full_list(failures)
                         ));
                     }
@@ -116,7 +118,7 @@ impl Footnotes {
         if self.resource_grants > 0 {
             lines.push(format!(
                 "{} of EBS or RDS need not fail over: CreateGrant survives, so a standby volume or database gets its own.",
-                count(self.resource_grants, "grant")
+                count(self.resource_grants, "grant", "grants")
             ));
         }
         lines.extend(self.sentences.iter().cloned());

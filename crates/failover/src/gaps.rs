@@ -11,6 +11,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use keyrum_state::{KeyRef, State};
+use keyrum_types::text::shell_quote;
 use keyrum_types::{Arn, Region};
 
 use crate::findings::{Diagnosis, Fix, Remark, without_key};
@@ -21,7 +22,6 @@ use crate::regional_key::RegionalKey;
 use crate::report::{Cause, Outage};
 use crate::selection::{Request, Selection};
 use crate::site::Actor;
-use crate::text::shell_word;
 
 /// All gaps, by the keys that they concern.
 #[derive(Default)]
@@ -263,7 +263,7 @@ pub(crate) fn diagnosis(gap: &Gap) -> Diagnosis {
             "Use --defer-unknown before the apply, and check a fresh plan without that flag after it.".to_owned(),
         )
     } else {
-        (problem, format!("{fix}, and then use --accept-gap {}.", shell_word(&gap.name)))
+        (problem, format!("{fix}, and then use --accept-gap {}.", shell_quote(&gap.name)))
     };
 
     Diagnosis {

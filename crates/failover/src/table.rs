@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::text::count;
+
 use crate::probe::Probe;
 use crate::report::{Cause, Finding, KeyResult, Outage, Status};
-use crate::text::{count, list};
+use crate::text::list;
 
 /// The most findings of one kind, and the most keys with one status and no findings, that get rows of their own.
 const ALIKE_MAX: usize = 3;
@@ -88,7 +90,7 @@ fn managed_row<'a>(keys: &[&'a KeyResult]) -> Row<'a> {
     } else {
         "cannot be replicated. Use your own keys, or --accept-key 'alias/aws/*'."
     };
-    ("alias/aws/*", format!("{} ({services}) {verdict}", count(keys.len(), "AWS managed key")))
+    ("alias/aws/*", format!("{} ({services}) {verdict}", count(keys.len(), "AWS managed key", "AWS managed keys")))
 }
 
 /// Returns the rows of keys that have one status.

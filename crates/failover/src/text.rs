@@ -3,6 +3,7 @@
 //! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then its `table`.
 
 use keyrum_types::escape_for_terminal;
+use keyrum_types::text::count;
 
 use crate::report::{Cause, Finding, Outage, Report, Status};
 
@@ -74,7 +75,7 @@ impl Outage {
     /// Returns the sentence that counts the keys by their status.
     fn summarize(&self, has_deferred: bool) -> String {
         let number = |status| self.keys.iter().filter(|key| key.status == status).count();
-        let total = count(self.keys.len(), "key");
+        let total = count(self.keys.len(), "key", "keys");
         let mut result = match (number(Status::Broken), number(Status::Ok)) {
             _ if self.keys.is_empty() && self.findings.is_empty() && has_deferred => {
                 "no key is known to break".to_owned()
@@ -163,17 +164,6 @@ pub(crate) fn full_list(names: impl IntoIterator<Item = impl Into<String>>) -> S
         Some(last) if !names.is_empty() => format!("{} and {last}", names.join(", ")),
         last => last.unwrap_or_default(),
     }
-}
-
-/// Returns a number with its noun, as in `1 key` or `2 keys`.
-pub(crate) fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
-/// Returns a flag's value as a shell needs it. A Terraform address can have brackets and quotation marks.
-pub(crate) fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "+,-./:=@_".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 pub(crate) fn capitalize(text: &str) -> String {

@@ -1,6 +1,6 @@
 //! Decodes text files that users write, in the encodings that their editors produce: UTF-8 with or without a byte order
 //! mark, or UTF-16 with one, and with LF or CRLF line endings. All code that reads such a file uses this module.
-//! It also quotes words for the shell commands that messages suggest.
+//! It also formats parts of messages: counts, and the words of a suggested shell command.
 
 /// The character that some editors put at the start of a file to mark its encoding.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -211,6 +211,16 @@ fn split_first_token(line: &str) -> (&str, &str) {
 fn is_pem_body_line(line: &str) -> bool {
     let base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
     line.bytes().all(base64) || line.contains(": ")
+}
+
+/// Returns a number followed by the singular or plural of what it counts, such as "1 fault".
+pub fn count(value: usize, singular: &str, plural: &str) -> String {
+    format!("{value} {}", noun(value, singular, plural))
+}
+
+/// Returns the singular for 1, and the plural otherwise.
+pub fn noun<'w>(value: usize, singular: &'w str, plural: &'w str) -> &'w str {
+    if value == 1 { singular } else { plural }
 }
 
 /// Quotes a word for a POSIX shell, unless it contains only safe characters.

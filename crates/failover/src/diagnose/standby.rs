@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use keyrum_authz::{PrincipalKind, PrincipalMatch};
 use keyrum_types::GrantOperation;
+use keyrum_types::text::shell_quote;
 
 use crate::cohorts::Representative;
 use crate::operations::Operations;
@@ -18,7 +19,6 @@ use crate::regional_key::RegionalKey;
 use crate::rule::Layer;
 use crate::side::Side;
 use crate::site::{Actor, Policies};
-use crate::text::shell_word;
 
 /// The most principals that are tried as twins on one key.
 const CANDIDATES_MAX: usize = 64;
@@ -87,7 +87,7 @@ pub(crate) fn twin(
     let pair = if survivor.is_primary() { format!("{other}={own}") } else { format!("{own}={other}") };
     let (has_same_id, shared) = likeness(twin);
     Some(Twin {
-        advice: format!("If {other} takes over in {}, use --standby {}", survivor.region(), shell_word(&pair)),
+        advice: format!("If {other} takes over in {}, use --standby {}", survivor.region(), shell_quote(&pair)),
         is_likely: has_same_id || shared >= 50,
     })
 }

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use keyrum_authz::PrincipalKind;
 use keyrum_service::check_state;
 use keyrum_types::Region;
+use keyrum_types::text::count;
 
 use super::{KeyCheck, Record};
 use crate::attempt::PrincipalUses;
 use crate::compare::Comparison;
 use crate::report::Status;
 use crate::resource_grants;
-use crate::text::{count, list};
+use crate::text::list;
 
 /// A kind of principal, in the order of a key's summary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,13 +25,13 @@ enum Category {
 }
 
 impl Category {
-    fn noun(self) -> &'static str {
+    fn count(self, number: usize) -> String {
         match self {
-            Self::Role => "role",
-            Self::User => "user",
-            Self::Service => "service",
-            Self::OtherAccount => "other account",
-            Self::Placeholder => "placeholder",
+            Self::Role => count(number, "role", "roles"),
+            Self::User => count(number, "user", "users"),
+            Self::Service => count(number, "service", "services"),
+            Self::OtherAccount => count(number, "other account", "other accounts"),
+            Self::Placeholder => count(number, "placeholder", "placeholders"),
         }
     }
 }
@@ -81,7 +82,7 @@ impl KeyCheck<'_> {
             *counts.entry(category).or_default() += 1 + peers.len();
         }
 
-        let text = list(counts.into_iter().map(|(category, number)| count(number, category.noun())));
+        let text = list(counts.into_iter().map(|(category, number)| category.count(number)));
         if text.is_empty() { "the root user".to_owned() } else { text }
     }
 }

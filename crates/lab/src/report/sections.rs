@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::text::{Html, count, format_duration, format_number, format_time, outcome_style};
+use super::text::{Html, format_count, format_duration, format_number, format_time, outcome_style};
 use super::violation_diagram;
 use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
 use crate::experiment::{CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked};
@@ -64,7 +64,7 @@ pub(super) fn summary(experiment: &Experiment) -> String {
         return verdict_line(CheckVerdict::Unknown, "No checks were run.");
     }
 
-    let checks = count(results.len(), "check", "checks");
+    let checks = format_count(results.len(), "check", "checks");
     let with_status = |status| results.iter().filter(move |result| experiment.status_of(result) == status);
     let (holds, headline) = match status {
         Status::Passed => (
@@ -121,14 +121,18 @@ pub(super) fn overview(experiment: &Experiment) -> String {
     let mut items = vec![
         (
             "Cluster",
-            format!("{}, {}", count(experiment.regions.len(), "Region", "Regions"), count(nodes, "node", "nodes")),
+            format!(
+                "{}, {}",
+                format_count(experiment.regions.len(), "Region", "Regions"),
+                format_count(nodes, "node", "nodes")
+            ),
         ),
         (
             "Calls",
             format!(
                 "{} by {}",
                 format_number(experiment.calls.len() as u64),
-                count(experiment.clients.len(), "client", "clients")
+                format_count(experiment.clients.len(), "client", "clients")
             ),
         ),
         (
@@ -197,7 +201,7 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
         } else {
             format!(
                 " <a class=\"link{class}\" href=\"#violation-{first_violation_number}\">{}</a>",
-                count(violation_count, "violation", "violations")
+                format_count(violation_count, "violation", "violations")
             )
         };
         first_violation_number += violation_count;

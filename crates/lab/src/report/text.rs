@@ -76,7 +76,7 @@ pub(super) fn format_number(value: u64) -> String {
 }
 
 /// Formats a number with thousands separators, followed by the singular or plural of a noun.
-pub(super) fn count(value: usize, singular: &str, plural: &str) -> String {
+pub(super) fn format_count(value: usize, singular: &str, plural: &str) -> String {
     let word = crate::formatting::noun(value, singular, plural);
     format!("{} {word}", format_number(value as u64))
 }

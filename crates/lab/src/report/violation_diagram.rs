@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::text::{
-    Html, count, format_duration, format_number, format_outcome, format_time, format_value, outcome_style, truncate,
-    truncate_at_line,
+    Html, format_count, format_duration, format_number, format_outcome, format_time, format_value, outcome_style,
+    truncate, truncate_at_line,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, Outcome, Violation};
 
@@ -64,7 +64,7 @@ pub(super) fn violation(experiment: &Experiment, number: usize, violation: &Viol
             html,
             "<p class=\"note\">Showing {} of the {} involved in this violation.</p>",
             calls.len(),
-            count(call_count, "call", "calls")
+            format_count(call_count, "call", "calls")
         );
     }
     // Warn the reader if the calls in the diagram are not a violation without the rest of the history.
