@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::animation::Animation;
+pub use crate::cause::Cause;
 use crate::finding::Finding;
 use crate::formatting::list;
 use crate::space_time::SpaceTime;
@@ -391,10 +392,10 @@ pub enum Outcome {
     },
     /// The call failed for the given reason, typically because it reached no node that could execute it. The call had
     /// no effect and never will.
-    NotDone(String),
+    NotDone(Cause),
     /// The outcome is unknown, for the given reason. The call may have been applied, may be applied later, or may never
     /// be applied.
-    Unknown(String),
+    Unknown(Cause),
 }
 
 impl Outcome {
@@ -416,15 +417,12 @@ impl Outcome {
         }
     }
 
-    /// Returns the name of the error that the client received, if it received one. The reason of a failed call names an
-    /// error if its text before the first colon is a single word.
+    /// Returns the name of the error that the client received, if it received one.
     pub fn error(&self) -> Option<&str> {
         match self {
             Self::Done(_) => None,
             Self::Refused { error, .. } => Some(error),
-            Self::NotDone(reason) | Self::Unknown(reason) => {
-                reason.split(':').next().filter(|name| !name.contains(' '))
-            }
+            Self::NotDone(cause) | Self::Unknown(cause) => cause.error(),
         }
     }
 }

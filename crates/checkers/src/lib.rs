@@ -15,6 +15,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod animation;
+mod cause;
 mod checkers;
 pub mod conclusion;
 mod consistent_cut;

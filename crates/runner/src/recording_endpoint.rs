@@ -13,7 +13,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_endpoint::api_faults::FAULT_HEADER;
 use keyrum_endpoint::route::kms_target;
-use keyrum_lab::experiment::{DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
+use keyrum_lab::experiment::{Cause, DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
 use keyrum_lab::workload::api::outcome_of;
 use keyrum_lab::workload::recorder::{CallStart, Recorder};
 use keyrum_runtime::{BoxFuture, lock};
@@ -117,7 +117,7 @@ struct InFlightCall<'n> {
 impl Drop for InFlightCall<'_> {
     fn drop(&mut self) {
         let outcome = self.outcome.take();
-        let abandoned = || Outcome::Unknown("the client closed the connection before the response".to_owned());
+        let abandoned = || Outcome::Unknown(Cause::other("the client closed the connection before the response"));
         let outcome = outcome.unwrap_or_else(abandoned);
         self.endpoint.recorder.end_call(self.call_number, &outcome);
         self.endpoint.lanes()[self.lane].is_busy = false;
@@ -182,7 +182,7 @@ impl Handler for RecordingEndpoint {
             let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
             let outcome = if parts.headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
                 // An injected API error reveals nothing about the cluster's state.
-                Outcome::NotDone("an injected fault produced the response".to_owned())
+                Outcome::NotDone(Cause::other("an injected fault produced the response"))
             } else {
                 outcome_of(parts.status.as_u16(), is_outcome_unknown, value)
             };

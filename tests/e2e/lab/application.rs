@@ -50,7 +50,7 @@ fn an_applications_faults_and_duplicate_keys_are_reported() {
     assert!(super::unwrapped(&stdout).contains("two exist and the client knows of only one"), "{stdout}");
     let outcomes: Vec<_> = experiment.calls.iter().map(|call| &call.outcome).collect();
     assert!(
-        matches!(outcomes[..2], [Outcome::Unknown(why), Outcome::Done(_)] if why == "the client closed the connection before the response"),
+        matches!(outcomes[..2], [Outcome::Unknown(why), Outcome::Done(_)] if why.message() == "the client closed the connection before the response"),
         "{outcomes:?}"
     );
     let mut faults: Vec<_> = experiment.faults.iter().map(|fault| &*fault.kind).collect();

@@ -123,12 +123,13 @@ fn calls(rng: &mut SampleRng, keys: &[String], faults: &[FaultWindow]) -> Vec<Ca
         let (operation, input, response) = random_request(rng, key, region, client);
         let roll = rng.below(1000);
         let (duration_us, outcome) = match (during_fault, roll) {
-            (true, 0..40) => (5_000_000, Outcome::Unknown("no answer within 5 s".to_owned())),
+            (true, 0..40) => (5_000_000, Outcome::Unknown(Cause::other("no answer within 5 s"))),
             (true, 40..90) => (
                 rng.below(5_000_000),
-                Outcome::NotDone(
-                    "DependencyTimeoutException: no leader was found in time; nothing was proposed".to_owned(),
-                ),
+                Outcome::NotDone(Cause::Error {
+                    name: "DependencyTimeoutException".to_owned(),
+                    message: Some("no leader was found in time; nothing was proposed".to_owned()),
+                }),
             ),
             (_, 960..1000) => (
                 800 + rng.below(3000),

@@ -103,12 +103,13 @@ pub(crate) fn check(history: &History<'_>) -> ResultBuilder {
 
 /// Returns whether a call failed with a server error for which the node gives no reason, such as a missing quorum.
 pub(super) fn is_internal_error(call: &Call) -> bool {
-    let Outcome::NotDone(reason) = &call.outcome else {
+    let Outcome::NotDone(cause) = &call.outcome else {
         return false;
     };
-    let has_reason = [NOTHING_CHANGED, NODE_STOPPED].iter().any(|text| reason.contains(text));
+    let message = cause.message();
+    let has_reason = [NOTHING_CHANGED, NODE_STOPPED].iter().any(|text| message.contains(text));
     // An error that a fault has injected comes from no node.
-    let is_from_node = call.decision.is_some() || reason.contains(UNEXPLAINED);
+    let is_from_node = call.decision.is_some() || message.contains(UNEXPLAINED);
     call.outcome.error() == Some("KMSInternalException") && is_from_node && !has_reason
 }
 

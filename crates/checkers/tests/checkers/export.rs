@@ -3,8 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use keyrum_checkers::experiment::Experiment;
-use keyrum_checkers::experiment::Outcome;
+use keyrum_checkers::experiment::{Cause, Experiment, Outcome};
 use keyrum_checkers::export::*;
 
 use super::{
@@ -18,7 +17,7 @@ const WITHOUT_WEAK_READS: bool = false;
 /// Returns an experiment with a call of each outcome. The pairs of numbers are start and end times in microseconds.
 fn sample_experiment() -> Experiment {
     let mut not_done = tag_key((21, 22), "k1", "never");
-    not_done.outcome = Outcome::NotDone("cannot connect".to_owned());
+    not_done.outcome = Outcome::NotDone(Cause::other("cannot connect"));
     let not_found = "Key 'arn:aws:kms:us-east-1:000000000000:key/k1' does not exist";
     experiment(vec![
         create_key((1, 2), "k1"),

@@ -14,7 +14,7 @@ mod responses;
 mod session_guarantees;
 
 use keyrum_checkers::checker_by_name;
-use keyrum_checkers::experiment::{Call, CheckResult, CheckVerdict, Experiment, Outcome, RegionMembers};
+use keyrum_checkers::experiment::{Call, Cause, CheckResult, CheckVerdict, Experiment, Outcome, RegionMembers};
 use serde_json::{Value, json};
 
 const REGION: &str = "us-east-1";
@@ -56,7 +56,7 @@ fn rejected(call: Call, error: &str, message: &str) -> Call {
 }
 
 fn unknown(call: Call) -> Call {
-    Call { outcome: Outcome::Unknown("no response in time".to_owned()), ..call }
+    Call { outcome: Outcome::Unknown(Cause::other("no response in time")), ..call }
 }
 
 /// Returns the call as one by another client.

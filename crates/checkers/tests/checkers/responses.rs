@@ -8,7 +8,7 @@ const INTERNAL: &str = "KMSInternalException: An internal error occurred. See th
 const NO_QUORUM: &str = "DependencyTimeoutException: A quorum did not respond in time. Nothing was changed.";
 
 fn not_done(call: Call, reason: &str) -> Call {
-    Call { outcome: Outcome::NotDone(reason.to_owned()), ..call }
+    Call { outcome: Outcome::NotDone(Cause::from_recorded(reason)), ..call }
 }
 
 fn encrypt(span: (u64, u64), key: &str, blob: &str) -> Call {

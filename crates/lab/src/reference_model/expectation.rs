@@ -52,10 +52,10 @@ impl Errors {
 
     /// Returns the response, or `None` for an allowed error. Fails with what was expected instead.
     pub(super) fn judge(&self, outcome: Outcome) -> Result<Option<Value>, String> {
+        let is_allowed = outcome.error().is_some_and(|error| self.allowed.contains(&error));
         match outcome {
             Outcome::Done(response) if !self.must_fail => Ok(Some(response)),
-            Outcome::Refused { error, .. } if self.allowed.contains(&&*error) => Ok(None),
-            Outcome::NotDone(cause) if self.allowed.iter().any(|error| cause.starts_with(error)) => Ok(None),
+            Outcome::Refused { .. } | Outcome::NotDone(_) if is_allowed => Ok(None),
             _ if self.must_fail => Err(format!("expected {}", self.allowed.join(" or "))),
             _ => Err("expected success".to_owned()),
         }

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use super::text::{Html, format_count, format_duration, format_number, format_time, outcome_style};
 use super::violation_diagram;
 use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
-use crate::experiment::{CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked};
+use crate::experiment::{Cause, CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked};
 use crate::measure::{
     FaultImpact, IMPACTS_LEGEND, LATENCY_LEGEND, METRICS_LEGEND, Measurements, TOPICS, impacts, latency_rows,
     percentile, unobserved_note,
@@ -319,8 +319,8 @@ pub(super) fn operations(experiment: &Experiment) -> String {
     for (class, word) in [
         outcome_style(&Outcome::Done(serde_json::Value::Null)),
         outcome_style(&Outcome::Refused { error: String::new(), message: String::new() }),
-        outcome_style(&Outcome::NotDone(String::new())),
-        outcome_style(&Outcome::Unknown(String::new())),
+        outcome_style(&Outcome::NotDone(Cause::other(""))),
+        outcome_style(&Outcome::Unknown(Cause::other(""))),
     ] {
         let _ = write!(html, "<th scope=\"col\"><span class=\"end {class}\">{word}</span></th>");
     }

@@ -41,8 +41,8 @@ fn hostile_experiment() -> Experiment {
         calls: [
             Outcome::Done(json!({ HOSTILE: [HOSTILE] })),
             rejected,
-            Outcome::NotDone(text()),
-            Outcome::Unknown(text()),
+            Outcome::NotDone(Cause::other(text())),
+            Outcome::Unknown(Cause::other(text())),
         ]
         .map(call)
         .into(),

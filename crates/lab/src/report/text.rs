@@ -134,7 +134,7 @@ pub(super) fn format_outcome(outcome: &Outcome) -> String {
         Outcome::Done(response) => format_value(response),
         Outcome::Refused { error, message } if message.is_empty() => error.clone(),
         Outcome::Refused { error, message } => format!("{error}: {message}"),
-        Outcome::NotDone(reason) | Outcome::Unknown(reason) => reason.clone(),
+        Outcome::NotDone(cause) | Outcome::Unknown(cause) => cause.to_string(),
     }
 }
 

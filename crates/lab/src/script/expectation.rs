@@ -124,11 +124,7 @@ pub(super) fn error_message(outcome: &Outcome) -> Option<&str> {
     match outcome {
         Outcome::Done(_) => None,
         Outcome::Refused { message, .. } => Some(message.as_str()),
-        // The reason starts with the error's name.
-        Outcome::NotDone(reason) | Outcome::Unknown(reason) if outcome.error().is_some() => {
-            Some(reason.split_once(": ").map_or("", |(_, message)| message))
-        }
-        Outcome::NotDone(reason) | Outcome::Unknown(reason) => Some(reason.as_str()),
+        Outcome::NotDone(cause) | Outcome::Unknown(cause) => Some(cause.message()),
     }
 }
 

@@ -91,7 +91,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::experiment::Outcome;
+    use crate::experiment::{Cause, Outcome};
 
     fn call(operation: &str, outcome: Outcome) -> Call {
         let input = json!({ "Tags": [{ "TagKey": "n", "TagValue": "x" }] });
@@ -125,7 +125,7 @@ mod tests {
             origin: None,
         };
         let succeeded = Outcome::Done(Value::Null);
-        let unknown = Outcome::Unknown(String::new());
+        let unknown = Outcome::Unknown(Cause::other(""));
         // Returns the names of the checks that fail if the history contains the tagging event `times` times.
         let failed_checks = |calls: &[Call], times| {
             Vec::from_iter(check(calls, vec![&tagged; times]).into_iter().map(|finding| finding.check))

@@ -22,7 +22,7 @@ use super::cluster_map::{ClusterMap, NodeLocation};
 use super::recorder::{CallStart, Recorder};
 use super::session::Session;
 use super::transport::{ClientHost, Connection, RESPONSE_TIMEOUT};
-use crate::experiment::{DEFAULT_ACCOUNT, Outcome};
+use crate::experiment::{Cause, DEFAULT_ACCOUNT, Outcome};
 use crate::names;
 use crate::seeded_rng::SeededRng;
 
@@ -40,9 +40,6 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// neither the date nor the signature of these.
 const CREDENTIAL_DATE: &str = "20270115";
 const PLACEHOLDER_SIGNATURE: &str = "0000000000000000000000000000000000000000000000000000000000000000";
-
-/// How the reason begins if a call was not made because STS gave its role no session.
-pub(crate) const NO_SESSION: &str = "cannot assume the role";
 
 /// The parameters and destination of one KMS call.
 #[derive(Clone, Copy)]
@@ -262,15 +259,14 @@ impl RecordingClient {
         if self.caller.role.is_some() {
             let sts = Request { operation: "AssumeRole", ..request };
             for point in [InjectionPoint::BeforeExecution, InjectionPoint::AfterExecution] {
-                if let Some((reason, is_transient)) = self.injected_error(sts, &Value::Null, point).await {
-                    return (Outcome::NotDone(reason), is_transient);
+                if let Some((cause, is_transient)) = self.injected_error(sts, &Value::Null, point).await {
+                    return (Outcome::NotDone(cause), is_transient);
                 }
             }
         }
-        if let Some((reason, is_transient)) =
-            self.injected_error(request, &names, InjectionPoint::BeforeExecution).await
+        if let Some((cause, is_transient)) = self.injected_error(request, &names, InjectionPoint::BeforeExecution).await
         {
-            return (Outcome::NotDone(reason), is_transient);
+            return (Outcome::NotDone(cause), is_transient);
         }
 
         let outcome = self
@@ -278,17 +274,17 @@ impl RecordingClient {
             .await
             .unwrap_or_else(|outcome| outcome);
         if outcome.response().is_some()
-            && let Some((reason, is_transient)) =
+            && let Some((cause, is_transient)) =
                 self.injected_error(request, &names, InjectionPoint::AfterExecution).await
         {
-            return (Outcome::Unknown(reason), is_transient);
+            return (Outcome::Unknown(cause), is_transient);
         }
 
         // A request over its quota is not executed, so the error says nothing about the key.
         if let Some(error @ "ThrottlingException") = outcome.error()
             && self.cluster().has_quotas.get()
         {
-            return (Outcome::NotDone(error.to_owned()), true);
+            return (Outcome::NotDone(Cause::named(error)), true);
         }
         let is_transient = !outcome.is_definite() || outcome.error() == Some("ThrottlingException");
         (outcome, is_transient)
@@ -301,7 +297,7 @@ impl RecordingClient {
         request: Request<'_>,
         names: &Value,
         point: InjectionPoint,
-    ) -> Option<(String, bool)> {
+    ) -> Option<(Cause, bool)> {
         let ClusterMap { api_faults, regions, .. } = self.cluster();
         if !api_faults.has_active() {
             return None;
@@ -315,9 +311,9 @@ impl RecordingClient {
             Ok(injected) => injected.map(|injected| {
                 let error = injected.error;
                 let is_transient = error.status >= 500 || error.code.starts_with("Throttling");
-                (error.code.to_owned(), is_transient)
+                (Cause::named(error.code), is_transient)
             }),
-            Err(_) => Some(("no response in time, because of an injected fault".to_owned(), true)),
+            Err(_) => Some((Cause::other("no response in time, because of an injected fault"), true)),
         }
     }
 
@@ -352,7 +348,7 @@ impl RecordingClient {
         let body = if response.body().is_empty() {
             Value::Null
         } else {
-            serde_json::from_slice(response.body()).map_err(|error| Outcome::Unknown(error.to_string()))?
+            serde_json::from_slice(response.body()).map_err(|error| Outcome::Unknown(Cause::other(error)))?
         };
         Ok(outcome_of(response.status().as_u16(), is_unknown, body))
     }
@@ -367,7 +363,7 @@ impl RecordingClient {
     ) -> Result<Builder, Outcome> {
         let signed =
             credentials.sign(http, body, &self.cluster().regions[region], service, self.host.world.clock.now());
-        signed.ok_or_else(|| Outcome::NotDone("cannot sign the request: a header is invalid".to_owned()))
+        signed.ok_or_else(|| Outcome::NotDone(Cause::other("cannot sign the request: a header is invalid")))
     }
 
     /// Returns a new session. STS is always called through the endpoint.
@@ -394,7 +390,7 @@ impl RecordingClient {
         if response.status() == hyper::StatusCode::FORBIDDEN {
             response = self.send(request, http(self), form(CREATE_SESSION, "Role")).await?;
         }
-        let cause = || format!("{NO_SESSION} {role}: {}", member(response.body(), "Message").unwrap_or_default());
+        let cause = || Cause::no_session(role, &member(response.body(), "Message").unwrap_or_default());
         Session::from_response(response.body()).ok_or_else(|| Outcome::NotDone(cause()))
     }
 
@@ -411,11 +407,11 @@ impl RecordingClient {
     /// Sends an HTTP request to the request's node or to the endpoint. Returns `Err` with the outcome if there is no
     /// response.
     async fn send(&mut self, request: Request<'_>, http: Builder, body: String) -> Result<Response<Bytes>, Outcome> {
-        let http = http.body(Bytes::from(body)).map_err(|error| Outcome::NotDone(error.to_string()))?;
+        let http = http.body(Bytes::from(body)).map_err(|error| Outcome::NotDone(Cause::other(error)))?;
         match request.node {
             None => timeout(self.timeout, self.host.route(http))
                 .await
-                .map_err(|_| Outcome::Unknown("no response in time".to_owned())),
+                .map_err(|_| Outcome::Unknown(Cause::other("no response in time"))),
             Some(node) => {
                 self.connection
                     .send(&self.host, NodeLocation { region: request.region, node }, http, self.timeout)
@@ -434,7 +430,7 @@ pub fn outcome_of(status: u16, unknown: bool, body: Value) -> Outcome {
     match status {
         200 => Outcome::Done(body),
         400..500 => Outcome::Refused { error: field("__type"), message },
-        _ if unknown => Outcome::Unknown(field("__type")),
-        _ => Outcome::NotDone(format!("{}: {message}", field("__type"))),
+        _ if unknown => Outcome::Unknown(Cause::named(field("__type"))),
+        _ => Outcome::NotDone(Cause::Error { name: field("__type"), message: Some(message) }),
     }
 }

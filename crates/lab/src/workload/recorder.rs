@@ -12,7 +12,7 @@ use ring::hmac;
 use serde_json::Value;
 
 use super::audit::proof::Proof;
-use crate::experiment::{Call, DEFAULT_ACCOUNT, MATERIAL_TAG, NodeDecision, Outcome};
+use crate::experiment::{Call, Cause, DEFAULT_ACCOUNT, MATERIAL_TAG, NodeDecision, Outcome};
 
 /// The fields that are replaced by fingerprints, in alphabetical order for binary search. They hold secrets, or long
 /// binary values that only need to be compared. Source: the fields that the service model marks as a blob or as
@@ -194,7 +194,7 @@ impl Recorder {
             caller: start.caller.map(str::to_owned),
             reads: start.reads,
             input: inner.without_secrets(start.input),
-            outcome: Outcome::Unknown("the run ended before the call completed".to_owned()),
+            outcome: Outcome::Unknown(Cause::other("the run ended before the call completed")),
             role: start.role.map(str::to_owned),
             is_retry: start.is_retry,
             decision: None,

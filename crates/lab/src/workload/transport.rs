@@ -16,7 +16,7 @@ use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use tokio::time::timeout;
 
 use super::cluster_map::{ClusterMap, NodeLocation};
-use crate::experiment::Outcome;
+use crate::experiment::{Cause, Outcome};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -113,15 +113,15 @@ impl Connection {
         let reusable = self.0.take_if(|(to, open)| *to == location && open.is_reusable());
         self.0 = None;
         let Some(address) = host.cluster.address(location) else {
-            return Err(Outcome::NotDone("there is no such node".to_owned()));
+            return Err(Outcome::NotDone(Cause::other("there is no such node")));
         };
         let mut sender = match reusable {
             Some((_, sender)) => sender,
             None => match timeout(CONNECT_TIMEOUT, connect(&host.world, &address)).await {
                 Ok(Ok(sender)) => sender,
-                Ok(Err(error)) => return Err(Outcome::NotDone(format!("cannot connect: {error}"))),
+                Ok(Err(error)) => return Err(Outcome::NotDone(Cause::Other(format!("cannot connect: {error}")))),
                 Err(_) => {
-                    return Err(Outcome::NotDone("the connection attempt timed out".to_owned()));
+                    return Err(Outcome::NotDone(Cause::other("the connection attempt timed out")));
                 }
             },
         };
@@ -133,8 +133,8 @@ impl Connection {
                 self.0 = Some((location, sender));
                 Ok(response)
             }
-            Ok(Err(error)) => Err(Outcome::Unknown(error.to_string())),
-            Err(_) => Err(Outcome::Unknown("no response in time".to_owned())),
+            Ok(Err(error)) => Err(Outcome::Unknown(Cause::other(error))),
+            Err(_) => Err(Outcome::Unknown(Cause::other("no response in time"))),
         }
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{METRICS, TOPICS};
 use crate::catalog;
-use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome};
+use crate::experiment::{Call, Cause, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome};
 use crate::measure::Measurements;
 
 const REGION: &str = "us-east-1";
@@ -57,7 +57,7 @@ pub(crate) fn call(start_us: u64, end_us: u64, node: Option<u64>, words: &[&str]
     let state = if words.contains(&"Disabled") { "Disabled" } else { "Enabled" };
     let arn = format!("arn:aws:kms:{REGION}:000000000000:key/k");
     let outcome = match words {
-        [.., "fails"] => Outcome::NotDone(String::new()),
+        [.., "fails"] => Outcome::NotDone(Cause::other("")),
         [.., "rejected"] => Outcome::Refused { error: "ValidationException".to_owned(), message: String::new() },
         ["CreateKey" | "DescribeKey", ..] => {
             Outcome::Done(json!({ "KeyMetadata": { "KeyId": "k", "Arn": arn, "KeyState": state } }))

@@ -11,11 +11,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{CHECK, Scope};
-use crate::experiment::Outcome;
+use crate::experiment::{Cause, Outcome};
 use crate::names;
 use crate::state_checks::Finding;
 use crate::workload::ClientHost;
-use crate::workload::api::{Caller, NO_SESSION, RecordingClient};
+use crate::workload::api::{Caller, RecordingClient};
 use crate::workload::cluster_map::NodeLocation;
 use crate::workload::recorder::Recorder;
 
@@ -176,8 +176,7 @@ async fn ask_until_definite(
     loop {
         let outcome =
             client.call_node(location, question.operation.name(), &question.input, ReadMode::Linearizable).await;
-        let is_answered =
-            outcome.is_definite() || matches!(&outcome, Outcome::NotDone(why) if why.starts_with(NO_SESSION));
+        let is_answered = outcome.is_definite() || matches!(outcome, Outcome::NotDone(Cause::NoSession(_)));
         if is_answered || Instant::now() >= deadline {
             let answer = Answer { question, node: location.node, outcome };
             if is_answered {

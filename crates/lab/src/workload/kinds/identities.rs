@@ -283,6 +283,7 @@ fn is_allowed(outcome: Outcome) -> Result<bool, String> {
     match outcome {
         Outcome::Done(_) => Ok(true),
         Outcome::Refused { error, .. } if DENIALS.contains(&&*error) => Ok(false),
-        Outcome::Refused { message: cause, .. } | Outcome::NotDone(cause) | Outcome::Unknown(cause) => Err(cause),
+        Outcome::Refused { message, .. } => Err(message),
+        Outcome::NotDone(cause) | Outcome::Unknown(cause) => Err(cause.to_string()),
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::ReadMode;
-use keyrum_lab::experiment::Outcome;
+use keyrum_lab::experiment::{Cause, Outcome};
 use keyrum_lab::names;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::workload::ClientHost;
@@ -133,7 +133,7 @@ impl Load {
     ) -> Outcome {
         match self.inventory.nodes_in(region).first() {
             Some(node) => api.call_node(*node, operation.name(), input, ReadMode::Linearizable).await,
-            None => Outcome::NotDone("the Region has no node".to_owned()),
+            None => Outcome::NotDone(Cause::other("the Region has no node")),
         }
     }
 
