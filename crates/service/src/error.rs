@@ -3,6 +3,7 @@
 use keyrum_consensus::{ProposeError, ReadError};
 use keyrum_crypto::AttestationError;
 use keyrum_state::Refusal;
+use keyrum_types::error_text::LEVEL_UNCONFIRMED;
 use keyrum_types::{
     EncryptionAlgorithm, KeySpec, KeyUsage, MessageType, Origin, Region, SigningAlgorithm, WrappingAlgorithm,
     WrappingKeySpec,
@@ -415,8 +416,8 @@ pub enum ServiceError {
     },
     /// Another Region could not read the messages of this write. UnsupportedOperationException.
     #[error(
-        "this change needs feature level {needed} in every Region that receives it, but {region} has not confirmed that \
-         level; nothing was changed. Upgrade and start all nodes of {region}, and try again"
+        "this change needs feature level {needed} in every Region that receives it, but {region} {LEVEL_UNCONFIRMED}; \
+         nothing was changed. Upgrade and start all nodes of {region}, and try again"
     )]
     RegionBehind {
         /// The other Region.

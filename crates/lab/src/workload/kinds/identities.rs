@@ -11,6 +11,7 @@ mod principal;
 use std::time::Duration;
 
 use keyrum_types::Operation;
+use keyrum_types::error_text::LEVEL_UNCONFIRMED;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -37,9 +38,6 @@ const DENIALS: [&str; 3] = ["AccessDeniedException", "ExpiredTokenException", "U
 
 /// The errors with which IAM may reject a valid write.
 const TRANSIENT_ERRORS: [&str; 2] = ["ConcurrentModification", "Throttling"];
-
-/// Part of the error with which IAM rejects a write that a Region might not understand before its upgrade.
-const LEVEL_UNCONFIRMED: &str = "has not confirmed that level";
 
 /// A caller, and the decision that the acknowledged writes require for it.
 struct Expectation {
