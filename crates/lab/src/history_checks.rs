@@ -10,7 +10,7 @@ pub use keyrum_checkers::find_orphans;
 use keyrum_checkers::{CHECKERS, Checker};
 
 use crate::experiment::{CheckVerdict, Experiment};
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, RecordedFault};
 
 /// The checks that `keyrum lab run` makes on a live cluster. A scenario can expect their verdicts too.
 pub const LIVE_CHECKS: [&str; 5] = ["healed", "digests", "program", "key-stores", "script"];
@@ -29,7 +29,7 @@ pub fn run_checkers(experiment: &mut Experiment, expected: BTreeMap<String, Chec
     // The checkers do not know the kinds of faults. Looking the kind up here also covers the faults that an application
     // injected, and the records of earlier versions.
     for fault in &mut experiment.faults {
-        fault.ends_sessions = FaultKind::from_name(&fault.kind).map(FaultKind::ends_sessions);
+        fault.ends_sessions = fault.known_kind().map(FaultKind::ends_sessions);
     }
 
     keyrum_checkers::run_checkers(&checkers(), experiment, expected);

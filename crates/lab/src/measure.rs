@@ -30,7 +30,7 @@ use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome, is_write};
-use crate::scenario::{Component, FaultKind, StoreFault};
+use crate::scenario::{Component, FaultKind, RecordedFault, StoreFault};
 
 use cleanup::Cleanup;
 use failover::failovers;
@@ -365,8 +365,7 @@ pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
 
 /// Returns whether a fault applies to a Region. All Regions share the key stores.
 pub(crate) fn is_in_region(fault: &FaultWindow, region: &str) -> bool {
-    fault.region.as_deref().is_none_or(|faulty| faulty == region)
-        || FaultKind::from_name(&fault.kind).is_some_and(|kind| kind.component() == Component::KeyStores)
+    fault.region.as_deref().is_none_or(|faulty| faulty == region) || fault.affects(&[Component::KeyStores])
 }
 
 /// Returns whether a kind of fault makes work take longer without ever stopping it.

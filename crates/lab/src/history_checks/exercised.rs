@@ -6,7 +6,7 @@ use keyrum_checkers::{Checker, History, ResultBuilder};
 
 use crate::experiment::{Call, EXERCISED, Experiment, FaultWindow};
 use crate::formatting::count;
-use crate::scenario::{Component, FaultKind, Scenario};
+use crate::scenario::{Component, FaultKind, RecordedFault, Scenario};
 
 pub(super) const CHECKER: Checker = Checker {
     name: EXERCISED,
@@ -71,18 +71,18 @@ fn why_no_effect(fault: &FaultWindow) -> String {
             "it affects only links between Regions, and no message used them meanwhile; for the links inside {region}, \
              name a node, such as {region}/leader"
         ),
-        _ => FaultKind::from_name(&fault.kind).map_or("it affected no request", FaultKind::why_no_effect).to_owned(),
+        _ => fault.known_kind().map_or("it affected no request", FaultKind::why_no_effect).to_owned(),
     }
 }
 
 fn is_between_regions(fault: &FaultWindow) -> bool {
     use FaultKind::{Bandwidth, Distant, Lose};
-    fault.nodes.is_empty() && matches!(FaultKind::from_name(&fault.kind), Some(Lose | Bandwidth | Distant))
+    fault.nodes.is_empty() && fault.is_any_of(&[Lose, Bandwidth, Distant])
 }
 
 /// Returns whether a fault can have affected a call. A fault without a duration can affect all later calls.
 pub fn may_affect_call(call: &Call, fault: &FaultWindow) -> bool {
-    let kind = FaultKind::from_name(&fault.kind);
+    let kind = fault.known_kind();
     let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::has_duration));
     // A fault is local if it affects only calls to its own Region. Faults of the courier, which delivers messages
     // between Regions, and of key stores are not local.
@@ -113,9 +113,7 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
     };
     // A fault is untested if the run does not involve its Region. Faults of couriers, key stores and clocks are exempt.
     let is_untested = |fault: &FaultWindow| {
-        let is_shared = FaultKind::from_name(&fault.kind).is_some_and(|kind| {
-            matches!(kind.component(), Component::Courier | Component::KeyStores | Component::Clock)
-        });
+        let is_shared = fault.affects(&[Component::Courier, Component::KeyStores, Component::Clock]);
         !is_shared && fault.region.as_deref().is_some_and(|region| !is_involved(region, fault))
     };
 

@@ -12,7 +12,7 @@ use keyrum_types::NodeId;
 use super::failover::{Threat, cause_of, previous_leader, threat};
 use super::{LogicalCall, Period, elections, is_in_region, measured_calls, periods_violating};
 use crate::experiment::{Experiment, FaultWindow, LeaderObservation, MemberObservation};
-use crate::scenario::{Component, FaultKind};
+use crate::scenario::{Component, FaultKind, RecordedFault};
 
 /// A call that is over within this time did not wait for the clean-up.
 const PROMPT_US: u64 = 200_000;
@@ -110,7 +110,7 @@ impl<'e> Cleanup<'e> {
     /// Returns whether the remaining faults may have held up the messages between Regions.
     fn resumes_replication(&self) -> bool {
         let is_between_regions = |fault: &&FaultWindow| {
-            FaultKind::from_name(&fault.kind).is_some_and(|kind| match kind {
+            fault.known_kind().is_some_and(|kind| match kind {
                 FaultKind::Hold => true,
                 FaultKind::Slow | FaultKind::Lose | FaultKind::Bandwidth => fault.nodes.is_empty(),
                 _ => kind.component() == Component::Courier,
@@ -140,7 +140,7 @@ impl<'e> Cleanup<'e> {
         let is_overdue = self.faults_in(region).all(|fault| fault.from_us + ELECTION_OVERDUE_US < self.at_us);
         let hits_node = |fault: &&FaultWindow| fault.nodes.is_empty() || fault.nodes.contains(&node);
         self.faults_in(region).filter(hits_node).any(|fault| {
-            match FaultKind::from_name(&fault.kind).and_then(|kind| threat(kind, fault, None)) {
+            match fault.known_kind().and_then(|kind| threat(kind, fault, None)) {
                 None => false,
                 Some(_) if !fault.cut_links.is_empty() => false,
                 Some(Threat::HindersFollower | Threat::HindersLeader) => is_overdue,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::{AFTERMATH_US, LogicalCall, is_slowdown};
 use crate::experiment::{Experiment, FaultWindow, LeaderObservation};
-use crate::scenario::{Component, FaultKind};
+use crate::scenario::{Component, FaultKind, RecordedFault};
 
 /// A real election is observed late, so a write that ends less than this before one may be the new leader's.
 const OBSERVATION_DELAY_US: u64 = 500_000;
@@ -62,8 +62,10 @@ pub(super) fn cause_of(
         let until_us = fault.until_us.unwrap_or(u64::MAX);
         let is_in_time = (fault.from_us..=until_us.saturating_add(AFTERMATH_US)).contains(&election.at_us);
         let is_in_region = fault.region.as_ref().is_none_or(|region| *region == election.region);
-        let kind =
-            FaultKind::from_name(&fault.kind).filter(|_| is_in_time && is_in_region && fault.skipped.is_none())?;
+        if !is_in_time || !is_in_region || fault.skipped.is_some() {
+            return None;
+        }
+        let kind = fault.known_kind()?;
         let threat = threat(kind, fault, leader)?;
 
         let is_survived = fault.from_us + AFTERMATH_US < last_working_us;

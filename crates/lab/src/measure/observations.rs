@@ -15,7 +15,7 @@ use super::{
 };
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
 use crate::formatting::count;
-use crate::scenario::FaultKind;
+use crate::scenario::RecordedFault;
 
 /// Reads, which include cryptographic calls, or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl<'e> Span<'e> {
         let can_block = |fault: &&FaultWindow| {
             fault.skipped.is_none()
                 && self.region.is_none_or(|region| is_in_region(fault, region))
-                && !FaultKind::from_name(&fault.kind).is_some_and(is_slowdown)
+                && !fault.known_kind().is_some_and(is_slowdown)
         };
         let difference_us = |fault: &Period| fault.from_us.abs_diff(from_us) + fault.until_us.abs_diff(until_us);
         let coincides = |fault: &Period| {

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{AFTERMATH_US, DEADLINE_US, LogicalCall, Period, is_in_region, is_slowdown, percentile, served_shares};
 use crate::experiment::{Experiment, LeaderObservation};
-use crate::scenario::{Component, FaultKind};
+use crate::scenario::{Component, FaultKind, RecordedFault};
 
 /// A wait of this length can be an outage, even if no call fails. A shorter pause can therefore hide none.
 pub(crate) const STALL_US: u64 = 500_000;
@@ -83,7 +83,7 @@ pub(super) fn timelines<'e>(
         let context = Context {
             measured,
             elections_us: elections.map(|election| election.at_us).collect(),
-            faults: faults.filter_map(|fault| Some((FaultKind::from_name(&fault.kind)?, Period::of(fault)))).collect(),
+            faults: faults.filter_map(|fault| Some((fault.known_kind()?, Period::of(fault)))).collect(),
         };
 
         // A client that is stuck in the other kind of call, or fails it until the next change, cannot send this kind.

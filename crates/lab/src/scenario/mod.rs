@@ -43,6 +43,7 @@ mod overrides;
 mod planner;
 mod question;
 mod random;
+mod recorded_fault;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -83,6 +84,7 @@ pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use question::Question;
 pub use random::Random;
+pub(crate) use recorded_fault::RecordedFault;
 pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
 use without::Without;
 pub use workloads::{ReadersTable, WorkloadTable};

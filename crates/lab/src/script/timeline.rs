@@ -6,6 +6,7 @@ use std::fmt;
 use super::step::TEXTS_MAX;
 use crate::experiment::{Experiment, LineValue, ScriptStep};
 use crate::measure::{elections, format_rounded};
+use crate::scenario::{FaultKind, RecordedFault};
 
 /// The maximum number of rows. The last rows are kept, because a failure ends the timeline.
 const ROWS_MAX: usize = 80;
@@ -75,7 +76,7 @@ pub fn timeline(experiment: &Experiment) -> Vec<TimelineRow> {
     for fault in &experiment.faults {
         let has_end_row = |end_us: u64| {
             let is_brief = end_us <= fault.from_us + BRIEF_FAULT_US;
-            fault.kind != "time-passes" && (!is_brief || fault.is_timed)
+            !fault.is_any_of(&[FaultKind::TimePasses]) && (!is_brief || fault.is_timed)
         };
         match fault.until_us {
             Some(end_us) if has_end_row(end_us) => {

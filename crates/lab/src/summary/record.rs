@@ -16,7 +16,7 @@ use crate::measure::{
     is_in_region, measured_calls,
 };
 use crate::report::text::truncate;
-use crate::scenario::{Component, FaultKind, Scenario};
+use crate::scenario::{Component, RecordedFault, Scenario};
 
 /// The maximum number of characters of an unlabeled line's name.
 const NAME_CHARS_MAX: usize = 36;
@@ -222,7 +222,7 @@ impl Record<'_> {
     /// Says what became of each node whose disk a fault damaged. The lab replaces such a node only if it stops itself.
     pub(super) fn damaged_node_row(&self) -> Option<Row> {
         let reaction = |fault: &FaultWindow| {
-            let kind = FaultKind::from_name(&fault.kind)?;
+            let kind = fault.known_kind()?;
             if kind.component() != Component::Disk || !kind.adds_node() || fault.skipped.is_some() {
                 return None;
             }
@@ -244,10 +244,7 @@ impl Record<'_> {
     /// Compares the rejections during faults of the key stores with the others. KMS reports a store's failure as a
     /// rejection, so no availability shows it.
     pub(super) fn key_store_row(&self) -> Option<Row> {
-        let hits_stores = |fault: &&FaultWindow| {
-            let component = FaultKind::from_name(&fault.kind).map(FaultKind::component);
-            component == Some(Component::KeyStores) && fault.skipped.is_none()
-        };
+        let hits_stores = |fault: &&FaultWindow| fault.affects(&[Component::KeyStores]) && fault.skipped.is_none();
         let faults = Vec::from_iter(self.experiment.faults.iter().filter(hits_stores));
         let calls = self.experiment.calls.iter().filter(|call| call.start_us < self.experiment.load_until_us);
         let (during, otherwise): (Vec<_>, Vec<_>) = calls.partition(|call| {
