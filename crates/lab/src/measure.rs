@@ -12,6 +12,7 @@
 //! call and up to 200 ms of the pause after it.
 
 mod cleanup;
+mod evidence;
 mod failover;
 mod impact;
 mod latency;
@@ -57,9 +58,6 @@ const DEADLINE_US: u64 = 1_000_000;
 /// An election or a stall up to this long after the end of a fault is still attributed to the fault.
 const AFTERMATH_US: u64 = 2_000_000;
 
-/// The last stale read can come this long before its fault's end. A wait that ends early was not for that fault.
-const SAMPLING_GAP_US: u64 = 500_000;
-
 /// The measurements of one run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -84,7 +82,7 @@ impl Measurements {
         let mut measured = Self::excluding(&cleanup, experiment);
         if cleanup.has_faults() {
             for (name, whole) in Self::excluding(&Cleanup::ignored(experiment), experiment).values {
-                let is_wait = Metric::named(&name).is_some_and(|metric| metric.unit == "ms") && name != "measured_ms";
+                let is_wait = Metric::named(&name).is_some_and(Metric::is_wait);
                 if is_wait && measured.values.get(&name).is_some_and(|value| *value < whole) {
                     measured.lower_bounds.insert(name);
                 }
@@ -113,8 +111,7 @@ impl Measurements {
             measured.counts.extend(counts.map(|counts| (metric.name.to_owned(), counts)));
 
             let span = (metric.spans)(&run).into_iter().find(|span| span.period.length_ms() == value);
-            let early_us = if metric.name == "stale_age_max_ms" { SAMPLING_GAP_US } else { 0 };
-            if let Some(length_ms) = span.and_then(|span| span.fault_length_ms(experiment, early_us)) {
+            if let Some(length_ms) = span.and_then(|span| span.fault_length_ms(experiment, metric.early_us)) {
                 measured.fault_lengths_ms.insert(metric.name.to_owned(), length_ms);
             }
         }

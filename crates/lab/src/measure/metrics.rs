@@ -1,10 +1,15 @@
-//! The metrics. Each is one row, with its name, its unit, the function that computes it, and the rule for its caveat.
+//! The metrics. Each is one row, with its name, its unit, the function that computes it, its caveat and its evidence.
 
 use keyrum_types::similar_names;
 
+use super::evidence::{unaffected_regions, worst_fault};
 use super::observations::CallKind::{self, Reads, Writes};
 use super::observations::{BOTH, Observations, Span, mean_ms, percentile_ms};
 use super::{availability, percent};
+use crate::experiment::Experiment;
+
+/// The last stale read can come this long before its fault's end. A wait that ends early was not for that fault.
+const SAMPLING_GAP_US: u64 = 500_000;
 
 /// The definition of one metric.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +29,14 @@ pub struct Metric {
     pub(super) counts: Option<fn(&Observations<'_>) -> Vec<String>>,
     /// Returns the spans among which the value is one length, if a fault's length can decide it.
     pub(super) spans: for<'e> fn(&Observations<'e>) -> Vec<Span<'e>>,
+    /// How long before its fault's end such a span may end.
+    pub(super) early_us: u64,
+    /// Returns what a value hides in this run, if anything. Only summaries ask, because it takes another pass.
+    pub(crate) evidence: fn(&Experiment, f64) -> Option<String>,
+    /// The words that must follow a user's own label, because the metric covers less than that label may suggest.
+    pub(crate) scope: Option<&'static str>,
+    /// Whether the value is the length of the run, and not of something that happened in it.
+    is_run_length: bool,
 }
 
 /// What a metric's value can leave out.
@@ -56,6 +69,27 @@ impl Metric {
         Self { spans, ..self }
     }
 
+    const fn with_early_end(self, early_us: u64) -> Self {
+        Self { early_us, ..self }
+    }
+
+    const fn with_evidence(self, evidence: fn(&Experiment, f64) -> Option<String>) -> Self {
+        Self { evidence, ..self }
+    }
+
+    const fn with_scope(self, scope: &'static str) -> Self {
+        Self { scope: Some(scope), ..self }
+    }
+
+    const fn of_whole_run(self) -> Self {
+        Self { is_run_length: true, ..self }
+    }
+
+    /// Returns whether the value is a duration that the lab's clean-up can cut short.
+    pub(super) fn is_wait(&self) -> bool {
+        self.unit == "ms" && !self.is_run_length
+    }
+
     /// Returns the metric with this name.
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         METRICS.iter().find(|metric| metric.name == name)
@@ -84,7 +118,20 @@ const fn metric(
     description: &'static str,
     value: fn(&Observations<'_>) -> Option<f64>,
 ) -> Metric {
-    Metric { name, label, unit, description, value, caveat: None, counts: None, spans: |_| Vec::new() }
+    Metric {
+        name,
+        label,
+        unit,
+        description,
+        value,
+        caveat: None,
+        counts: None,
+        spans: |_| Vec::new(),
+        early_us: 0,
+        evidence: |_, _| None,
+        scope: None,
+        is_run_length: false,
+    }
 }
 
 /// All metrics, in the order of their introduction, which CSV files keep.
@@ -97,7 +144,8 @@ pub const METRICS: [Metric; 50] = [
         |run| availability(&run.calls),
     )
     .with_caveat(CaveatRule::Availability(BOTH))
-    .with_counts(|run| run.failed_counts(BOTH)),
+    .with_counts(|run| run.failed_counts(BOTH))
+    .with_evidence(unaffected_regions),
     metric(
         "read_availability_percent",
         "read availability",
@@ -106,7 +154,8 @@ pub const METRICS: [Metric; 50] = [
         |run| run.available_percent(&[Reads]),
     )
     .with_caveat(CaveatRule::Availability(&[Reads]))
-    .with_counts(|run| run.failed_counts(&[Reads])),
+    .with_counts(|run| run.failed_counts(&[Reads]))
+    .with_evidence(unaffected_regions),
     metric("p50_ms", "p50", "ms", "The median latency of the calls that KMS executed or rejected.", |run| {
         percentile_ms(&run.served(BOTH), 50)
     })
@@ -142,7 +191,8 @@ pub const METRICS: [Metric; 50] = [
         "The share of reads that missed a write that had completed in their own Region before they started.",
         |run| percent(run.stale_ages.as_ref()?.len() as f64, run.served_reads),
     )
-    .with_counts(|run| run.stale_counts()),
+    .with_counts(|run| run.stale_counts())
+    .with_scope("within a Region"),
     metric(
         "stale_age_ms",
         "median stale age",
@@ -187,7 +237,8 @@ pub const METRICS: [Metric; 50] = [
     metric("stale_age_max_ms", "oldest stale read", "ms", "The highest stale age.", |run| {
         percentile_ms(run.stale_ages.as_ref()?, 100)
     })
-    .with_spans(|run| run.stale_ages.clone().unwrap_or_default()),
+    .with_spans(|run| run.stale_ages.clone().unwrap_or_default())
+    .with_early_end(SAMPLING_GAP_US),
     metric(
         "convergence_max_ms",
         "longest Creating or Updating",
@@ -260,7 +311,8 @@ pub const METRICS: [Metric; 50] = [
         |run| run.available_percent(&[Writes]),
     )
     .with_caveat(CaveatRule::Availability(&[Writes]))
-    .with_counts(|run| run.failed_counts(&[Writes])),
+    .with_counts(|run| run.failed_counts(&[Writes]))
+    .with_evidence(unaffected_regions),
     metric(
         "write_p50_ms",
         "write p50",
@@ -321,7 +373,8 @@ pub const METRICS: [Metric; 50] = [
         "ms",
         "The time that the availabilities and the counts of calls cover.",
         |run| Some(run.measured.length_ms()),
-    ),
+    )
+    .of_whole_run(),
     metric("calls", "calls", "", "The number of calls. A call includes its retries.", |run| {
         Some(run.calls.len() as f64)
     }),
@@ -385,7 +438,8 @@ pub const METRICS: [Metric; 50] = [
         "The median latency of the reads during a fault of their Region.",
         |run| run.in_faults(Reads).p50_ms,
     )
-    .with_caveat(CaveatRule::RanksFailures(Reads)),
+    .with_caveat(CaveatRule::RanksFailures(Reads))
+    .with_evidence(|experiment, ms| worst_fault(experiment, Reads, ms)),
     metric(
         "fault_read_p99_ms",
         "in-fault read p99",
@@ -401,7 +455,8 @@ pub const METRICS: [Metric; 50] = [
         "The median latency of the writes during a fault of their Region.",
         |run| run.in_faults(Writes).p50_ms,
     )
-    .with_caveat(CaveatRule::RanksFailures(Writes)),
+    .with_caveat(CaveatRule::RanksFailures(Writes))
+    .with_evidence(|experiment, ms| worst_fault(experiment, Writes, ms)),
     metric(
         "fault_write_p99_ms",
         "in-fault write p99",

@@ -1,6 +1,6 @@
 //! Reads the rows of a summary from the record of one run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keyrum_checkers::{LEFT_BEHIND, checker_by_name};
 use keyrum_types::Operation;
@@ -11,10 +11,7 @@ use crate::experiment::{
     Call, CheckVerdict, EXERCISED, Experiment, FaultWindow, LineValue, Outcome, ScriptStep, Status, StepRole,
 };
 use crate::formatting::list;
-use crate::measure::{
-    FAILED, FaultImpact, LogicalCall, Measurements, Metric, STALL_US, awaited_fault_ms, format_rounded, impacts,
-    is_in_region, measured_calls,
-};
+use crate::measure::{FAILED, Measurements, Metric, awaited_fault_ms};
 use crate::report::text::truncate;
 use crate::scenario::{Component, RecordedFault, Scenario};
 
@@ -57,16 +54,14 @@ impl Record<'_> {
             None if measured.falls_on_failure(metric.name) => LineValue::Text(FAILED.to_owned()),
             None => LineValue::Text("not measured".to_owned()),
         };
-        let label = match label {
-            Some(label) if metric.name == "stale_reads_percent" => format!("{label} (within a Region)"),
-            _ => label.unwrap_or(metric.label).to_owned(),
+        let label = match (label, metric.scope) {
+            (Some(label), Some(scope)) => format!("{label} ({scope})"),
+            (Some(label), None) => label.to_owned(),
+            (None, _) => metric.label.to_owned(),
         };
         let mut counts = measured.counts.get(metric.name).cloned().unwrap_or_default();
         if let LineValue::Number(number) = value {
-            counts.extend(self.worst_fault(metric, number));
-            if metric.name.ends_with("availability_percent") && number < 100.0 {
-                counts.extend(self.unaffected_regions());
-            }
+            counts.extend((metric.evidence)(self.experiment, number));
         }
         Row {
             counts: BTreeMap::from_iter((!counts.is_empty()).then_some((self.seed, counts))),
@@ -75,43 +70,6 @@ impl Record<'_> {
             fault_lengths_ms: Vec::from_iter(measured.fault_lengths_ms.get(metric.name).copied()),
             ..self.row(Source::Metric(metric.name.to_owned()), &label, value)
         }
-    }
-
-    /// Names the Regions that served every call promptly while others did not. They raise an availability over all Regions.
-    fn unaffected_regions(&self) -> Option<String> {
-        let is_prompt =
-            |call: &LogicalCall<'_>| call.is_served && !call.is_retried && call.end_us < call.start_us + STALL_US;
-        let (prompt, troubled): (Vec<_>, Vec<_>) = measured_calls(self.experiment).into_iter().partition(is_prompt);
-        let from_us = troubled.iter().map(|call| call.start_us).min()?;
-        let until_us = troubled.iter().map(|call| call.end_us).max()?;
-
-        let meanwhile = prompt.iter().filter(|call| from_us <= call.end_us && call.start_us <= until_us);
-        let affected = BTreeSet::from_iter(troubled.iter().map(|call| call.region));
-        let others = &BTreeSet::from_iter(meanwhile.map(|call| call.region)) - &affected;
-        (!others.is_empty()).then(|| format!("unaffected: {}", list(others)))
-    }
-
-    /// Names the fault with the highest median latency, if the many calls of a milder one hide it in the median of all.
-    fn worst_fault(&self, metric: &Metric, overall_ms: f64) -> Option<String> {
-        let latency = match metric.name {
-            "fault_read_p50_ms" => |impact: &FaultImpact| impact.reads,
-            "fault_write_p50_ms" => |impact: &FaultImpact| impact.writes,
-            _ => return None,
-        };
-        let is_in_own_region = |impact: &FaultImpact| {
-            let mut faults = self.experiment.faults.iter();
-            faults.any(|fault| fault.description == impact.fault && is_in_region(fault, &impact.region))
-        };
-
-        // A median that falls on a failed call is the highest.
-        let median_ms = |impact: &FaultImpact| latency(impact).p50_ms.unwrap_or(f64::INFINITY);
-        let worst = impacts(self.experiment)
-            .into_iter()
-            .filter(|impact| latency(impact).calls > 0 && is_in_own_region(impact))
-            .max_by(|one, other| median_ms(one).total_cmp(&median_ms(other)))?;
-
-        let median = latency(&worst).p50_ms.map_or(FAILED.to_owned(), |ms| format!("{} ms", format_rounded(ms)));
-        (median_ms(&worst) > 2.0 * overall_ms).then(|| format!("{median} during {}", worst.fault))
     }
 
     pub(super) fn checker_row(&self, name: &str, label: Option<&str>) -> Row {
