@@ -19,6 +19,7 @@ use crate::animation::Animation;
 pub use crate::cause::Cause;
 use crate::finding::Finding;
 use crate::formatting::list;
+pub use crate::mismatch::Mismatch;
 use crate::space_time::SpaceTime;
 
 /// The name of the checker that verifies that a run's faults took effect.
@@ -666,6 +667,9 @@ pub struct Violation {
     /// The call of the counterexample whose result is wrong, given the other calls.
     #[serde(default)]
     pub offender: Option<usize>,
+    /// What the offender observed, and what was allowed, if the checker knows. The finding's message says so too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mismatch: Option<Mismatch>,
 }
 
 impl fmt::Display for Outcome {

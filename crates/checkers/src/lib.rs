@@ -296,7 +296,7 @@ impl CheckResult {
     /// Creates the result of a check that was made elsewhere, for example on the nodes' state during a simulation. The
     /// verdict is true if there are no findings.
     pub fn from_findings(checker: impl Into<Cow<'static, str>>, findings: Vec<Finding>) -> Self {
-        let to_violation = |finding| Violation { finding, calls: Vec::new(), offender: None };
+        let to_violation = |finding| Violation { finding, calls: Vec::new(), offender: None, mismatch: None };
         Self {
             checker: checker.into(),
             verdict: if findings.is_empty() { CheckVerdict::True } else { CheckVerdict::False },
@@ -352,7 +352,7 @@ impl ResultBuilder {
         calls.dedup();
         let finding = Finding::new(self.checker, message);
         let offender = calls.last().copied();
-        self.findings.push(Violation { finding, calls, offender });
+        self.findings.push(Violation { finding, calls, offender, mismatch: None });
     }
 
     /// Reports a call whose result contradicts the other calls. The message follows a sentence in plain words.
@@ -364,12 +364,18 @@ impl ResultBuilder {
         offender: Option<usize>,
         mismatch: Option<mismatch::Mismatch>,
     ) {
-        let sentence = offender.map(|offender| explanation::sentence(experiment, &calls, offender, mismatch));
-        match sentence {
-            Some(sentence) => self.report_violation(format_args!("{sentence} ({message})"), calls),
-            None => self.report_violation(message, calls),
+        let Some(offender) = offender else {
+            self.report_violation(message, calls);
+            self.set_offender(None);
+            return;
+        };
+
+        let sentence = explanation::sentence(experiment, &calls, offender, mismatch.as_ref());
+        self.report_violation(format_args!("{sentence} ({message})"), calls);
+        if let Some(violation) = self.findings.last_mut() {
+            violation.offender = Some(offender);
+            violation.mismatch = mismatch;
         }
-        self.set_offender(offender);
     }
 
     /// Sets the offending call of the latest violation, if that is not its last call.

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::experiment::Call;
 use crate::model::{Object, ObjectId, ObjectModel, Property};
 use crate::search::{SearchEntry, SearchResult, search};
@@ -20,7 +22,8 @@ const LISTED_MAX: usize = 4;
 const VALUE_BYTES_MAX: usize = 48;
 
 /// How a call's result differs from the valid ones. `Display` prints the values as a sentence.
-pub(super) struct Mismatch {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mismatch {
     observed: String,
     allowed: String,
     /// Whether the observed value may have been valid at an earlier time.

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::conclusion::REASONS_SHOWN_MAX;
-use crate::experiment::{Experiment, Status, Violation};
+use crate::experiment::{Experiment, Mismatch, Status, Violation};
 use crate::formatting::{count, list};
 use crate::measure::{Measurements, Metric};
 use crate::mechanisms::{Profile, describe_skips, profile};
@@ -250,10 +250,11 @@ pub(crate) fn first_sentence(finding: &Finding) -> String {
     }
 }
 
-/// Returns the sentence of a finding that states the observed and the allowed values, if it has one.
-fn observed_and_allowed(finding: &Finding) -> Option<&str> {
-    let rest = &finding.message[finding.message.find("Observed: ")?..];
-    Some(&rest[..=rest.rfind(". (")?])
+/// Returns the observed and the allowed values of the violation that a reason quotes, if it has any.
+fn mismatch_behind<'e>(reason: &Finding, run: &'e Experiment) -> Option<&'e Mismatch> {
+    let violations = run.check_results.iter().flat_map(|result| &result.findings);
+    let mut quoted = violations.filter(|violation| reason.message.contains(&violation.finding.message));
+    quoted.find_map(|violation| violation.mismatch.as_ref())
 }
 
 impl fmt::Display for Comparison {
@@ -265,7 +266,7 @@ impl fmt::Display for Comparison {
             writeln!(f, "  {word} it: {}", run.conclusion().status)?;
             for reason in main_reasons(run) {
                 writeln!(f, "    {}: {}", reason.check, first_sentence(&reason))?;
-                if let Some(values) = observed_and_allowed(&reason) {
+                if let Some(values) = mismatch_behind(&reason, run) {
                     writeln!(f, "      {values}")?;
                 }
             }

@@ -278,6 +278,7 @@ fn check_results(stale_read_calls: Vec<usize>, failed_decrypt_calls: Vec<usize>)
     };
     let violation = |check: &'static str, description: &str, calls: Vec<usize>| Violation {
         offender: calls.last().copied(),
+        mismatch: None,
         finding: Finding::new(check, description),
         calls,
     };

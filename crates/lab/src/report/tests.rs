@@ -82,6 +82,7 @@ fn hostile_experiment() -> Experiment {
             about: text(),
             findings: vec![Violation {
                 offender: None,
+                mismatch: None,
                 finding: Finding::new(HOSTILE, HOSTILE),
                 calls: vec![0, 1, 2, 3],
             }],
@@ -156,6 +157,7 @@ fn empty_and_inconsistent_runs_produce_a_report() {
     inconsistent.check_results[0].findings[0].calls = vec![3, 1_000_000, 0, 2, 1];
     inconsistent.check_results[0].findings.push(Violation {
         offender: None,
+        mismatch: None,
         finding: Finding::new("alone", "no call shows it"),
         calls: Vec::new(),
     });

@@ -218,7 +218,7 @@ impl ScriptRun {
                     checker: CHECK.into(),
                     verdict: CheckVerdict::False,
                     about: format!("stopped at line {line}"),
-                    findings: vec![Violation { finding, offender: calls.last().copied(), calls }],
+                    findings: vec![Violation { finding, offender: calls.last().copied(), calls, mismatch: None }],
                 }
             }
         };
