@@ -5,6 +5,7 @@ use std::path::Path;
 
 use keyrum_control::admin_client::{AdminClient, AdminError};
 use keyrum_lab::experiment::{LogEvent, LogStep, RegionLog};
+use keyrum_server::history::sent_destinations;
 use keyrum_types::LogIndex;
 use serde_json::Value;
 
@@ -86,10 +87,7 @@ fn parse_event(event: &Value, region: &str) -> Vec<LogEvent> {
         steps.push(if primary { LogEvent::Primary(key.to_owned()) } else { LogEvent::NotPrimary(key.to_owned()) });
     }
 
-    // `sent` has one line per outgoing message, which starts with the destination: `eu-west-1: record 1.3`.
-    let sent = event["sent"].as_array().into_iter().flatten();
-    let messages = sent.filter_map(|line| line.as_str()?.split_once(": "));
-    steps.extend(messages.map(|(destination, _)| LogEvent::Sent(destination.to_owned())));
+    steps.extend(sent_destinations(event).map(|region| LogEvent::Sent(region.to_owned())));
     steps
 }
 

@@ -11,7 +11,7 @@ use keyrum_types::LogIndex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::events::event_json;
+pub use self::events::{event_json, sent_destinations};
 pub use self::messages::{Exchange, ReceivedMessage, SentMessage};
 use super::{AdminError, recovery_body};
 use crate::protocol::form::form_pairs;

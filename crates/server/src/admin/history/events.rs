@@ -381,3 +381,10 @@ fn describe_family_change(change: &FamilyChange) -> (&'static str, Option<&Regio
 fn describe_sent(sent: &[(Region, Message)]) -> Vec<String> {
     sent.iter().map(|(to, message)| format!("{to}: {}", describe(message))).collect()
 }
+
+/// Returns the Region to which each message of an event goes, from the result of [`event_json`]. The released form has
+/// the Region only at the start of the message's line.
+pub fn sent_destinations(event: &Value) -> impl Iterator<Item = &str> {
+    let lines = event["sent"].as_array().into_iter().flatten();
+    lines.filter_map(|line| Some(line.as_str()?.split_once(": ")?.0))
+}
