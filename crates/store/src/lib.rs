@@ -42,7 +42,7 @@ pub use disk::background::BackgroundSync;
 pub use disk::failing::{DiskFault, DiskFaults, FailingDisk};
 pub use disk::real::RealDisk;
 pub use disk::scheduler::{AfterSync, DiskScheduler, WriterStep};
-pub use disk::sim::{CrashEffects, CrashMode, SimDisk};
+pub use disk::sim::{CrashEffects, CrashMode, FlippedBit, SimDisk};
 pub use disk::timed::{SyncObserver, TimedDisk};
 pub use disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
 pub use error::StoreError;

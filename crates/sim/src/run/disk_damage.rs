@@ -150,8 +150,7 @@ impl Run {
         let flipped = self.machine(location).disk.borrow().flip_bit(Path::new(&host), path_prefix(files), random)?;
 
         self.trace.line(&host, format_args!("a bit flips in what it stored: {flipped}"));
-        let (file, _offset) = flipped.split_once(" byte ").expect("`flip_bit` returns `FILE byte OFFSET`");
-        Some(DamageKind::FlippedBit { file: file.to_owned() })
+        Some(DamageKind::FlippedBit { file: flipped.file })
     }
 
     /// Deletes these files, if there are any.

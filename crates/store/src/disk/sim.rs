@@ -21,6 +21,7 @@ use crate::disk::background::BackgroundSync;
 use crate::disk::scheduler::{AfterSync, DiskScheduler};
 use crate::disk::{Database, Disk, DiskFile, FileChange, IfMissing, StoreDir};
 use backlog::Backlog;
+pub use damage::FlippedBit;
 use inode::Inode;
 
 /// Determines what a crash does to unsynced writes.

@@ -412,13 +412,13 @@ fn a_flipped_bit_at_rest_is_detected() {
         let hit = disk.flip_bit(Path::new(STORE_DIR), "", seed).unwrap();
         match open(&disk) {
             Err(error @ StoreError::Corrupt { .. }) => {
-                let file = hit.split(' ').next().unwrap();
+                let file = hit.file.as_str();
                 assert!(error.to_string().contains(file), "{hit}: {error}");
                 rejected += 1;
             }
             Err(error) => panic!("{hit}: {error}"),
             Ok(store) if !store.history_damage().is_empty() => {
-                let file = hit.split(' ').next().unwrap();
+                let file = hit.file.as_str();
                 assert!(file.starts_with("history/") && store.history_damage()[0].contains(file), "{hit}");
                 rejected += 1;
             }

@@ -3,16 +3,31 @@
 //! Each function selects files by the `prefix` of their paths in the store's directory, such as `"log/"`. Like any other
 //! change, the damage reaches the disk only after the syncs that are in progress.
 
+use std::fmt;
 use std::path::Path;
 
 use super::{DirState, SeededRng, SimDisk};
 use crate::journal;
 
+/// The location of a bit that [`SimDisk::flip_bit`] has flipped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlippedBit {
+    /// The file's path in the store's directory.
+    pub file: String,
+    /// The offset of the byte in that file.
+    pub offset: usize,
+}
+
+impl fmt::Display for FlippedBit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} byte {}", self.file, self.offset)
+    }
+}
+
 impl SimDisk {
     /// Flips one stored bit in `dir`. The seed chooses a file and then a written byte, but never one in the log's last
-    /// record, where corruption looks like an interrupted write. Returns a description of the location, or `None` if
-    /// nothing is stored.
-    pub fn flip_bit(&self, dir: &Path, prefix: &str, seed: u64) -> Option<String> {
+    /// record, where corruption looks like an interrupted write. Returns `None` if nothing is stored.
+    pub fn flip_bit(&self, dir: &Path, prefix: &str, seed: u64) -> Option<FlippedBit> {
         let mut state = self.lock();
         let dir_state = state.dirs.get(dir)?;
         let mut rng = SeededRng::new(seed);
@@ -30,7 +45,7 @@ impl SimDisk {
             Ok(())
         };
         state.change(dir, flip).ok()?;
-        Some(format!("{name} byte {at}"))
+        Some(FlippedBit { file: name.clone(), offset: at })
     }
 
     /// Deletes files in `dir` durably, and returns whether there were any. As on Linux, a deleted file can still be
