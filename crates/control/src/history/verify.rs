@@ -7,7 +7,7 @@
 //! The rows are downloaded from every node and replayed in the caller's process. Applying an inconsistent event can
 //! panic, which must not stop a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use keyrum_consensus::{Checkpoint, HistoryEntry, PartRow};
@@ -43,6 +43,9 @@ pub struct Verification {
     pub read_errors: Vec<String>,
     /// Messages for the user about the parts that could not be checked.
     pub not_covered: Vec<String>,
+    /// The nodes for which `differences` already says that their history differs from the others'.
+    #[serde(skip)]
+    diverged: BTreeSet<NodeName>,
 }
 
 /// A difference between two histories, or between a history and a node's state.
@@ -72,6 +75,7 @@ pub async fn verify(
         differences: Vec::new(),
         read_errors: Vec::new(),
         not_covered: nodes.unreachable.iter().map(|name| format!("node {name}, which does not respond")).collect(),
+        diverged: BTreeSet::new(),
     };
     report.nodes.sort();
 
@@ -210,15 +214,15 @@ fn compare_batches(batches: &[(NodeName, Vec<PartRow>)], report: &mut Verificati
     let votes = |rows: &Vec<PartRow>| batches.iter().filter(|(_, other)| other == rows).count();
     let (reference_node, reference_rows) = batches.iter().min_by_key(|(_, rows)| std::cmp::Reverse(votes(rows)))?;
     for (name, rows) in batches {
-        let prefix = format!("the history of node {name} differs");
-        let is_reported = report.differences.iter().any(|difference| difference.message.starts_with(&prefix));
         if let Some((index, description)) = first_difference(rows, reference_rows)
-            && !is_reported
+            && !report.diverged.contains(name)
         {
-            report.add_difference(
-                index,
-                format!("{prefix} from that of node {reference_node}, first at entry {index}: {description}"),
+            report.diverged.insert(name.clone());
+            let message = format!(
+                "the history of node {name} differs from that of node {reference_node}, first at entry {index}: \
+                 {description}"
             );
+            report.add_difference(index, message);
         }
     }
     Some(reference_rows.clone())
