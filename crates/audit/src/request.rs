@@ -57,12 +57,6 @@ pub(crate) fn error_code(error: &ApiError) -> &'static str {
     }
 }
 
-/// Returns whether the request failed because it named an alias that does not exist. The record of such a request has
-/// no parameters.
-fn is_alias_not_found(error: &ApiError) -> bool {
-    error.code == "NotFoundException" && error.message.starts_with("Alias ")
-}
-
 /// The transport details of a request: its source address, user agent, host and TLS parameters.
 pub(crate) struct RequestMetadata<'a>(RequestFacts<'a>);
 
@@ -225,7 +219,7 @@ impl PendingRecord<'_> {
         let account = context.caller.account;
         let resources = self.resources(context, trace_data, result);
         let parameters = match result {
-            Err(error) if is_alias_not_found(error) => Vec::new(),
+            Err(error) if error.is_alias_not_found => Vec::new(),
             _ => parameters::close_object(std::mem::take(&mut self.parameters)),
         };
         let source = self.metadata.source_text();

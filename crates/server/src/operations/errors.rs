@@ -60,7 +60,7 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::InvalidKeyIdInArn { text } => not_found(format!("Invalid keyId {text}")),
         ServiceError::OtherRegion { region } => not_found(format!("Invalid arn {region}")),
         ServiceError::KeyNotFound { arn } => not_found(format!("Key '{arn}' does not exist")),
-        ServiceError::AliasNotFound { arn } => not_found(format!("Alias {arn} is not found.")),
+        ServiceError::AliasNotFound { arn } => alias_not_found(&arn),
         ServiceError::AliasNotSupported => {
             ApiError::client("InvalidArnException", "Key Aliases are not supported for this operation.")
         }
@@ -413,6 +413,10 @@ fn outcome_unknown() -> ApiError {
 
 fn not_found(message: String) -> ApiError {
     ApiError::client("NotFoundException", message)
+}
+
+fn alias_not_found(arn: &str) -> ApiError {
+    ApiError { is_alias_not_found: true, ..not_found(format!("Alias {arn} is not found.")) }
 }
 
 fn invalid_arn(message: String) -> ApiError {

@@ -45,17 +45,33 @@ pub struct ApiError {
     /// Whether the cause may be that the request was authenticated on a stale state. The endpoint then authenticates it
     /// again on the latest state.
     pub may_be_stale: bool,
+    /// Whether the request named an alias that does not exist. The audit record of such a request has no parameters.
+    pub is_alias_not_found: bool,
 }
 
 impl ApiError {
     /// Returns a client error, with status 400.
     pub fn client(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status: 400, code, message: message.into(), outcome_unknown: false, may_be_stale: false }
+        Self {
+            status: 400,
+            code,
+            message: message.into(),
+            outcome_unknown: false,
+            may_be_stale: false,
+            is_alias_not_found: false,
+        }
     }
 
     /// Returns a server error, with status 500.
     pub fn server(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status: 500, code, message: message.into(), outcome_unknown: false, may_be_stale: false }
+        Self {
+            status: 500,
+            code,
+            message: message.into(),
+            outcome_unknown: false,
+            may_be_stale: false,
+            is_alias_not_found: false,
+        }
     }
 
     /// Returns the error for a value that violates a constraint of its member or operation.

@@ -8,8 +8,8 @@ use keyrum_types::error_text::NOTHING_CHANGED;
 use keyrum_types::{GrantOperation, KeyState, key_arn};
 
 use super::{
-    ErrorContext, incorrect_material, invalid_arn, invalid_state, key_state_error, key_store, limit_exceeded,
-    malformed_policy, not_authorized, not_found, outcome_unknown, tag_error, unsupported,
+    ErrorContext, alias_not_found, incorrect_material, invalid_arn, invalid_state, key_state_error, key_store,
+    limit_exceeded, malformed_policy, not_authorized, not_found, outcome_unknown, tag_error, unsupported,
 };
 use crate::protocol::error::ApiError;
 
@@ -43,9 +43,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
                 context.alias_arn(&alias)
             ),
         ),
-        Refusal::NoSuchAlias { alias } => {
-            not_found(format!("Alias {} is not found.", context.alias_arn(&alias)))
-        }
+        Refusal::NoSuchAlias { alias } => alias_not_found(&context.alias_arn(&alias)),
         Refusal::TooManyAliases { limit, .. } => limit_exceeded(format!(
             "Aliases per key quota for this account in this region is {limit}, current usage is \
              {limit}."
