@@ -18,7 +18,7 @@ use keyrum_control::discovery::run_file::{NodeAddresses, RegionAddresses};
 use keyrum_control::region_client::{RegionClient, RegionError};
 use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
-use keyrum_server::admin::domain_key::{DomainKeyAction, DomainKeyReport, VersionReport};
+use keyrum_server::admin::domain_key::{DomainKeyAction, DomainKeyReport, ReportedStage, VersionReport};
 use keyrum_terminal::output;
 use keyrum_types::{NodeId, Region};
 use serde_json::json;
@@ -141,7 +141,7 @@ impl DomainKeyClient<'_> {
     /// rotation would wait forever.
     async fn resumable_rotation(&self) -> Result<Option<u32>, DomainKeyError> {
         let status = self.status().await?;
-        let announced = status.versions.iter().find(|version_status| version_status.stage == "announced");
+        let announced = status.versions.iter().find(|version_status| version_status.stage == ReportedStage::Announced);
         let version = match announced {
             Some(announced_version) => announced_version.version,
             None if status.secrets_to_reencrypt() > 0 => status.active_version,
@@ -213,7 +213,7 @@ impl DomainKeyClient<'_> {
             // operation.
             let progress = match read_report(&self.client).await {
                 Ok(status) if is_done(&status) => return Ok(status),
-                Ok(status) if status.version(version).is_none_or(|report| report.stage == "destroyed") => {
+                Ok(status) if status.version(version).is_none_or(|report| report.stage == ReportedStage::Destroyed) => {
                     return Err(DomainKeyError::Discarded { region: self.region.clone(), version });
                 }
                 Ok(status) => describe_progress(&status, version),
@@ -250,13 +250,13 @@ fn describe_progress(status: &DomainKeyReport, version: u32) -> String {
     };
     let nodes: Vec<_> = version_status.waits_for.iter().map(ToString::to_string).collect();
     let nodes = nodes.join(", ");
-    match version_status.stage.as_str() {
-        "announced" | "withdrawn" if nodes.is_empty() => {
+    match &version_status.stage {
+        ReportedStage::Announced | ReportedStage::Withdrawn if nodes.is_empty() => {
             "is about to enter the next stage of its rotation or destruction".to_owned()
         }
-        "announced" => format!("is waiting for nodes {nodes} to store it"),
-        "withdrawn" => format!("is waiting for nodes {nodes} to purge the log entries that use it"),
-        "active" => format!(
+        ReportedStage::Announced => format!("is waiting for nodes {nodes} to store it"),
+        ReportedStage::Withdrawn => format!("is waiting for nodes {nodes} to purge the log entries that use it"),
+        ReportedStage::Active => format!(
             "is active; {} secrets remain to be re-encrypted",
             format_rounded_count(status.secrets_to_reencrypt())
         ),
@@ -409,13 +409,15 @@ async fn destroy(
     }
 
     // If an earlier run has already requested the destruction, only wait for it to finish.
-    let is_requested = |version_status: &VersionReport| matches!(&*version_status.stage, "withdrawn" | "destroyed");
+    let is_requested = |version_status: &VersionReport| {
+        matches!(version_status.stage, ReportedStage::Withdrawn | ReportedStage::Destroyed)
+    };
     if !status.version(version).is_some_and(is_requested) {
         client.change(DomainKeyAction::Destroy { version }).await?;
     }
 
     let is_destroyed = |status: &DomainKeyReport| {
-        status.version(version).is_some_and(|version_status| version_status.stage == "destroyed")
+        status.version(version).is_some_and(|version_status| version_status.stage == ReportedStage::Destroyed)
     };
     client.wait_for_status(&mut turn, version, wait, is_destroyed).await?;
     drop(turn);
@@ -560,13 +562,13 @@ fn table(region: &Region, status: &DomainKeyReport) -> String {
         }
 
         // Warn if the domain key file lacks a version that has not been destroyed.
-        line += match (&*version_status.stage, version_status.in_memory, version_status.is_in_file()) {
-            ("destroyed", ..) | (_, _, true) => "",
+        line += match (&version_status.stage, version_status.in_memory, version_status.is_in_file()) {
+            (ReportedStage::Destroyed, ..) | (_, _, true) => "",
             (_, true, false) => {
                 "  this version is in the memory of running nodes but NOT in the domain key file; a node that \
                  restarts loses this version"
             }
-            ("announced", false, false) => {
+            (ReportedStage::Announced, false, false) => {
                 "  this version is missing on this node; if no node has it, run `keyrum domain-key rotate` to replace \
                  it"
             }

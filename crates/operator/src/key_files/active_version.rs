@@ -9,6 +9,7 @@ use keyrum_control::region_client::RegionClient;
 use keyrum_crypto::RegionKey;
 use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
+use keyrum_server::admin::domain_key::ReportedStage;
 use keyrum_terminal::output;
 use keyrum_types::Region;
 
@@ -51,7 +52,7 @@ pub(super) async fn destroyed(data_dir: &DataDir, region: &Region) -> Vec<u32> {
     };
     let versions =
         read_report(&RegionClient::of(&cluster, region)).await.into_iter().flat_map(|report| report.versions);
-    versions.filter(|report| report.stage == "destroyed").map(|report| report.version).collect()
+    versions.filter(|report| report.stage == ReportedStage::Destroyed).map(|report| report.version).collect()
 }
 
 /// Returns the highest version that a responding node regards as active.

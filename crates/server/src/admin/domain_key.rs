@@ -1,6 +1,7 @@
 //! The admin routes that show and rotate the Region's domain key, the root key that encrypts all of its secrets.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -87,8 +88,8 @@ pub struct VersionReport {
     pub version: u32,
     /// The fingerprint of the version's secret.
     pub fingerprint: String,
-    /// The name of the version's [`DomainKeyStage`].
-    pub stage: String,
+    /// The version's stage.
+    pub stage: ReportedStage,
     /// The nodes that hold up the next stage.
     pub waits_for: BTreeSet<NodeId>,
     /// The number of secrets that are sealed under this version.
@@ -102,6 +103,46 @@ pub struct VersionReport {
     in_file: Option<bool>,
     /// When a retired version can be destroyed, by the Region's clock.
     pub destroyable_at_ms: Option<u64>,
+}
+
+/// A [`DomainKeyStage`] in a report, without its date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "`DomainKeyStage` describes the stages")]
+pub enum ReportedStage {
+    Announced,
+    Active,
+    Retired,
+    Withdrawn,
+    Destroyed,
+    /// A stage that only a newer version of Keyrum knows.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl From<DomainKeyStage> for ReportedStage {
+    fn from(stage: DomainKeyStage) -> Self {
+        match stage {
+            DomainKeyStage::Announced => Self::Announced,
+            DomainKeyStage::Active => Self::Active,
+            DomainKeyStage::Retired { .. } => Self::Retired,
+            DomainKeyStage::Withdrawn => Self::Withdrawn,
+            DomainKeyStage::Destroyed => Self::Destroyed,
+        }
+    }
+}
+
+impl fmt::Display for ReportedStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Announced => "announced",
+            Self::Active => "active",
+            Self::Retired => "retired",
+            Self::Withdrawn => "withdrawn",
+            Self::Destroyed => "destroyed",
+            Self::Other(name) => name,
+        })
+    }
 }
 
 impl DomainKeyReport {
@@ -131,7 +172,7 @@ pub(super) async fn status(service: &Service) -> Result<Value, AdminError> {
     let versions = status.versions.into_iter().map(|version| VersionReport {
         version: version.version,
         fingerprint: version.fingerprint.to_string(),
-        stage: version.stage.name().to_owned(),
+        stage: version.stage.into(),
         waits_for: version.waits_for,
         secret_count: version.sealed_secrets,
         in_memory: version.in_memory,
