@@ -11,7 +11,8 @@ use std::sync::Arc;
 use keyrum_runtime::World;
 use keyrum_service::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 use keyrum_xks::{
-    Hsm, MOCK_CLUSTER_ID, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockKeyStore, MockProxyListener, TrustAnchor,
+    Hsm, MOCK_CLUSTER_ID, MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockKeyStore, MockProxyListener,
+    TrustAnchor,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,6 +20,9 @@ use serde_json::{Value, json};
 /// The ID of a second mock CloudHSM cluster, for testing unrelated clusters. It accepts only its own trust anchor
 /// certificate.
 pub const UNRELATED_CLUSTER: &str = "cluster-keyrumstranger";
+
+/// The host names under which the nodes of a test cluster reach the mock proxy.
+const MOCK_PROXY_HOSTS: [&str; 2] = [MOCK_PROXY_HOST, MOCK_PRIVATE_PROXY_HOST];
 
 /// The external key store (XKS) proxies and HSMs behind custom key stores. Apart from the mocks of a test cluster,
 /// Keyrum connects only to the proxies and HSMs that are listed here.
@@ -107,7 +111,7 @@ impl MockKeyStores {
     /// data directory, so several processes can share them. Blocks, so call it before the nodes start.
     pub async fn start(world: &World, data_dir: &Path) -> io::Result<Self> {
         let [proxy, main_hsm, unrelated_hsm] = Self::open(world, data_dir)?;
-        let ca_certificate = proxy.certificate(&[MOCK_PROXY_HOST.to_owned()])?;
+        let ca_certificate = proxy.certificate(&MOCK_PROXY_HOSTS.map(str::to_owned))?;
         let credential = read_proxy_credential(data_dir)?;
         let cluster_config = |mock: MockKeyStore, requires_anchor: bool| {
             let anchor = mock.trust_anchor()?;
@@ -145,7 +149,7 @@ impl MockKeyStores {
         let proxy = MockKeyStore::open(world, &proxy_dir(data_dir))?;
         proxy.use_default_credential()?;
         proxy.create_default_keys()?;
-        proxy.certificate(&[MOCK_PROXY_HOST.to_owned()])?;
+        proxy.certificate(&MOCK_PROXY_HOSTS.map(str::to_owned))?;
         let cluster = MockKeyStore::open(world, &cluster_dir(data_dir))?;
         let unrelated = MockKeyStore::open(world, &unrelated_cluster_dir(data_dir))?;
         for cluster in [&cluster, &unrelated] {
@@ -246,7 +250,9 @@ impl KeyStoresPlan {
                 ca_certificates: running.ca_certificate.clone(),
                 mock: Some(running.proxy.clone()),
             };
-            backends.proxies.entry(MOCK_PROXY_HOST.to_owned()).or_insert(backend);
+            for host in MOCK_PROXY_HOSTS {
+                backends.proxies.entry(host.to_owned()).or_insert_with(|| backend.clone());
+            }
             for (id, backend) in &running.clusters {
                 backends.clusters.entry((*id).to_owned()).or_insert_with(|| backend.clone());
             }

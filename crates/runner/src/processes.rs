@@ -159,9 +159,8 @@ impl Cluster {
     /// Returns a map of the nodes' API addresses, with the Regions in the given order.
     pub(crate) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
         let path = self.data_dir.clone();
-        let cluster_map = ClusterMap::new(regions.to_vec())
-            .without_private_proxy()
-            .with_trusted_routes(move |addr| trusted_route(&path, &addr));
+        let cluster_map =
+            ClusterMap::new(regions.to_vec()).with_trusted_routes(move |addr| trusted_route(&path, &addr));
         update_cluster_map(&cluster_map, &self.data_dir);
         Rc::new(cluster_map)
     }

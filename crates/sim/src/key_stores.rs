@@ -8,10 +8,9 @@
 
 use keyrum_control::faults::MockStore;
 use keyrum_lab::formatting::list;
-use keyrum_lab::workload::PRIVATE_PROXY_HOST;
 use keyrum_runtime::World;
 use keyrum_service::{HsmClusterConfig, KeyStoreBackends};
-use keyrum_xks::{Hsm, KeyStoreFault, MOCK_CLUSTER_ID, MOCK_PROXY_HOST, MockKeyStore};
+use keyrum_xks::{Hsm, KeyStoreFault, MOCK_CLUSTER_ID, MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_HOST, MockKeyStore};
 
 /// The mock proxy and the mock HSM. Clones share them.
 #[derive(Clone)]
@@ -37,7 +36,9 @@ impl MockKeyStores {
     pub(crate) fn backends(&self) -> KeyStoreBackends {
         let cluster = HsmClusterConfig { hsm: Hsm::Mock(self.hsm.clone()), trust_anchor: None };
         KeyStoreBackends {
-            simulated: [MOCK_PROXY_HOST, PRIVATE_PROXY_HOST].map(|host| (host.to_owned(), self.proxy.clone())).into(),
+            simulated: [MOCK_PROXY_HOST, MOCK_PRIVATE_PROXY_HOST]
+                .map(|host| (host.to_owned(), self.proxy.clone()))
+                .into(),
             clusters: [(MOCK_CLUSTER_ID.to_owned(), cluster)].into(),
             ..KeyStoreBackends::default()
         }

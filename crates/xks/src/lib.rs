@@ -25,8 +25,8 @@ pub use error::{CallError, KeyCheckError, MalformedResponse, ProxyError, StoreCh
 pub use hsm::{Hsm, generate_password, serve_module};
 pub use mock::{
     ActiveKeyStoreFault, FaultyResponse, InjectedError, KeyStoreFault, KeyUse, MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD,
-    MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockFaults, MockKeyStore, MockProxyListener,
-    TEMPORARY_SUFFIX, UnknownFaultyResponse,
+    MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockFaults, MockKeyStore,
+    MockProxyListener, TEMPORARY_SUFFIX, UnknownFaultyResponse,
 };
 pub use proxy_settings::{Credential, InvalidProxy, Proxy};
 pub use trust_anchor::TrustAnchor;

@@ -62,7 +62,6 @@ pub struct ClusterMap {
     pub wake_up: Notify,
     nodes: RefCell<BTreeMap<NodeLocation, String>>,
     version: Cell<u64>,
-    pub(super) lacks_private_proxy: bool,
     pub(super) trusted_routes: Option<TrustedRoutes>,
 }
 
@@ -82,11 +81,6 @@ impl ClusterMap {
     pub fn with_trusted_routes(mut self, route_to: impl Fn(String) -> Option<ProxyTarget> + 'static) -> Self {
         self.trusted_routes = Some(Box::new(route_to));
         self
-    }
-
-    /// Keeps clients from moving a key store to the mock proxy's second name, which real processes do not know.
-    pub fn without_private_proxy(self) -> Self {
-        Self { lacks_private_proxy: true, ..self }
     }
 
     /// Replaces the nodes. Each node maps to the `HOST:PORT` of its API.

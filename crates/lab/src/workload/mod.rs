@@ -29,7 +29,6 @@ use keyrum_types::Operation;
 use serde::{Deserialize, Serialize};
 
 pub use client::{LeaderOf, Route};
-pub use kinds::key_stores::PRIVATE_PROXY_HOST;
 use kinds::key_uses::KeyType;
 use recorder::Recorder;
 pub use transport::ClientHost;

@@ -8,6 +8,9 @@ use super::{KeyUse, MockKeyStore};
 /// The host name of the mock proxy.
 pub const MOCK_PROXY_HOST: &str = "xks.keyrum.internal";
 
+/// The mock proxy's second host name, for a key store behind a VPC endpoint service, which cannot share its host.
+pub const MOCK_PRIVATE_PROXY_HOST: &str = "private.xks.keyrum.internal";
+
 /// The suffix of the mock proxy's URI paths.
 pub const MOCK_PROXY_PATH: &str = "/kms/xks/v1";
 

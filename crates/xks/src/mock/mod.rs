@@ -38,7 +38,7 @@ use crate::types::{ExternalCiphertext, KeyMetadata, ManagerHealth};
 use storage::MockStorage;
 
 pub use crypto_user::MOCK_INITIAL_PASSWORD;
-pub use defaults::{MOCK_CLUSTER_ID, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH};
+pub use defaults::{MOCK_CLUSTER_ID, MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH};
 pub use faults::{FaultyResponse, MockFaults, UnknownFaultyResponse};
 pub use keys::KeyUse;
 pub use numbered_faults::{ActiveKeyStoreFault, InjectedError, KeyStoreFault};

@@ -14,7 +14,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_types::Operation;
-use keyrum_xks::{MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH};
+use keyrum_xks::{
+    MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST,
+    MOCK_PROXY_PATH,
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -47,9 +50,6 @@ const OUTER_LAYER_OFFSET: usize = 92;
 
 /// The mock CloudHSM cluster accepts any certificate as its trust anchor.
 const TRUST_ANCHOR: &str = include_str!("anchor.pem");
-
-/// A second name of the mock proxy in a simulation. A store behind a VPC endpoint service cannot share its host.
-pub const PRIVATE_PROXY_HOST: &str = "private.xks.keyrum.internal";
 
 const CREDENTIAL: &str = "XksProxyAuthenticationCredential";
 
@@ -324,14 +324,11 @@ impl StoreClient<'_> {
                 input["XksProxyConnectivity"] = json!("PUBLIC_ENDPOINT");
                 input["XksProxyUriEndpoint"] = json!(format!("https://{MOCK_PROXY_HOST}"));
             }
-            Update::VpcService if self.client.api.cluster().lacks_private_proxy => {
-                self.add_fields(input, store_index, Update::PublicEndpoint);
-            }
             Update::VpcService => {
                 let region = self.client.region_name(self.client.home);
                 let number = self.client.rng.number();
                 input["XksProxyConnectivity"] = json!("VPC_ENDPOINT_SERVICE");
-                input["XksProxyUriEndpoint"] = json!(format!("https://{PRIVATE_PROXY_HOST}"));
+                input["XksProxyUriEndpoint"] = json!(format!("https://{MOCK_PRIVATE_PROXY_HOST}"));
                 input["XksProxyVpcEndpointServiceName"] =
                     json!(format!("com.amazonaws.vpce.{region}.vpce-svc-{number:017x}"));
                 if let Some(owner) = self.client.rng.pick(&[None, Some("444455556666")]) {
