@@ -100,18 +100,14 @@ impl IdentitiesFile {
         })?;
         let contents = parse(file, &text)?;
 
-        // Validation errors have no position, so the line is found from the names in the message.
-        let malformed = |subject: String, problem: String| IdentitiesError::Malformed {
-            file: file.to_owned(),
-            line: LineIndex::build(&text).line_for(&format!("{subject}: {problem}")),
-            problem,
-        };
+        let malformed = |line, problem| IdentitiesError::Malformed { file: file.to_owned(), line, problem };
         // The plan is the list of accounts to create, with their users and roles.
-        let plan = contents.plan().map_err(|error| malformed(String::new(), error.to_string()))?;
+        let plan = contents
+            .plan()
+            .map_err(|error| malformed(LineIndex::build(&text).line_of_error(&error), error.to_string()))?;
         check_identities(&plan).map_err(|rejection| {
-            let identity = rejection.0.to_string();
-            let problem = rejection.1.to_string();
-            malformed(identity, problem)
+            let (name, refusal) = &*rejection;
+            malformed(LineIndex::build(&text).line_of_refusal(name, refusal), refusal.to_string())
         })?;
 
         for role in plan.iter().flat_map(|account| &account.roles) {
@@ -308,6 +304,31 @@ mod tests {
         {
             assert!(text.contains(field), "{field}");
         }
+    }
+
+    /// Catches a validation error with the line of another identity, policy or access key.
+    #[test]
+    fn validation_errors_have_the_line_of_their_subject() {
+        let line_for = |rest: &str| {
+            let text = format!("[[account]]\nid = \"111122223333\"\n{rest}");
+            let index = LineIndex::build(&text);
+            match parse(Path::new("x.toml"), &text).unwrap().plan() {
+                Err(error) => index.line_of_error(&error),
+                Ok(plan) => {
+                    let (name, refusal) = *check_identities(&plan).unwrap_err();
+                    index.line_of_refusal(&name, &refusal)
+                }
+            }
+        };
+        let user = "[[account.user]]\nname = 'u'\n";
+        let key = "access_keys = [{ id = 'AKIAEXAMPLE000000001' }]\n";
+
+        assert_eq!(line_for("[[account]]\nid = '1'\n"), 4);
+        assert_eq!(line_for(&format!("{user}{user}")), 6);
+        assert_eq!(line_for(&format!("{key}{user}{key}")), 6);
+        assert_eq!(line_for("access_keys = [{ id = 'ASIAEXAMPLE000000001' }]\n"), 3);
+        assert_eq!(line_for(&format!("{user}path = 'no-slashes'\n")), 4);
+        assert_eq!(line_for(&format!("{user}policies.b = 'no JSON'\npolicies.a = 'no JSON'\n")), 6);
     }
 
     /// Catches an error that names the wrong line, or that reveals a secret.

@@ -1,17 +1,35 @@
 //! Finds the line of an identities file that a validation error refers to.
 //!
 //! Validation works on the parsed identities, so its errors have no positions. This module parses the file again with
-//! spans, and matches an error message against the names in the file.
+//! spans, and looks up the identity or access key that an error names.
 
 use std::collections::BTreeMap;
 
 use keyrum_node::topology::line_of;
+use keyrum_server::IdentityFileError;
+use keyrum_state::{IdentityName, Refusal};
+use keyrum_types::AccountId;
 use serde::Deserialize;
 use toml::Spanned;
 
-/// The parts of an identities file, each as the phrase that error messages use for it and its line number.
+/// The line for an error whose subject is not in the file.
+const FIRST_LINE: usize = 1;
+
+/// The lines of the parts of an identities file. A repeated part has its last line, because that is the duplicate.
 #[derive(Default)]
-pub(super) struct LineIndex(Vec<(String, usize)>);
+pub(super) struct LineIndex {
+    /// The accounts whose IDs are invalid, by the ID as written.
+    invalid_accounts: BTreeMap<String, usize>,
+    identities: BTreeMap<IdentityName, IdentityLines>,
+    access_keys: BTreeMap<String, usize>,
+}
+
+/// The lines of an account, a user or a role.
+struct IdentityLines {
+    name: usize,
+    /// Each policy, by the words with which a [`Refusal::InvalidIdentity`] about it begins its problem.
+    policies: Vec<(String, usize)>,
+}
 
 #[derive(Deserialize)]
 struct File {
@@ -55,42 +73,73 @@ impl LineIndex {
             return index;
         };
 
-        let mut add = |phrase: String, offset: usize| index.0.push((phrase, line_of(text, offset)));
+        let line = |span: std::ops::Range<usize>| line_of(text, span.start);
         for account in file.account {
-            let id = account.id.get_ref();
-            let offset = account.id.span().start;
-            add(format!("{id:?}"), offset);
-            add(format!("account {id}"), offset);
-            for key in account.access_keys {
-                add(key.id.get_ref().clone(), key.id.span().start);
+            let account_line = line(account.id.span());
+            let Ok(id) = account.id.get_ref().parse::<AccountId>() else {
+                index.invalid_accounts.insert(account.id.into_inner(), account_line);
+                continue;
+            };
+            let lines = IdentityLines { name: account_line, policies: Vec::new() };
+            index.identities.insert(IdentityName::Account(id), lines);
+
+            let members = account.user.iter().chain(&account.role);
+            for key in account.access_keys.iter().chain(members.flat_map(|member| &member.access_keys)) {
+                let last_line = index.access_keys.entry(key.id.get_ref().clone()).or_default();
+                *last_line = line(key.id.span()).max(*last_line);
             }
-
-            for (kind, members) in [("user", account.user), ("role", account.role)] {
-                for member in members {
-                    let name = format!("{kind} {} of account {id}", member.name.get_ref());
-                    add(name.clone(), member.name.span().start);
-                    for key in member.access_keys {
-                        add(key.id.get_ref().clone(), key.id.span().start);
-                    }
-
-                    let policies = member.policies.into_iter().map(|(name, text)| (format!("the policy {name}"), text));
-                    let trust = member.trust.map(|text| ("the trust policy".to_owned(), text));
-                    let boundary = member.boundary.map(|text| ("the permissions boundary".to_owned(), text));
-                    for (policy, text) in policies.chain(trust).chain(boundary) {
-                        let phrase = format!("{name} is invalid: {policy}");
-                        add(phrase, text.span().start);
-                    }
-                }
+            for user in &account.user {
+                index.identities.insert(IdentityName::User(id, user.name.get_ref().clone()), user.lines(text));
+            }
+            for role in &account.role {
+                index.identities.insert(IdentityName::Role(id, role.name.get_ref().clone()), role.lines(text));
             }
         }
         index
     }
 
-    /// Returns the line of the longest phrase that `message` contains, or 1 if it contains none. On a tie, the later
-    /// line wins, because that is where the duplicate is.
-    pub(super) fn line_for(&self, message: &str) -> usize {
-        let matching = self.0.iter().filter(|(phrase, _)| message.contains(phrase));
-        let matching = matching.max_by_key(|(phrase, line)| (phrase.len(), *line));
-        matching.map_or(1, |(_, line)| *line)
+    /// Returns the line of an invalid account ID or of a duplicate.
+    pub(super) fn line_of_error(&self, error: &IdentityFileError) -> usize {
+        let line = match error {
+            IdentityFileError::InvalidAccountId { id } => self.invalid_accounts.get(id),
+            IdentityFileError::DuplicateIdentity { name } => self.identities.get(name).map(|lines| &lines.name),
+            IdentityFileError::DuplicateAccessKey { id } => self.access_keys.get(id),
+        };
+        line.copied().unwrap_or(FIRST_LINE)
+    }
+
+    /// Returns the line of the policy or access key for which an identity was rejected, or else that of its name.
+    pub(super) fn line_of_refusal(&self, name: &IdentityName, refusal: &Refusal) -> usize {
+        let Some(lines) = self.identities.get(name) else {
+            return FIRST_LINE;
+        };
+        let Refusal::InvalidIdentity { problem, .. } = refusal else {
+            return lines.name;
+        };
+
+        // Only `problem` names the part. That text is stored, and in the state digest, so it never changes.
+        let policies = lines.policies.iter().filter(|(words, _)| problem.starts_with(words));
+        if let Some((_, line)) = policies.max_by_key(|(words, _)| words.len()) {
+            return *line;
+        }
+
+        // A short ID may be in the text by chance, so the longest name wins.
+        let keys = self.access_keys.iter().filter(|(id, _)| problem.contains(*id));
+        let by_name = (name.to_string().len(), lines.name);
+        let (_, line) = keys.map(|(id, line)| (id.len(), *line)).fold(by_name, Ord::max);
+        line
+    }
+}
+
+impl UserOrRole {
+    fn lines(&self, text: &str) -> IdentityLines {
+        let inline = self.policies.iter().map(|(name, policy)| (format!("the policy {name}"), policy));
+        let trust = self.trust.iter().map(|policy| ("the trust policy".to_owned(), policy));
+        let boundary = self.boundary.iter().map(|policy| ("the permissions boundary".to_owned(), policy));
+        let policies = inline.chain(trust).chain(boundary);
+        IdentityLines {
+            name: line_of(text, self.name.span().start),
+            policies: policies.map(|(words, policy)| (words, line_of(text, policy.span().start))).collect(),
+        }
     }
 }
