@@ -7,14 +7,55 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{RawPolicy, one_or_many};
 use keyrum_control::failover::GapKind;
-use keyrum_types::{account_of, alias_arn};
+use keyrum_state::GrantPrincipal;
+use keyrum_types::{Region, account_of, alias_arn};
 use serde_json::{Value, json};
 
 use super::inventory::{Holder, HolderKind, Inventory, Key, KeyPlace};
 use super::repair::concerns_kms;
+use crate::description::WantedState;
 
-/// The parts of a resource that can decide a request, by their names in a sentence. Equivalent parts have equal texts.
-type Parts = BTreeMap<String, String>;
+/// The parts of a resource that can decide a request, by their names in a sentence.
+type Parts = BTreeMap<String, Part>;
+
+/// One part of a resource, in a form in which equivalent parts are equal.
+#[derive(PartialEq)]
+enum Part {
+    /// The part's name says everything, as for an alias.
+    Present,
+    Arn(String),
+    KeyState(WantedState),
+    PrimaryRegion(Option<Region>),
+    Tags(BTreeMap<String, String>),
+    Grant {
+        grantee: GrantPrincipal,
+        operations: BTreeSet<&'static str>,
+        context_equals: BTreeMap<String, String>,
+        context_subset: BTreeMap<String, String>,
+        source_arn: Option<String>,
+    },
+    Policy {
+        statements: BTreeSet<Element>,
+        has_variables: bool,
+    },
+    UnreadablePolicy(String),
+}
+
+/// A statement of a policy, or one of its members, without regard to order or spelling.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Element {
+    Members(BTreeMap<String, Element>),
+    Items(BTreeSet<String>),
+}
+
+impl Element {
+    fn has_variable(&self) -> bool {
+        match self {
+            Self::Members(members) => members.iter().any(|(name, member)| name.contains("${") || member.has_variable()),
+            Self::Items(items) => items.iter().any(|item| item.contains("${")),
+        }
+    }
+}
 
 /// Adds a gap for each resource of `all` that differs in `exported`, which has the same files without the states.
 pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
@@ -38,7 +79,7 @@ pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
     }
 
     for (arn, policy) in policies.iter().filter(|(arn, _)| exported.is_exported(arn)) {
-        let parts = |document: &str| Parts::from_iter(meaning(document).map(|text| ("document".to_owned(), text)));
+        let parts = |document: &str| Parts::from_iter(meaning(document).map(|part| ("document".to_owned(), part)));
         let other = exported.policies.get(arn).map(|other| parts(&other.document));
         if let Some(reason) = difference(&parts(&policy.document), other) {
             report.permissions_gap(&policy.definition, None, &reason);
@@ -61,24 +102,28 @@ fn difference(parts: &Parts, exported: Option<Parts>) -> Option<String> {
 
 fn key_parts(place: &KeyPlace, key: &Key, exported: &Inventory) -> Parts {
     let mut parts = Parts::from([
-        ("key state".to_owned(), format!("{:?}", key.state)),
-        ("primary Region".to_owned(), format!("{:?}", key.primary_region)),
-        ("tags".to_owned(), format!("{:?}", key.tags)),
+        ("key state".to_owned(), Part::KeyState(key.state)),
+        ("primary Region".to_owned(), Part::PrimaryRegion(key.primary_region.clone())),
+        ("tags".to_owned(), Part::Tags(key.tags.clone())),
     ]);
-    parts.extend(key.policy.as_deref().and_then(meaning).map(|text| ("key policy".to_owned(), text)));
+    parts.extend(key.policy.as_deref().and_then(meaning).map(|part| ("key policy".to_owned(), part)));
 
     for alias in &key.aliases {
         if exported.is_exported(&alias_arn(&place.region, place.key.account, alias)) {
-            parts.insert(alias.to_string(), String::new());
+            parts.insert(alias.to_string(), Part::Present);
         }
     }
     for (id, grant) in &key.grants {
         let terms = &grant.terms;
         let constraints = &terms.constraints;
-        let operations = BTreeSet::from_iter(terms.operations.iter().map(|operation| operation.name()));
-        let contexts = [&constraints.context_equals, &constraints.context_subset].map(|it| it.iter().flatten());
-        let text = format!("{:?}", (&terms.grantee, operations, contexts.map(Vec::from_iter), &constraints.source_arn));
-        parts.insert(format!("grant {id}"), text);
+        let part = Part::Grant {
+            grantee: terms.grantee.clone(),
+            operations: terms.operations.iter().map(|operation| operation.name()).collect(),
+            context_equals: constraints.context_equals.clone().unwrap_or_default(),
+            context_subset: constraints.context_subset.clone().unwrap_or_default(),
+            source_arn: constraints.source_arn.clone(),
+        };
+        parts.insert(format!("grant {id}"), part);
     }
     parts
 }
@@ -86,35 +131,35 @@ fn key_parts(place: &KeyPlace, key: &Key, exported: &Inventory) -> Parts {
 fn holder_parts(holder: &Holder) -> Parts {
     let mut parts = Parts::new();
     if let Some(entity) = &holder.entity {
-        parts.insert("ARN".to_owned(), holder.arn.clone());
-        parts.insert("tags".to_owned(), format!("{:?}", entity.tags));
-        parts.extend(entity.boundary_arn.clone().map(|arn| ("permissions boundary".to_owned(), arn)));
+        parts.insert("ARN".to_owned(), Part::Arn(holder.arn.clone()));
+        parts.insert("tags".to_owned(), Part::Tags(entity.tags.clone()));
+        parts.extend(entity.boundary_arn.clone().map(|arn| ("permissions boundary".to_owned(), Part::Arn(arn))));
     }
     for (name, policy) in &holder.inline {
-        parts.extend(meaning(&policy.document).map(|text| (format!("policy {name}"), text)));
+        parts.extend(meaning(&policy.document).map(|part| (format!("policy {name}"), part)));
     }
-    parts.extend(holder.attached.keys().map(|arn| (format!("attachment of {arn}"), String::new())));
-    parts.extend(holder.groups.keys().map(|group| (format!("group {}", group.name), String::new())));
+    parts.extend(holder.attached.keys().map(|arn| (format!("attachment of {arn}"), Part::Present)));
+    parts.extend(holder.groups.keys().map(|group| (format!("group {}", group.name), Part::Present)));
     parts
 }
 
 /// Returns a policy's statements about KMS in a form that ignores how they are written, or `None` if it has none. AWS
 /// rewrites a key policy, and Terraform keeps the configured text as long as the two are equivalent.
-fn meaning(policy: &str) -> Option<String> {
+fn meaning(policy: &str) -> Option<Part> {
     let Some(document) = RawPolicy::parse(policy) else {
-        return Some(policy.to_owned());
+        return Some(Part::UnreadablePolicy(policy.to_owned()));
     };
     let about_kms = document.statements().filter(|statement| concerns_kms(*statement));
     let statements = BTreeSet::from_iter(about_kms.map(|statement| normalized(statement.json(), "")));
-    let has_variables = document.supports_variables() && statements.iter().any(|text| text.contains("${"));
-    (!statements.is_empty()).then(|| format!("{has_variables} {statements:?}"))
+    let has_variables = document.supports_variables() && statements.iter().any(Element::has_variable);
+    if statements.is_empty() { None } else { Some(Part::Policy { statements, has_variables }) }
 }
 
-/// Returns the text of the member `name` of a statement, with its lists as sets.
-fn normalized(value: &Value, name: &str) -> String {
+/// Returns the member `name` of a statement, with its lists as sets.
+fn normalized(value: &Value, name: &str) -> Element {
     if let Value::Object(members) = value {
         let members = members.iter().filter(|(name, _)| *name != "Sid");
-        return format!("{:?}", BTreeMap::from_iter(members.map(|(name, value)| (name, normalized(value, name)))));
+        return Element::Members(members.map(|(name, value)| (name.clone(), normalized(value, name))).collect());
     }
     if matches!(name, "Principal" | "NotPrincipal") {
         return normalized(&json!({ "AWS": value }), name);
@@ -128,5 +173,5 @@ fn normalized(value: &Value, name: &str) -> String {
             _ => text,
         }
     };
-    format!("{:?}", BTreeSet::from_iter(one_or_many(value).iter().map(item)))
+    Element::Items(one_or_many(value).iter().map(item).collect())
 }
