@@ -12,38 +12,75 @@ use std::collections::BTreeSet;
 use keyrum_control::failover::{Gap, GapKind, Note};
 
 use super::functions::{Evaluator, Scope};
-use super::node::{TemplateNode, Value, is_listed};
+use super::node::{TemplateNode, Value};
 use super::report::Report;
 use super::stacks::Resource;
 use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
 
 /// CDK's own types that at most use a key. The first three pass values between stacks, which Keyrum does in their place.
-const HARMLESS: &str = "Custom::CrossRegionExportWriter Custom::CrossRegionExportReader Custom::AWSCDKCfnJson \
-                        Custom::AWSCDKCfnJsonStringify Custom::CDKBucketDeployment Custom::S3AutoDeleteObjects \
-                        Custom::S3BucketNotifications Custom::ECRAutoDeleteImages Custom::LogRetention \
-                        Custom::DynamoDBReplica Custom::AWSCDK-EKS-Cluster Custom::AWSCDK-EKS-FargateProfile \
-                        Custom::AWSCDK-EKS-HelmChart Custom::AWSCDK-EKS-KubernetesResource \
-                        Custom::AWSCDK-EKS-KubernetesPatch Custom::AWSCDK-EKS-KubernetesObjectValue";
+const HARMLESS: &[&str] = &[
+    "Custom::CrossRegionExportWriter",
+    "Custom::CrossRegionExportReader",
+    "Custom::AWSCDKCfnJson",
+    "Custom::AWSCDKCfnJsonStringify",
+    "Custom::CDKBucketDeployment",
+    "Custom::S3AutoDeleteObjects",
+    "Custom::S3BucketNotifications",
+    "Custom::ECRAutoDeleteImages",
+    "Custom::LogRetention",
+    "Custom::DynamoDBReplica",
+    "Custom::AWSCDK-EKS-Cluster",
+    "Custom::AWSCDK-EKS-FargateProfile",
+    "Custom::AWSCDK-EKS-HelmChart",
+    "Custom::AWSCDK-EKS-KubernetesResource",
+    "Custom::AWSCDK-EKS-KubernetesPatch",
+    "Custom::AWSCDK-EKS-KubernetesObjectValue",
+];
 
 /// The calls that can change a verdict, in lowercase, by what they leave unknown.
-const CALLS: [(GapKind, &str, &str); 3] = [
-    (GapKind::Key, "create keys or replicas", "replicatekey createkey"),
+const CALLS: [(GapKind, &str, &[&str]); 3] = [
+    (GapKind::Key, "create keys or replicas", &["replicatekey", "createkey"]),
     (
         GapKind::KeySettings,
         "change a key's policy, grants, aliases or state",
-        "putkeypolicy creategrant revokegrant createalias updatealias enablekey disablekey importkeymaterial",
+        &[
+            "putkeypolicy",
+            "creategrant",
+            "revokegrant",
+            "createalias",
+            "updatealias",
+            "enablekey",
+            "disablekey",
+            "importkeymaterial",
+        ],
     ),
     (
         GapKind::Permissions,
         "change permissions",
-        "putrolepolicy putuserpolicy putgrouppolicy attachrolepolicy attachuserpolicy attachgrouppolicy \
-         createpolicyversion permissionsboundary",
+        &[
+            "putrolepolicy",
+            "putuserpolicy",
+            "putgrouppolicy",
+            "attachrolepolicy",
+            "attachuserpolicy",
+            "attachgrouppolicy",
+            "createpolicyversion",
+            "permissionsboundary",
+        ],
     ),
 ];
 
 /// Further calls that change a key. Other services share some of these names, so they count only as stated actions.
-const STATED_CALLS: &str = "schedulekeydeletion cancelkeydeletion tagresource deletealias retiregrant \
-                            deleteimportedkeymaterial updateprimaryregion disconnectcustomkeystore";
+const STATED_CALLS: &[&str] = &[
+    "schedulekeydeletion",
+    "cancelkeydeletion",
+    "tagresource",
+    "deletealias",
+    "retiregrant",
+    "deleteimportedkeymaterial",
+    "updateprimaryregion",
+    "disconnectcustomkeystore",
+];
 
 /// Adds a gap to the report for each custom resource that could matter. The keys must have been translated.
 pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
@@ -58,7 +95,7 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
             continue;
         }
         report.notes.push((resource.stack, Note::PossibleGap { name: id.clone() }));
-        if is_listed(HARMLESS, kind) {
+        if HARMLESS.contains(&kind.as_str()) {
             continue;
         }
 
@@ -68,9 +105,9 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
         // Calls are spelled `ReplicateKey`, `replicate_key` or `replicate-key`. CreateKeyPair belongs to EC2.
         let words =
             stated.as_ref().unwrap_or(&text).to_ascii_lowercase().replace(['_', '-'], "").replace("keypair", " ");
-        let named = CALLS.iter().filter(|(.., calls)| calls.split_whitespace().any(|call| words.contains(call)));
+        let named = CALLS.iter().filter(|(.., calls)| calls.iter().any(|call| words.contains(call)));
         let mut effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
-        if effects.is_empty() && stated.is_some() && STATED_CALLS.split_whitespace().any(|call| words.contains(call)) {
+        if effects.is_empty() && stated.is_some() && STATED_CALLS.iter().any(|call| words.contains(call)) {
             effects.push((GapKind::KeySettings, "change or delete a key"));
         }
 

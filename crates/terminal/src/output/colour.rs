@@ -5,10 +5,29 @@
 use std::io::{self, IsTerminal};
 
 /// The ANSI colour of each word that is a verdict or a state: 32 is green, 33 yellow and 31 red.
-const COLOURS: [(u8, &str); 3] = [
-    (32, "ok safe passed ready alive yes running ALLOWED"),
-    (33, "INCONCLUSIVE flaky degraded paused DECIDED"),
-    (31, "FAILED FAIL HANG DUPLICATE HARM NOT DENIED DIFFERS VERIFIED unavailable outage no killed stopped silent"),
+const COLOURS: [(u8, &[&str]); 3] = [
+    (32, &["ok", "safe", "passed", "ready", "alive", "yes", "running", "ALLOWED"]),
+    (33, &["INCONCLUSIVE", "flaky", "degraded", "paused", "DECIDED"]),
+    (
+        31,
+        &[
+            "FAILED",
+            "FAIL",
+            "HANG",
+            "DUPLICATE",
+            "HARM",
+            "NOT",
+            "DENIED",
+            "DIFFERS",
+            "VERIFIED",
+            "unavailable",
+            "outage",
+            "no",
+            "killed",
+            "stopped",
+            "silent",
+        ],
+    ),
 ];
 
 /// Returns whether to use colour on a stream. `NO_COLOR` and `TERM=dumb` turn it off.
@@ -34,8 +53,7 @@ fn add_colours(text: &str) -> String {
         let is_verdict = !word.contains(char::is_lowercase)
             || (after.is_empty() || after.starts_with(['\n', ':']) || after.starts_with("  "))
                 && !before.ends_with("not ");
-        let has_word = |words: &str| words.split(' ').any(|listed| listed == word);
-        match COLOURS.iter().find(|(_, words)| has_word(words)) {
+        match COLOURS.iter().find(|(_, words)| words.contains(&word)) {
             Some((colour, _)) if is_verdict => {
                 coloured += &format!("\x1b[{colour}m{word}\x1b[0m{}", &piece[word.len()..]);
             }
