@@ -167,6 +167,11 @@ impl Audit {
                 (checkpoint.through, written_ids)
             }
             None => {
+                // A new node cannot know whether other nodes have recorded the same indexes before a rewind.
+                if start.previous_number == 0 {
+                    timeline.rewound_at = Some(start.number);
+                }
+
                 // This cluster has no checkpoint, so the trail begins at the current end of the event history.
                 let last_recorded_index = group.history_ends();
                 trail.save_checkpoint(&timeline, last_recorded_index).await;

@@ -29,7 +29,7 @@ pub(crate) struct Timeline {
     /// The node's latest start number. It is 0 in a checkpoint of version 1.9.0 or earlier.
     #[serde(default)]
     pub(crate) start: u64,
-    /// The number of the start that found the latest rewind, if there was one.
+    /// The number of the start that found the latest rewind. A new store counts as one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rewound_at: Option<u64>,
 }

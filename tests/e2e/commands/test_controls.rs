@@ -182,6 +182,29 @@ async fn the_audit_trail_continues_after_a_reset_and_a_restore() {
     }
 }
 
+/// Catches a node that joins after a reset, and reuses the event IDs of the writes before that reset.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_joins_after_a_reset_repeats_no_event_id() {
+    let audit = tempfile::tempdir().unwrap();
+    let directory = audit.path().to_str().unwrap();
+    let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--regions", US, "--audit", directory]).await;
+    let operator = Operator::of(&dev.ready);
+    for _ in 0..30 {
+        operator.create_key(US, json!({})).await;
+    }
+
+    operator.run("test reset").await;
+    operator.run("cluster add us-east-1/2").await;
+    let nodes = operator.json("cluster status").await;
+    let added = Operator { endpoint: nodes[1]["api"].as_str().unwrap().to_owned(), ..Operator::of(&dev.ready) };
+    added.create_key(US, json!({})).await;
+    operator.run("test settle").await;
+
+    let records = read_records(audit.path());
+    let ids = BTreeSet::from_iter(records.iter().map(|record| string_field(record, "eventID")));
+    assert_eq!((records.len(), ids.len()), (31, 31));
+}
+
 /// Catches a use of a key that stays in a node's memory after `settle` or a clock advance, so that a guard on
 /// `kms:TrailingDaysWithoutKeyUsage` misses it. Also catches a write for uses although none is pending.
 #[tokio::test(flavor = "multi_thread")]
