@@ -215,11 +215,12 @@ pub(crate) enum CliCommand {
   keyrum lab run stale-read-local --output stale.html")]
     #[command(subcommand)]
     Lab(Lab),
-    /// Inject network, disk, process and API faults into a running test cluster
+    /// Inject network, disk, process and API faults into a running cluster
     ///
-    /// A test cluster is `keyrum dev`, or a cluster with `test_clock = true` in its topology file. Network faults apply
-    /// to a PARTY, which is a node (us-east-1/2), a Region's current leader (us-east-1/leader) or a whole Region
-    /// (us-east-1).
+    /// `kill`, `pause`, `flip`, `tear` and `heal` work on any cluster that `keyrum cluster up` runs. The other commands
+    /// need a test cluster: `keyrum dev`, `keyrum cluster up` without a topology file, or a cluster with `test_clock =
+    /// true` in that file. Network faults apply to a PARTY, which is a node (us-east-1/2), a Region's current leader
+    /// (us-east-1/leader) or a whole Region (us-east-1).
     #[command(after_help = "Examples:
   # Isolate the leader of us-east-1 for 30 seconds
   keyrum fault cut us-east-1/leader --for 30s

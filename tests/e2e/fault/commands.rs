@@ -85,6 +85,17 @@ async fn only_test_clusters_accept_faults() {
     create_key(&kms, "well").await;
 }
 
+/// Catches a `fault heal` that fails after the `fault kill` that advises it, because the cluster is not a test cluster.
+#[tokio::test]
+async fn any_cluster_heals_a_killed_node() {
+    let spec = ClusterSpec { test_clock: false, ..ClusterSpec::one_region(1) };
+    let cluster = Cluster::up(&spec).await;
+    fault(&cluster, &["kill", "us-east-1/1"]).await;
+
+    let healed = fault(&cluster, &["heal"]).await;
+    assert!(healed.contains("us-east-1/1 has restarted; it was killed"), "{healed}");
+}
+
 /// Catches a `keyrum dev` that does not support network faults, and a rejected corruption of a running node's files
 /// whose error does not name the next step.
 #[tokio::test]

@@ -70,7 +70,10 @@ pub(super) async fn clear(
     faults: Option<&Arc<Faults>>,
     query: Option<&str>,
 ) -> Result<Value, AdminError> {
-    let faults = require_faults(faults)?;
+    // Only a test cluster's nodes can have faults. Any cluster can be healed, because its nodes can be killed or paused.
+    let Some(faults) = faults else {
+        return Ok(faults_json(Vec::new()));
+    };
     let number = match query {
         None | Some("") => None,
         Some(query) => {
