@@ -44,7 +44,7 @@ pub use identities::{
     IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, undeclared_role_of,
 };
 pub use key_stores::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
-pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
+pub use keyrum_crypto::{AttestationError, AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
 pub use multi_region::backup::PinnedState;
 pub use multi_region::remote_regions::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RemoteRegionLookup};

@@ -7,7 +7,7 @@ mod key_store;
 mod refusal;
 
 use keyrum_authz::{Denied, DeniedReason, DeniedResource, MalformedPolicy};
-use keyrum_service::ServiceError;
+use keyrum_service::{AttestationError, ServiceError};
 use keyrum_state::KeyRef;
 use keyrum_types::error_text::{NODE_STOPPED, NOTHING_CHANGED, UNEXPLAINED};
 use keyrum_types::{AccountId, AliasName, CodeProbe, KeyState, Region, alias_arn, key_arn};
@@ -186,7 +186,13 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
                  satisfy constraint: Member must not be null"
             ))
         }
-        // Keyrum's own message.
+        // Keyrum's own messages.
+        ServiceError::Attestation(error @ (AttestationError::Malformed { .. } | AttestationError::Untrusted)) => {
+            ApiError::validation(format!(
+                "The attestation document was not accepted: {error}. To test without an enclave, sign the document \
+                 under your own root certificate, and start Keyrum with --attestation-root FILE."
+            ))
+        }
         ServiceError::Attestation(error) => {
             ApiError::validation(format!("The attestation document was not accepted: {error}."))
         }

@@ -129,10 +129,16 @@ async fn invalid_attestation_documents_are_rejected() {
     let peer = account.public_key(&agreement_key.id).await;
     let enclave = Enclave::new(KeySize::Rsa2048);
     let rejection_message = |message: &str| format!("The attestation document was not accepted: {message}.");
+    let with_advice = |cause: &str| {
+        format!(
+            "{cause}. To test without an enclave, sign the document under your own root certificate, and start Keyrum \
+             with --attestation-root FILE"
+        )
+    };
 
     // Every operation rejects a malformed document.
     let garbage = recipient(b"document");
-    let message = rejection_message("the document is malformed: the data is not a COSE_Sign1 message");
+    let message = rejection_message(&with_advice("the document is malformed: the data is not a COSE_Sign1 message"));
     let data_key_request = kms.generate_data_key().key_id(&key.id);
     let data_key_request = data_key_request.key_spec(DataKeySpec::Aes256);
     let generated = data_key_request.clone().send().await.unwrap();
@@ -162,11 +168,11 @@ async fn invalid_attestation_documents_are_rejected() {
     let mut altered = valid_document.clone();
     *altered.last_mut().unwrap() ^= 1;
     let hour_ms = 60 * 60 * 1000;
-    let no_root = "the document's certificate chain does not lead to a trusted root";
+    let no_root = with_advice("the document's certificate chain does not lead to a trusted root");
     let not_fresh = "the document's timestamp is more than 5 minutes from this server's time";
     for (document, message) in [
         (altered, "the document's signature does not verify"),
-        (untrusted_hypervisor.attest(now_ms(), &enclave), no_root),
+        (untrusted_hypervisor.attest(now_ms(), &enclave), no_root.as_str()),
         (hypervisor.attest(now_ms() - hour_ms, &enclave), not_fresh),
         (hypervisor.attest(now_ms() + hour_ms, &enclave), not_fresh),
     ] {
@@ -177,7 +183,7 @@ async fn invalid_attestation_documents_are_rejected() {
     let default_trust = TestAccount::at(&shared_dev().await.endpoint, "recipients");
     let random_with_default_trust = default_trust.kms.generate_random().number_of_bytes(32);
     let call = random_with_default_trust.recipient(recipient(&valid_document));
-    assert_api_error(call.send().await, VALIDATION, &rejection_message(no_root));
+    assert_api_error(call.send().await, VALIDATION, &rejection_message(&no_root));
     assert!(random.clone().recipient(recipient(&valid_document)).send().await.is_ok());
 
     // Both fields of a `Recipient` are required, and the document has at most 262,144 bytes.
