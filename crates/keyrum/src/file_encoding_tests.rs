@@ -48,6 +48,12 @@ fn user_files_load_in_common_encodings() {
             fs::write(&file, saved).unwrap();
             assert_eq!(load(), Ok(()), "{text}");
         }
+        // CR ends the first line's comment. A Unicode line separator does not, and must not leave the file empty.
+        fs::write(&file, text.replace('\n', "\r")).unwrap();
+        assert_eq!(load(), Ok(()), "{text}");
+        fs::write(&file, text.replace('\n', "\u{2028}")).unwrap();
+        assert!(load().unwrap_err().contains("LF or CRLF"), "{text}");
+
         // Windows-1252, which encodes the accented letter as the single byte 0xe9, is rejected.
         let windows_1252 = text.replace('\u{e9}', "?").into_bytes().into_iter();
         let windows_1252 = windows_1252.map(|byte| if byte == b'?' { 0xe9 } else { byte });

@@ -3,7 +3,7 @@
 use keyrum_types::text;
 
 /// Parser messages that are jargon or unhelpful, each with its replacement.
-const REPLACEMENTS: [(&str, &str); 12] = [
+const REPLACEMENTS: [(&str, &str); 11] = [
     (
         "invalid type: map, expected a sequence",
         "expected a list of tables but found a single table: use double brackets, such as [[account]]",
@@ -18,7 +18,6 @@ const REPLACEMENTS: [(&str, &str); 12] = [
     ("expected string scalar", "a string is expected here"),
     ("invalid i64", "a whole number is expected here"),
     ("unexpected end of input", "the file is empty or truncated"),
-    ("carriage return must be followed by newline", "lines end in CR only: save the file with LF or CRLF line endings"),
 ];
 
 /// Returns a parser's message about `line` of `text` in plain language. Removes the position, because callers report it

@@ -308,7 +308,7 @@ impl Topology {
     /// Reads a topology file without checking it.
     pub fn read_text(file: &Path) -> Result<String, TopologyError> {
         let bytes = std::fs::read(file).map_err(|cause| TopologyError::Unreadable { file: file.to_owned(), cause })?;
-        text::decode(&bytes).map_err(|error| TopologyError::Invalid {
+        text::decode(&bytes).and_then(text::normalize_line_ends).map_err(|error| TopologyError::Invalid {
             file: file.to_owned(),
             line: Some(error.line),
             what: error.problem.to_owned(),

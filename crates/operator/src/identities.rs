@@ -93,10 +93,8 @@ impl IdentitiesFile {
         let bytes =
             std::fs::read(file).map_err(|cause| IdentitiesError::Unreadable { file: file.to_owned(), cause })?;
         exposure::warn_if_file_exposed(file);
-        let text = text::decode(&bytes).map_err(|error| IdentitiesError::Malformed {
-            file: file.to_owned(),
-            line: error.line,
-            problem: error.problem.to_owned(),
+        let text = text::decode(&bytes).and_then(text::normalize_line_ends).map_err(|error| {
+            IdentitiesError::Malformed { file: file.to_owned(), line: error.line, problem: error.problem.to_owned() }
         })?;
         let contents = parse(file, &text)?;
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use keyrum_control::failover::{Gap, GapCause, GapKind, Note};
 use keyrum_node::deployment::SeedSource;
 use keyrum_service::check_seeds;
-use keyrum_types::text;
+use keyrum_types::text::{self, TextDecodeError};
 
 use crate::defaults::SeedDefaults;
 use crate::deployed::{self, Document};
@@ -39,7 +39,7 @@ fn invalid_text(at: &Position, mut problem: String) -> SeedFileError {
     if at.file.metadata().is_ok_and(|file| file.is_file() && file.len() <= REREAD_BYTES_MAX)
         && let Ok(text) = read_text(&at.file)
         && let Some((line, cause)) = misread_line(&text)
-        && !problem.contains(cause)
+        && !problem.contains(&cause)
     {
         problem += &format!(" (see line {line}: {cause})");
     }
@@ -79,21 +79,25 @@ fn read_text(path: &Path) -> Result<String, SeedFileError> {
         ));
     }
 
+    let located =
+        |error: TextDecodeError| SeedFileError::invalid(&Position::new(path, error.line as u64), error.problem);
+
     // A large state is plain UTF-8, and is not copied.
     let bytes = match String::from_utf8(bytes) {
         Ok(text) if !(text.contains('\r') || text.contains('\0') || text.contains(text::BYTE_ORDER_MARK)) => {
-            return Ok(text);
+            return text::normalize_line_ends(text).map_err(located);
         }
         Ok(text) => text.into_bytes(),
         Err(error) => error.into_bytes(),
     };
-    text::decode(&bytes).map_err(|error| {
+    let text = text::decode(&bytes).map_err(|error| {
         let ascii = String::from_iter(bytes.iter().filter(|byte| (1..128).contains(*byte)).copied().map(char::from));
         if deployed::recognize(&ascii).is_none() && !unknown_format::resembles_seed_file(&ascii) {
             return unknown_format::error(path);
         }
-        SeedFileError::invalid(&Position::new(path, error.line as u64), error.problem)
-    })
+        located(error)
+    })?;
+    text::normalize_line_ends(text).map_err(located)
 }
 
 /// Returns whether a file is a seed file in the format of local-kms.

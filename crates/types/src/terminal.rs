@@ -24,7 +24,8 @@ pub fn escape_for_terminal(text: &str) -> Cow<'_, str> {
     out.into()
 }
 
-fn is_printable(c: char) -> bool {
+/// Returns whether a terminal displays the character, as a glyph, a space or a new line.
+pub(crate) fn is_printable(c: char) -> bool {
     match c {
         '\n' | ' '..='~' => true,
         _ if c.is_ascii() => false,

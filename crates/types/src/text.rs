@@ -2,6 +2,8 @@
 //! mark, or UTF-16 with one, and with LF or CRLF line endings. All code that reads such a file uses this module.
 //! It also formats parts of messages: counts, and the words of a suggested shell command.
 
+use crate::terminal::is_printable;
+
 /// The character that some editors put at the start of a file to mark its encoding.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -11,6 +13,11 @@ const ZERO_BYTE: &str =
     "the file contains a zero byte, so it is binary or UTF-16 without a byte order mark: save the file as UTF-8";
 const BROKEN_UTF_16: &str =
     "the file starts with a UTF-16 byte order mark but is not valid UTF-16: save the file as UTF-8";
+const UNUSUAL_LINE_END: &str = "the lines end in a character that TOML and YAML do not accept, such as U+2028, so this \
+     comment includes the rest of the file: save the file with LF or CRLF line endings";
+
+/// The characters that end a line in Unicode, but not in TOML, YAML or JSON.
+const UNUSUAL_LINE_ENDS: [char; 5] = ['\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
 
 /// Why a file cannot be decoded as text or PEM. The message never quotes the file's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -86,21 +93,48 @@ fn collect_normalized(
     Ok(text)
 }
 
-/// Returns a hint for a parse error if the given line (starting at 1) contains an invisible or look-alike character.
-pub fn suspicious_character_hint(text: &str, line: usize) -> Option<&'static str> {
-    let line = text.lines().nth(line.saturating_sub(1))?;
-    let curly = ['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}'];
-    if line.contains(BYTE_ORDER_MARK) {
-        Some("the line contains an invisible byte order mark: save the file as UTF-8 without a byte order mark")
-    } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
-        Some("the line contains a non-ASCII space, which often comes from copying a web page: retype the line")
-    } else if line.contains(curly) {
-        Some(
-            "the line contains curly quotes, which often come from a word processor: replace them with straight quotes",
-        )
-    } else {
-        None
+/// Prepares decoded TOML, YAML or JSON for its parser: converts CR line endings to LF, and rejects a text that seems to
+/// have only comments because of its line endings.
+///
+/// This is not part of [`decode`], because a CR in a passphrase must keep its meaning.
+pub fn normalize_line_ends(mut text: String) -> Result<String, TextDecodeError> {
+    if text.contains('\r') {
+        text = text.replace("\r\n", "\n").replace('\r', "\n");
     }
+
+    let is_blank = |line: &str| matches!(line.split('#').next().map(str::trim), Some("" | "---"));
+    let hides_content = |line: &str| !line.split(UNUSUAL_LINE_ENDS).all(is_blank);
+    if text.lines().all(is_blank)
+        && let Some(index) = text.lines().position(hides_content)
+    {
+        return Err(TextDecodeError { line: index + 1, problem: UNUSUAL_LINE_END });
+    }
+    Ok(text)
+}
+
+/// Returns whether a character outside ASCII has neither a glyph nor a width, such as a zero-width space.
+pub fn is_invisible(character: char) -> bool {
+    !character.is_ascii() && !is_printable(character)
+}
+
+/// Returns a hint for a parse error if the given line (starting at 1) contains an invisible or look-alike character.
+pub fn suspicious_character_hint(text: &str, line: usize) -> Option<String> {
+    let line = text.lines().nth(line.saturating_sub(1))?;
+    let find = |is_wanted: fn(char) -> bool| line.chars().find(|c| is_wanted(*c)).map(u32::from);
+    let curly = ['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}'];
+
+    let cause = if line.contains(BYTE_ORDER_MARK) {
+        "an invisible byte order mark: save the file as UTF-8 without a byte order mark".to_owned()
+    } else if let Some(code) = find(|c| UNUSUAL_LINE_ENDS.contains(&c)) {
+        format!("the unusual line ending U+{code:04X}: save the file with LF or CRLF line endings")
+    } else if let Some(code) = find(|c| c.is_whitespace() && !c.is_ascii()) {
+        format!("a non-ASCII space, U+{code:04X}, which often comes from copying a web page: retype the line")
+    } else if line.contains(curly) {
+        "curly quotes, which often come from a word processor: replace them with straight quotes".to_owned()
+    } else {
+        format!("the invisible character U+{:04X}: retype the line", find(is_invisible)?)
+    };
+    Some(format!("the line contains {cause}"))
 }
 
 const BEGIN: &str = "-----BEGIN ";
@@ -287,6 +321,29 @@ mod tests {
         assert_eq!([hint(0), hint(1), hint(9)], [""; 3]);
         assert!(hint(2).contains("non-ASCII space") && hint(3).contains("quotes"));
         assert!(hint(4).contains("byte order mark"));
+
+        for (line, expected) in [
+            ("a\u{a0}= 1", "space, U+00A0"),
+            ("a\u{200b} = 1", "invisible character U+200B"),
+            ("a = 1\u{2028}b = 2", "line ending U+2028"),
+        ] {
+            assert!(suspicious_character_hint(line, 1).unwrap().contains(expected), "{line:?}");
+        }
+        assert_eq!(suspicious_character_hint("a\t= 'café 😀'", 1), None);
+    }
+
+    /// Catches line endings that turn a whole file into one comment, and a file that is rejected although it hides nothing.
+    #[test]
+    fn line_ends_never_empty_a_file() {
+        let normalize = |text: &str| normalize_line_ends(text.to_owned());
+        assert_eq!(normalize("# a\rb: 1\r\nc: 2\r").as_deref(), Ok("# a\nb: 1\nc: 2\n"));
+        for end in UNUSUAL_LINE_ENDS {
+            let error = TextDecodeError { line: 2, problem: UNUSUAL_LINE_END };
+            assert_eq!(normalize(&format!("---\n# a{end}b: 1{end}")), Err(error));
+        }
+        for text in ["", "# a\u{2028}# b\u{2028}", "# a\u{2028}b\nc: 1\n", "{\"a\": \"\u{2028}\"}"] {
+            assert_eq!(normalize(text).as_deref(), Ok(text));
+        }
     }
 
     /// Catches a PEM block that parsers would still miss after normalization, and a block that is rejected because of

@@ -305,7 +305,7 @@ impl Scenario {
     /// Returns the text of a scenario file or of an entry of the [`catalog`].
     pub fn read_text(file: &Path) -> Result<String, ScenarioError> {
         let bytes = catalog::read(file).map_err(|cause| ScenarioError::Unreadable { file: file.to_owned(), cause })?;
-        text::decode(&bytes).map_err(|error| ScenarioError::Invalid {
+        text::decode(&bytes).and_then(text::normalize_line_ends).map_err(|error| ScenarioError::Invalid {
             file: file.to_owned(),
             line: Some(error.line),
             message: error.problem.to_owned(),
@@ -325,10 +325,14 @@ impl Scenario {
         overrides: &[Override],
     ) -> Result<Self, ScenarioError> {
         // Builds the error for a problem at a byte offset of the file.
-        let invalid = |offset: Option<usize>, message: String| {
+        let invalid = |offset: Option<usize>, mut message: String| {
             let line = offset
                 .and_then(|offset| text.as_bytes().get(..offset))
                 .map(|before| before.iter().filter(|byte| **byte == b'\n').count() + 1);
+            if let Some(hint) = line.and_then(|line| text::suspicious_character_hint(text, line)) {
+                message += &format!(" ({hint})");
+            }
+
             let file = file.to_owned();
             match overrides {
                 [] => ScenarioError::Invalid { file, line, message },

@@ -299,6 +299,19 @@ fn every_example_experiment_is_valid() {
     assert!(parsed_count > 12);
 }
 
+/// Catches an error that names only the effect of a character that the file's author cannot see.
+#[test]
+fn errors_name_an_invisible_character() {
+    for (text, expected) in [
+        ("title\u{a0}= 't'", "U+00A0"),
+        ("title = 't'\n\u{200b}minutes = 1.0", "U+200B"),
+        ("title = 't'\nscript = 'us-east-1 CreateKey\u{2060}'", "U+2060"),
+    ] {
+        let error_text = parse(text, ExecutionMode::Simulation).unwrap_err();
+        assert!(error_text.contains(expected), "{error_text}");
+    }
+}
+
 /// Catches a file that is rejected because an editor saved it with a byte order mark, CRLF line endings or UTF-16.
 #[test]
 fn common_text_encodings_are_accepted() {

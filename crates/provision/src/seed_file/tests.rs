@@ -180,6 +180,11 @@ Resources: {Flow: {Type: AWS::Serverless::StateMachine, Properties: {Policies: [
 fn errors_name_the_real_cause() {
     for (text, expected) in [
         ("Resources:\n  Key:\n    Type:\u{a0}AWS::KMS::Key", "line 3: the line contains a non-ASCII space"),
+        (
+            "Resources:\n  Key:\n    \u{200b}Type: AWS::KMS::Key",
+            "line 3: the line contains the invisible character U+200B",
+        ),
+        ("# Keys\u{2028}Resources:\u{2028}  Key: {Type: AWS::KMS::Key}", "save the file with LF or CRLF line endings"),
         ("// Keys\n{\n\"Resources\": {\"Key\": {\"Type\": \"AWS::KMS::Key\"}}}", "line 1: the line contains a comment"),
         ("\n", "the file is empty"),
     ] {

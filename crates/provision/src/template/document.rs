@@ -98,7 +98,9 @@ pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
         .map_err(|cause| named_at.problem(format!("cannot read {} ({cause})", file.display())))?;
     check_size(file, bytes.len())?;
 
-    let text = text::decode(&bytes).map_err(|error| position(file, error.line).problem(error.problem))?;
+    let text = text::decode(&bytes)
+        .and_then(text::normalize_line_ends)
+        .map_err(|error| position(file, error.line).problem(error.problem))?;
     Ok(text.to_string())
 }
 
@@ -155,7 +157,7 @@ impl Reader {
     pub(super) fn parse(&mut self, file: &Path, text: &str) -> Result<TemplateNode> {
         let document = self.parse_leniently(file, text)?;
         if let Some((line, cause)) = misread_line(text) {
-            self.warnings.push((position(file, line), cause.to_owned()));
+            self.warnings.push((position(file, line), cause));
         }
         Ok(document)
     }

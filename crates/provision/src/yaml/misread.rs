@@ -3,20 +3,20 @@
 //! To YAML, a no-break space, a curly quote or a comment in JSON is ordinary text. For example, the value of
 //! `Type: “AWS::KMS::Key”` includes its curly quotes. The file then either loads with that value, or fails at another
 //! line for a reason that hides the cause. [`misread_line`] finds the line for a template's warning, or for a hint in
-//! any seed file's error. A *lookalike* is a character that resembles a plain space or quote.
+//! any seed file's error. A *lookalike* is a character that resembles a plain space or quote, or is invisible.
 
-use keyrum_types::text::suspicious_character_hint;
+use keyrum_types::text::{is_invisible, suspicious_character_hint};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 const COMMENT: &str = "the line contains a comment, which JSON does not allow: remove it";
 
 /// Returns the number of the first line that is misread, with the cause and the remedy.
-pub(crate) fn misread_line(text: &str) -> Option<(usize, &'static str)> {
+pub(crate) fn misread_line(text: &str) -> Option<(usize, String)> {
     if text.trim_start().starts_with(['{', '/']) { in_json(text) } else { in_yaml(text) }
 }
 
 /// Searches the text between the strings of a JSON document.
-fn in_json(text: &str) -> Option<(usize, &'static str)> {
+fn in_json(text: &str) -> Option<(usize, String)> {
     let mut characters = text.chars().peekable();
     let mut line = 1;
     let mut open_quote = None;
@@ -31,7 +31,7 @@ fn in_json(text: &str) -> Option<(usize, &'static str)> {
 
             (None, '"' | '\'') => open_quote = Some(character),
             (None, '/') if matches!(characters.peek(), Some('/' | '*')) => {
-                return Some((line, COMMENT));
+                return Some((line, COMMENT.to_owned()));
             }
             (None, _) if is_lookalike(character) => {
                 return Some((line, suspicious_character_hint(text, line)?));
@@ -43,7 +43,7 @@ fn in_json(text: &str) -> Option<(usize, &'static str)> {
 }
 
 /// Searches the places in unquoted values where a space or a quote would have been syntax.
-fn in_yaml(text: &str) -> Option<(usize, &'static str)> {
+fn in_yaml(text: &str) -> Option<(usize, String)> {
     if text.is_ascii() {
         return None;
     }
@@ -65,7 +65,7 @@ fn in_yaml(text: &str) -> Option<(usize, &'static str)> {
 }
 
 fn is_unusual_space(character: char) -> bool {
-    character.is_whitespace() && !character.is_ascii()
+    (character.is_whitespace() && !character.is_ascii()) || is_invisible(character)
 }
 
 fn is_lookalike(character: char) -> bool {
