@@ -27,6 +27,7 @@ mod flags;
 mod history;
 pub mod link;
 mod multi_host;
+mod node_list;
 
 use crate::deployment::{SeedParameter, SeedSource, default_account, seed_parameters, short_wait};
 use crate::key_stores::KeyStoresPlan;
@@ -179,7 +180,9 @@ pub struct RegionPlan {
     /// The Region's name, such as `"us-east-1"`. It must be unique in the file.
     #[serde(deserialize_with = "spanned_from_text")]
     pub name: Spanned<Region>,
-    /// The Region's initial members. At least one node is required.
+    /// The Region's initial members. At least one node is required. A number from 1 to 9 stands for that many nodes
+    /// on this host, with IDs from 1.
+    #[serde(deserialize_with = "node_list::deserialize")]
     pub nodes: Vec<Spanned<NodePlan>>,
 }
 
@@ -210,6 +213,13 @@ pub struct NodePlan {
     /// `reads`. Default: the top-level `reads`.
     #[serde(default)]
     pub reads: Option<ReadMode>,
+}
+
+impl NodePlan {
+    /// Returns a node on this host that picks free ports.
+    fn local(id: NodeId) -> Self {
+        Self { id, address: localhost(), bind: None, api: 0, peer: 0, admin: 0, reads: None }
+    }
 }
 
 /// The settings for audit records. Each node writes one line of JSON for each request that it serves.
@@ -339,18 +349,10 @@ impl Topology {
         bind: IpAddr,
         account: AccountId,
     ) -> Result<Self, TopologyError> {
-        // There is no file, so the spans (byte ranges in the file) are empty. Port 0 requests a free port.
+        // There is no file, so the spans (byte ranges in the file) are empty.
         let region_plan = |(region, nodes): &(Region, Vec<NodeId>)| RegionPlan {
             name: Spanned::new(0..0, region.clone()),
-            nodes: nodes
-                .iter()
-                .map(|&id| {
-                    Spanned::new(
-                        0..0,
-                        NodePlan { id, address: localhost(), bind: None, api: 0, peer: 0, admin: 0, reads: None },
-                    )
-                })
-                .collect(),
+            nodes: nodes.iter().map(|&id| Spanned::new(0..0, NodePlan::local(id))).collect(),
         };
 
         let topology = Self {

@@ -103,6 +103,19 @@ fn weakest_reads_and_origins_are_validated() {
     assert_eq!(topology.allow_origins.len(), 1);
 }
 
+/// Catches a number of nodes that is rejected or gives other IDs than `--nodes`, and an invalid one without advice.
+#[test]
+fn nodes_can_be_a_number() {
+    let file = |nodes: &str| format!("credentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = {nodes}\n");
+    let topology = Topology::parse(Path::new("x.toml"), &file("3")).unwrap();
+    assert_eq!(Vec::from_iter(topology.regions[0].nodes.iter().map(|node| node.get_ref().id)), [1, 2, 3]);
+
+    for nodes in ["0", "-1", "10", "3.0", "'3'"] {
+        let text = parse_error(&file(nodes));
+        assert!(text.starts_with("x.toml, line 4: ") && text.contains("a number from 1 to 9, or a list"), "{text}");
+    }
+}
+
 /// Catches an error that does not name the line to correct.
 #[test]
 fn errors_name_file_and_line() {
