@@ -145,7 +145,7 @@ pub(crate) enum CliCommand {
     /// Start a cluster with one process per node, or manage any cluster
     #[command(after_help = "Examples:
   # Start two Regions of three nodes each
-  keyrum cluster up --config cluster-config/two-regions.toml
+  keyrum cluster up
 
   # In another terminal, crash a node, check the cluster, and restart the node
   keyrum fault kill us-east-1/1
@@ -173,7 +173,7 @@ pub(crate) enum CliCommand {
     /// A NAME is an account ID, or a user or role, such as ops, role/ops, 111122223333:role/ops or an ARN.
     #[command(after_help = "Examples:
   # Create the identities in a file, and list them
-  keyrum identity apply cluster-config/identities.toml
+  keyrum identity apply identities.toml
   keyrum identity list
 
   # Create an access key for a user
@@ -217,9 +217,9 @@ pub(crate) enum CliCommand {
     Lab(Lab),
     /// Inject network, disk, process and API faults into a running cluster
     ///
-    /// `kill`, `pause`, `flip`, `tear` and `heal` work on any cluster that `keyrum cluster up` runs. The other commands
-    /// need a test cluster: `keyrum dev`, `keyrum cluster up` without a topology file, or a cluster with `test_clock =
-    /// true` in that file. Network faults apply to a PARTY, which is a node (us-east-1/2), a Region's current leader
+    /// `kill`, `pause` and `heal` work on any cluster that `keyrum cluster up` runs. The other commands need a test
+    /// cluster: `keyrum dev`, `keyrum cluster up` without a topology file, or a cluster with `test_clock = true` in
+    /// that file. Network faults apply to a PARTY, which is a node (us-east-1/2), a Region's current leader
     /// (us-east-1/leader) or a whole Region (us-east-1).
     #[command(after_help = "Examples:
   # Isolate the leader of us-east-1 for 30 seconds

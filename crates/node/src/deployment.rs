@@ -47,7 +47,7 @@ pub struct Deployment {
     #[arg(long = "seed-parameter", value_name = "NAME=VALUE", value_parser = parse_seed_parameter, help_heading = DEPLOYMENT)]
     pub seed_parameters: Vec<SeedParameter>,
     /// Create the accounts, users, roles and access keys in this TOML file, unless they exist. Keyrum verifies the
-    /// signatures of these access keys. See cluster-config/identities.toml for the format
+    /// signatures of these access keys
     #[arg(long, value_name = "FILE", help_heading = DEPLOYMENT)]
     pub identities: Option<PathBuf>,
     /// Reject unknown roles, principals and AKIA or ASIA access keys in every account, instead of treating them as the

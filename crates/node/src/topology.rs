@@ -284,7 +284,9 @@ pub enum TopologyError {
         cause: std::io::Error,
     },
     /// The file's contents are invalid.
-    #[error("{}{}: {what}; correct the file (cluster-config/two-regions.toml explains every field)", file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
+    #[error("{}{}: {what}; correct the file. This one describes a test cluster:\n  credentials = \"any\"\n  \
+         test_clock = true\n  [[region]]\n  name = \"us-east-1\"\n  nodes = 3",
+         file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
     Invalid {
         /// The topology file.
         file: PathBuf,

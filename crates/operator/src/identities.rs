@@ -52,8 +52,9 @@ pub enum IdentitiesError {
         cause: std::io::Error,
     },
     /// The file's contents are invalid.
-    #[error("the identities file {}, line {line}: {problem}; nothing was changed. Correct the file \
-             (cluster-config/identities.toml explains every field)", file.display())]
+    #[error("the identities file {}, line {line}: {problem}; nothing was changed. Correct the file. This one \
+             declares a user:\n  [[account]]\n  id = \"111122223333\"\n  [[account.user]]\n  name = \"developer\"",
+            file.display())]
     Malformed {
         /// The path of the identities file.
         file: PathBuf,

@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(suspicious_character_hint("a\t= 'café 😀'", 1), None);
     }
 
-    /// Catches line endings that turn a whole file into one comment, and a file that is rejected although it hides nothing.
+    /// Catches line endings that turn a whole file into one comment, and a harmless file that is rejected.
     #[test]
     fn line_ends_never_empty_a_file() {
         let normalize = |text: &str| normalize_line_ends(text.to_owned());

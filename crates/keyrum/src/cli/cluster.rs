@@ -25,7 +25,7 @@ pub(crate) enum Cluster {
   keyrum cluster up --data data
 
   # Start the cluster of a topology file, with the keys and roles of a CDK app
-  keyrum cluster up --config cluster-config/two-regions.toml --seed-file cdk.out")]
+  keyrum cluster up --config topology.toml --seed-file cdk.out")]
     Up(Box<Up>),
     /// Show each node's process, Raft role, term, log position, state digest and readiness
     Status(ClusterStatus),
@@ -100,7 +100,7 @@ pub(crate) enum Cluster {
     /// The command verifies the whole backup before it writes anything, and prints how to start the new cluster.
     #[command(after_help = "Examples:
   # Move a cluster onto three hosts
-  keyrum cluster restore monday.backup --config cluster-config/three-hosts.toml --data restored")]
+  keyrum cluster restore monday.backup --config three-hosts.toml --data restored")]
     Restore(RestoreCluster),
     /// Show and rotate the TLS certificates with which nodes authenticate each other
     #[command(subcommand)]
@@ -113,7 +113,7 @@ pub(crate) enum Cluster {
     #[command(after_help = "Examples:
   # Bundle node 2 of each Region for a second machine
   keyrum cluster bundle us-east-1/2 eu-west-1/2 --output host2.bundle \\
-    --config cluster-config/three-hosts.toml")]
+    --config three-hosts.toml")]
     Bundle(CreateBundle),
     /// Set up this machine's data directory from a bundle
     ///

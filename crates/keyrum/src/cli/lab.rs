@@ -39,13 +39,13 @@ pub(crate) enum Lab {
     /// exposed a problem in it, and 3 if the result is inconclusive, for example because time ran out.
     #[command(after_help = "Examples:
   # Try every failure at every KMS call of a program
-  keyrum lab explore -- python3 examples/retry.py
+  keyrum lab explore -- python3 app.py
 
   # Check that no failure leaves plaintext behind
-  keyrum lab explore --check '! grep -s card.4111 export.txt' -- python3 examples/export.py
+  keyrum lab explore --check '! grep -s card.4111 export.txt' -- python3 app.py
 
   # Require it to survive a Region outage too, and write an HTML report
-  keyrum lab explore --must-fail-over --output explore.html -- python3 examples/failover.py")]
+  keyrum lab explore --must-fail-over --output explore.html -- python3 app.py")]
     Explore(Box<super::LabExplore>),
     /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
     ///

@@ -38,7 +38,7 @@ use crate::{Failure, cli, notices, selection};
 
 const MULTI_HOST_ERROR: &str = "nothing was started: the topology file places nodes on several machines, and \
      `keyrum cluster up` runs nodes only on this one. Prepare each machine with `keyrum cluster bundle`, and start \
-     its nodes with `keyrum node` (see docs/guides/multi-host.md)";
+     its nodes with `keyrum node` (see `keyrum cluster bundle --help`)";
 
 /// Runs the cluster until it receives a signal or a stop request.
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {

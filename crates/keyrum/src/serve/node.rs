@@ -229,7 +229,11 @@ fn only_node(data_dir: &DataDir, region: &Region) -> Result<NodeName, Failure> {
     nodes.retain(|node| node.region == *region);
     match &nodes[..] {
         [node] => Ok(node.clone()),
-        [] => Err(format!("the data directory {root} has no current node of {region}; see docs/guides/recovery.md to replace a removed node").into()),
+        [] => Err(format!(
+            "the data directory {root} has no current node of {region}; to replace a removed node, run `keyrum cluster \
+             add` and `keyrum cluster bundle` on the first host, and `keyrum cluster unpack` here"
+        )
+        .into()),
         _ => Err(format!("the data directory {root} has several nodes of {region}; choose one with --node").into()),
     }
 }

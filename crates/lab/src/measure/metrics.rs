@@ -101,10 +101,10 @@ impl Metric {
             let names = METRICS.iter().map(|metric| metric.name);
             let mut similar = Vec::from_iter(names.clone().filter(|known| known.contains(name)).take(4));
             if similar.is_empty() {
-                similar = similar_names(name, names);
+                similar = similar_names(name, names.clone());
             }
             match similar[..] {
-                [] => format!("there is no metric {name:?}; docs/reference/lab.md lists them"),
+                [] => format!("there is no metric {name:?}; the metrics are {}", Vec::from_iter(names).join(", ")),
                 _ => format!("there is no metric {name:?}; did you mean {}?", similar.join(" or ")),
             }
         })

@@ -30,7 +30,7 @@ pub(super) fn unknown_fault_error(word: &str, names: impl IntoIterator<Item = &'
     meant.truncate(SUGGESTIONS_MAX);
 
     let advice = match meant[..] {
-        [] => "the usual ones are kill, pause, cut, delay and outage, and docs/reference/faults.md has all".to_owned(),
+        [] => "the usual ones are kill, pause, cut, delay and outage, and `keyrum fault --help` lists more".to_owned(),
         _ => format!("did you mean `{}`?", meant.join("` or `")),
     };
     format!("unknown fault kind {word:?}; {advice}")

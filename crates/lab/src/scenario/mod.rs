@@ -256,7 +256,8 @@ pub enum ScenarioError {
         cause: std::io::Error,
     },
     /// The contents of the file are invalid.
-    #[error("{}{}: {message} (see docs/reference/scenario.md and script.md)", file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
+    #[error("{}{}: {message} (for an example, run `keyrum lab sim all-faults --print-scenario`)",
+        file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
     Invalid {
         /// The scenario file.
         file: PathBuf,

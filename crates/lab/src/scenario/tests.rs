@@ -151,7 +151,7 @@ fn invalid_settings_are_reported_with_their_line() {
         let error_text = parse_lines(lines).unwrap_err();
         assert!(error_text.starts_with(&format!("s.toml, line {line}: ")), "{lines}: {error_text}");
         assert!(error_text.contains(expected), "{lines}: {error_text}");
-        assert!(error_text.contains("see docs/reference/scenario.md"), "{error_text}");
+        assert!(error_text.contains("all-faults --print-scenario"), "{error_text}");
     }
 
     let error_text = parse("title = \"t\"\nminutes = 0", ExecutionMode::Simulation).unwrap_err();

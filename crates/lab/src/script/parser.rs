@@ -462,7 +462,11 @@ impl Parser<'_> {
     /// Checks that a line's first word can begin a call. The errors explain the correct form after common mistakes.
     fn check_call_start(&self, first: &str) -> Result<(), String> {
         if KEYWORDS.contains(&first) {
-            return Err(format!("`{first}` cannot be used like this; see docs/reference/script.md"));
+            return match first {
+                "print" => usage("`print VALUE`, such as `print $key.KeyState`"),
+                "within" => usage("one `within DURATION`, at the start of a call, an `expect` or a `check`"),
+                _ => usage(&format!("`{first}` on a line of its own")),
+            };
         }
         if Model::get().operation(first).is_some() {
             return Err(format!("a call begins with its Region, as in `{} {first}`", self.regions[0]));

@@ -41,6 +41,8 @@ fn mistakes_are_rejected_with_their_line() {
         ("expect $key.KeyId !==$key.KeyId", 4, "not a sign"),
         ("expect $key.KeyId != a and $key.Enabled = true", 4, "not one value"),
         ("expect $key.KeyState > Enabled", 4, "cannot be compared"),
+        ("print", 4, "`print VALUE`"),
+        ("settle us-east-1", 4, "`settle` on a line of its own"),
         ("print key=$key", 4, "longer value"),
         ("fault cut us-east-1/1 us-east-1/1", 4, "the same"),
         ("clients 2\nall = us-east-1 ListKeys\nend\nexpect count all rejected = 0", 7, "add `join`"),

@@ -44,9 +44,8 @@ pub enum NodeError {
     },
     /// The node's data is missing under `keyrum dev`, which cannot replace a node.
     #[error("the data of node {node} in {} is missing. The node may have voted, so it must not rejoin with an empty \
-         log, and `keyrum dev` cannot replace nodes. Run `keyrum cluster up --data {} --config FILE` with a topology \
-         file that has the same Regions and nodes (cluster-config/two-regions.toml matches the defaults of `keyrum \
-         dev`). Then run `keyrum cluster remove {node}` and add a node with another id using `keyrum cluster add`. \
+         log, and `keyrum dev` cannot replace nodes. Run `keyrum cluster up --data {}`. Then run `keyrum cluster \
+         remove {node}` and add a node with another id using `keyrum cluster add`. \
          After that, `keyrum dev` can use the directory again", store.display(), dir.display())]
     DataMissingInDev {
         node: NodeName,

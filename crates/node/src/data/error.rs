@@ -138,8 +138,8 @@ pub enum DataError {
     /// This host has lost certificates that only the CA's host can issue.
     #[error("this host has lost its certificates in {}. To replace them, run `keyrum cluster bundle {nodes} --output \
          FILE` on the host where the cluster was created, then `keyrum cluster unpack FILE` here, which keeps the \
-         nodes' data. If this is that host, run `keyrum cluster restore BACKUP --authority-only` here; \
-         docs/guides/recovery.md explains what to do without a backup", dir.display())]
+         nodes' data. If this is that host, run `keyrum cluster restore BACKUP --authority-only` here. \
+         Without a backup, restart no node, and follow \"The CA's key is lost for good\" in the manual", dir.display())]
     CertificatesLost {
         /// The directory of certificates.
         dir: PathBuf,

@@ -44,7 +44,7 @@ pub async fn run(directory: PathBuf, region: &Region) -> Result<(), Failure> {
     failures.extend(reconcile(reconciler, region, &cluster.order).await?);
     output::print(
         "Lost writes that no other Region received remain lost. Review the keys and identities that changed around the \
-         time of the loss; docs/reference/recovery.md lists what may differ\n",
+         time of the loss; the manual's recovery reference lists what may differ\n",
     )?;
     crate::combine_failures(failures)
 }

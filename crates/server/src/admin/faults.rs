@@ -70,7 +70,7 @@ pub(super) async fn clear(
     faults: Option<&Arc<Faults>>,
     query: Option<&str>,
 ) -> Result<Value, AdminError> {
-    // Only a test cluster's nodes can have faults. Any cluster can be healed, because its nodes can be killed or paused.
+    // Only a test cluster's nodes have faults, but `fault heal` follows a kill or a pause on any cluster.
     let Some(faults) = faults else {
         return Ok(faults_json(Vec::new()));
     };

@@ -46,7 +46,8 @@ pub enum BundleError {
     /// The cluster runs on a single host, so it needs no bundle.
     #[error(
         "nothing was bundled: the topology file places all nodes on this host, where `keyrum cluster up` runs them. \
-         First give each node the `address` at which the other nodes reach it (docs/guides/multi-host.md)"
+         First give each node the `address` at which the other nodes reach it, as in \
+         {{ id = 1, address = \"10.0.0.1\", api = 4601, peer = 4701, admin = 4801 }}"
     )]
     SingleHost,
     /// The node has already run on this host.
