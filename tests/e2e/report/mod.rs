@@ -317,6 +317,7 @@ fn the_command_writes_the_report() {
     for (arguments, expected) in [
         (&["none.json"][..], "cannot read none.json"),
         (&["bad.json"], "bad.json is not a JSON history of an experiment: invalid type"),
+        (&["run.html"], "open it in a browser"),
         (&["run.json", "--output", "run.json"], "specify another file with --output"),
         (&["run.json", "--output", "no/folder.html"], "cannot write no/folder.html"),
     ] {

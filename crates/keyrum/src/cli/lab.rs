@@ -293,6 +293,13 @@ pub(crate) struct LabReport {
     pub(crate) output: Option<PathBuf>,
 }
 
+impl LabReport {
+    /// Returns the report's path without `--output`, unless that path is the input itself.
+    pub(crate) fn default_output(&self) -> Option<PathBuf> {
+        Some(self.file.with_extension("html")).filter(|output| *output != self.file)
+    }
+}
+
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LabSim {
     /// Number that determines the simulation's random choices. Reuse it with the same binary to replay a run. Only a

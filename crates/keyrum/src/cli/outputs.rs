@@ -57,7 +57,7 @@ impl NamedFiles {
     pub(super) fn with_derived(mut self, lab: Option<&Lab>) -> Self {
         match lab {
             Some(Lab::Report(args)) if args.output.is_none() => {
-                self.outputs.push(("output", args.file.with_extension("html")))
+                self.outputs.extend(args.default_output().map(|file| ("output", file)));
             }
             Some(Lab::Run(args)) => {
                 let outputs = Outputs::from(&args.outputs);

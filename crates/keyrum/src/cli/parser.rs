@@ -61,7 +61,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli
     remove_scenario_flag(&mut args);
     super::fault::prepare(&mut args)?;
     let mut command = command();
-    let matches = command.try_get_matches_from_mut(args).map_err(|error| add_tip(error, &command))?;
+    let matches = command.try_get_matches_from_mut(&args).map_err(|error| add_tip(error, &command, &args))?;
     let mut innermost = &matches;
     while let Some((_, matches)) = innermost.subcommand() {
         innermost = matches;

@@ -23,6 +23,15 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
         .into());
     }
 
+    let Some(out) = args.output.clone().or_else(|| args.default_output()) else {
+        return Err(format!(
+            "{} has the name of a report; open it in a browser. This command creates a report from the history that \
+             `keyrum lab sim --history FILE.json` writes",
+            file.display()
+        )
+        .into());
+    };
+
     let text = fs::read(file)
         .and_then(|bytes| Ok(text::decode(&bytes)?))
         .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
@@ -35,7 +44,6 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
     })?;
     let html = report::html(&experiment);
 
-    let out = args.output.clone().unwrap_or_else(|| file.with_extension("html"));
     if out == Path::new("-") {
         if output::is_json() {
             return Err("--json and `--output -` both need standard output; omit one of them".into());

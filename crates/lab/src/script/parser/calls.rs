@@ -14,6 +14,10 @@ use crate::workload::api::SDK_ATTEMPTS;
 /// The highest value of a call's `attempts` setting.
 const ATTEMPTS_MAX: u64 = 100;
 
+/// The parameters for which KMS generates the values, so that the name of a variable is never a valid one.
+const GENERATED_PARAMETERS: [&str; 7] =
+    ["KeyId", "TargetKeyId", "SourceKeyId", "DestinationKeyId", "GrantId", "CiphertextBlob", "ImportToken"];
+
 impl Parser<'_> {
     /// Parses a line of the form `TARGET OPERATION name=value... [=> EXPECTED]`. Each `name=value` is a request
     /// parameter or one of the client settings `reads`, `attempts` and `as`, and may also precede the operation.
@@ -44,6 +48,7 @@ impl Parser<'_> {
         let must_be_valid = !patterns
             .iter()
             .any(|pattern| matches!(pattern, OutcomePattern::Error(name, _) if name == "ValidationException"));
+        let must_succeed = patterns.iter().all(|pattern| matches!(pattern, OutcomePattern::Success(_)));
         let mut call = Call {
             target,
             operation: operation.name,
@@ -61,6 +66,9 @@ impl Parser<'_> {
                 ("attempts", count) => call.attempts = parse_count(count, ATTEMPTS_MAX)? as u32,
                 ("as", caller) => call.caller = NamedCaller::parse(caller)?,
                 (path, value) => {
+                    if must_succeed {
+                        self.check_missing_dollar(path, value)?;
+                    }
                     let is_response = false;
                     let member = MemberPath::of(operation.input, path, is_response)
                         .map_err(|message| format!("{}: {message}", operation.name))?;
@@ -91,6 +99,15 @@ impl Parser<'_> {
             Some(missing) => Err(format!("{} requires the parameter {}", operation.name, missing.name)),
             None => Ok(call),
         }
+    }
+
+    /// Rejects a variable without its `$`, such as `KeyId=key`, where the literal text would fail the call.
+    fn check_missing_dollar(&self, parameter: &str, value: &str) -> Result<(), String> {
+        let name = value.split('.').next().unwrap_or_default();
+        if GENERATED_PARAMETERS.contains(&parameter) && self.scope.contains_key(name) {
+            return Err(format!("{parameter}: a variable needs a $; write {parameter}=${value}"));
+        }
+        Ok(())
     }
 
     /// Parses a `wrap` line, which encrypts key material for import. `parameters` is the variable with a saved
