@@ -60,7 +60,8 @@ fn every_link_has_a_target() {
             assert!(exists, "{}: the link target {target} does not exist", name.display());
             if !section.is_empty() {
                 let mut headings = prose(&pages[&path]).filter(|line| line.starts_with('#'));
-                let exists = headings.any(|heading| anchor(heading.trim_start_matches('#')) == section);
+                let exists = headings.any(|heading| anchor(heading.trim_start_matches('#')) == section)
+                    || pages[&path].contains(&format!("<a id=\"{section}\">"));
                 assert!(exists, "{}: the section {target} does not exist", name.display());
             }
         }

@@ -4,7 +4,6 @@
 mod blocking_io;
 mod conventions;
 mod dependencies;
-mod experiments;
 mod function_length;
 mod import_cycles;
 mod kubernetes;

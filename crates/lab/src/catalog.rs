@@ -19,9 +19,17 @@ pub struct Entry {
     pub text: &'static str,
     /// The values of `--vary` that a sweep uses unless it is given others. Empty for a single experiment.
     pub axes: &'static [&'static str],
-    /// The flags of the experiment's *control*: one change under which its answer differs. A sweep has none, because
-    /// its cells differ from each other.
-    pub control: Option<&'static str>,
+    /// The experiment's control. A sweep has none, because its cells differ from each other.
+    pub control: Option<Control>,
+}
+
+/// One change to an experiment under which its answer differs.
+#[derive(Debug, Clone, Copy)]
+pub struct Control {
+    /// The flags that make the change.
+    pub flags: &'static str,
+    /// How the answer differs, in whole sentences.
+    pub effect: &'static str,
 }
 
 impl Entry {
@@ -34,12 +42,12 @@ impl Entry {
 }
 
 macro_rules! experiment {
-    ($name:literal, $control:literal) => {
+    ($name:literal, $flags:literal, $effect:literal) => {
         Entry {
             name: $name,
             text: include_str!(concat!("../../../cluster-config/experiments/", $name, ".toml")),
             axes: &[],
-            control: Some($control),
+            control: Some(Control { flags: $flags, effect: $effect }),
         }
     };
 }
@@ -60,56 +68,96 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
     (
         "Raft",
         &[
-            experiment!("leader-crash", "--set election_timeout=2s"),
-            experiment!("quorum-loss", "--set nodes=5"),
-            experiment!("bridge", "--without pre-vote --seed 1"),
-            experiment!("one-way", "--set values.direction=out"),
-            experiment!("event-faults", "--without log-sync --seed 1"),
-            experiment!("all-faults", "--without read-index --seed 1"),
+            experiment!("leader-crash", "--set election_timeout=2s", "The wait grows to about 2 seconds."),
+            experiment!("quorum-loss", "--set nodes=5", "Every call succeeds."),
+            experiment!("bridge", "--without pre-vote --seed 1", "The returning pair forces an election."),
+            experiment!(
+                "one-way",
+                "--set values.direction=out",
+                "The old leader cannot send. The client gets the same error, but the key stays enabled."
+            ),
+            experiment!("event-faults", "--without log-sync --seed 1", "A power loss undoes acknowledged writes."),
+            experiment!("all-faults", "--without read-index --seed 1", "Stale reads make some objects inconsistent."),
         ],
     ),
     (
         "Multi-Region keys",
         &[
-            experiment!("primary-region-lost", "--set values.down=us-east-1/follower"),
-            experiment!("move-cut-off", "--without step-down-first --seed 1"),
-            experiment!("rotation-cut-off", "--without two-phase-rotation --seed 1"),
+            experiment!(
+                "primary-region-lost",
+                "--set values.down=us-east-1/follower",
+                "The Region keeps its quorum, so the rotation and the first promotion succeed."
+            ),
+            experiment!("move-cut-off", "--without step-down-first --seed 1", "The key briefly has two primaries."),
+            experiment!(
+                "rotation-cut-off",
+                "--without two-phase-rotation --seed 1",
+                "The replica cannot decrypt the new data."
+            ),
         ],
     ),
     (
         "Read modes",
         &[
-            experiment!("stale-read-local", "--set values.reads=lease"),
-            experiment!("fresh-read", "--set values.reads=local"),
-            experiment!("lease-and-clock", "--set values.speed=0.9"),
-            experiment!("lost-update", "--set values.reads=linearizable"),
-            experiment!("no-lost-update", "--set values.reads=local"),
+            experiment!(
+                "stale-read-local",
+                "--set values.reads=lease",
+                "The old leader stops serving reads before a new one can be elected."
+            ),
+            experiment!("fresh-read", "--set values.reads=local", "The old leader reports the key as enabled."),
+            experiment!(
+                "lease-and-clock",
+                "--set values.speed=0.9",
+                "The lease expires in time, and no read is stale."
+            ),
+            experiment!("lost-update", "--set values.reads=linearizable", "The result is `a-b-c`."),
+            experiment!("no-lost-update", "--set values.reads=local", "The result is `a-c`."),
         ],
     ),
     (
         "Client behavior",
         &[
-            experiment!("naive-client", "--set reads=linearizable"),
-            experiment!("patient-client", "--set workload.kind=fresh-keys"),
-            experiment!("lost-answers", "--set fault.1.after_change=false"),
-            experiment!("lists", "--without read-index --seed 1"),
-            experiment!("silent-region", "--set fault.for=300ms"),
+            experiment!("naive-client", "--set reads=linearizable", "Every key is found."),
+            experiment!(
+                "patient-client",
+                "--set workload.kind=fresh-keys",
+                "Clients do not retry, and fail to use most keys."
+            ),
+            experiment!(
+                "lost-answers",
+                "--set fault.1.after_change=false",
+                "The failed requests are not executed, and no extra key exists."
+            ),
+            experiment!(
+                "lists",
+                "--without read-index --seed 1",
+                "The partitioned leader lists deleted aliases, and misses new ones."
+            ),
+            experiment!("silent-region", "--set fault.for=300ms", "No client times out, and no extra key exists."),
         ],
     ),
     (
         "Permissions",
         &[
-            experiment!("revoked-grant", "--set values.reads=local"),
-            experiment!("policy-race", "--without read-index --seed 1"),
+            experiment!("revoked-grant", "--set values.reads=local", "The partitioned node accepts the revoked grant."),
+            experiment!(
+                "policy-race",
+                "--without read-index --seed 1",
+                "The partitioned leader applies outdated policies."
+            ),
         ],
     ),
     (
         "Storage",
         &[
-            experiment!("full-disk", "--set values.role=follower"),
-            experiment!("bit-flip", "--set fault.file=mark"),
-            experiment!("power-loss", "--without log-sync --seed 1"),
-            experiment!("broken-key-stores", "--faults none"),
+            experiment!("full-disk", "--set values.role=follower", "Only that follower stops, and the leader stays."),
+            experiment!(
+                "bit-flip",
+                "--set fault.file=mark",
+                "The flip hits a file that has a second copy of its value, and the node is not replaced."
+            ),
+            experiment!("power-loss", "--without log-sync --seed 1", "The disabled key is enabled again."),
+            experiment!("broken-key-stores", "--faults none", "About half as many calls are rejected."),
         ],
     ),
     (

@@ -25,6 +25,7 @@ fn every_command_takes_a_name() {
         ("list", 0, "(run: --power-loss)"),
         ("list bridge", 0, "split into two pairs"),
         ("list bridge", 0, "keyrum lab sim bridge --without pre-vote --seed 1"),
+        ("list bridge", 0, "The returning pair forces an election."),
         ("report bridge", 1, "lab sim bridge --output"),
         ("sim brigde", 1, "such as bridge"),
         ("sweep bridge", 2, "--vary"),

@@ -2,11 +2,10 @@
 
 use std::process::Command;
 
-use keyrum_lab::catalog::{self, Entry};
+use keyrum_lab::catalog::{self, Control, Entry};
 use keyrum_tests::keyrum;
 
 const TABLE: &str = include_str!("controls.txt");
-const CATALOG_PAGE: &str = include_str!("../../../docs/guides/experiments.md");
 
 /// A section of the table, which compares two answers.
 struct Comparison {
@@ -85,7 +84,8 @@ fn wrong_values(entry: &Entry) -> Vec<String> {
     let unchanged = answer(entry, "");
     let mut wrong = Vec::new();
     for Comparison { change, rows } in comparisons(entry) {
-        let changed = entry.control.map(|control| answer(entry, if change.is_empty() { control } else { change }));
+        let changed =
+            entry.control.map(|control| answer(entry, if change.is_empty() { control.flags } else { change }));
         for (index, [label, first, second]) in rows.into_iter().enumerate() {
             let values = match &changed {
                 Some(changed) => [&unchanged, changed].map(|text| columns_after(text, &[label])[0]),
@@ -118,7 +118,7 @@ fn extended_every_sweep_has_cells_that_differ() {
     assert_answers(catalog::entries().filter(|entry| !entry.axes.is_empty()));
 }
 
-/// Catches an entry without a control in the table or in the manual, and a suggestion of the manual that no test runs.
+/// Catches an entry without a control in the table, and a suggestion in its description that no test runs.
 #[test]
 fn the_table_has_every_control_and_suggestion() {
     for entry in catalog::entries() {
@@ -127,10 +127,9 @@ fn the_table_has_every_control_and_suggestion() {
         let control = comparisons.iter().find(|found| found.change.is_empty() || entry.control.is_none());
         assert!(control.is_some_and(|control| control.rows.iter().any(|[_, one, other]| one != other)), "{name}");
 
-        let Some(flags) = entry.control else { continue };
-        let section = CATALOG_PAGE.split("\n## ").find(|section| section.lines().next() == Some(name)).unwrap();
-        assert!(section.contains(&format!("**Control:** With `{flags}`")), "the manual lacks the control of {name}");
-        for suggestion in section.split('`').filter(|code| code.starts_with("--set ") && *code != flags) {
+        let Some(Control { flags, .. }) = entry.control else { continue };
+        let about = entry.text.split("about = \"\"\"").nth(1).and_then(|rest| rest.split("\"\"\"").next()).unwrap();
+        for suggestion in about.split('`').filter(|code| code.starts_with("--set ") && *code != flags) {
             assert!(comparisons.iter().any(|found| found.change == suggestion), "[{name}] {suggestion} is missing");
         }
     }

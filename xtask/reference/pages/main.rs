@@ -5,6 +5,7 @@ mod cli;
 mod config_files;
 mod control_api;
 mod environment;
+mod experiments;
 mod help;
 mod lab;
 mod markdown;

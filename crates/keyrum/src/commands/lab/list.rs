@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use keyrum_lab::catalog::{self, Entry};
+use keyrum_lab::catalog::{self, Control, Entry};
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_terminal::output;
@@ -47,14 +47,15 @@ fn describe(argument: &Path) -> Result<ExitCode, Failure> {
     }
 
     let control = entry.and_then(|entry| entry.control);
-    if let Some((flags, command)) = control.zip(commands.first()) {
-        text += &format!("\nIts control has another answer:\n\n  keyrum lab {command} {name} {flags}\n");
+    if let Some((Control { flags, effect }, command)) = control.zip(commands.first()) {
+        text += &format!("\nIts control has another answer. {effect}\n\n  keyrum lab {command} {name} {flags}\n");
     }
 
     output::report(
         &text,
         &json!({
-            "name": name, "question": question, "title": title, "about": about, "commands": commands, "control": control,
+            "name": name, "question": question, "title": title, "about": about, "commands": commands,
+            "control": control.map(|control| control.flags),
         }),
     )?;
     Ok(ExitCode::SUCCESS)
