@@ -82,17 +82,9 @@ fn describe_variant(words: &str) -> &'static str {
     }
 }
 
-/// Returns the table of faults by mode, followed by the numbered reasons for its gaps.
+/// Returns the table of faults by mode.
 fn faults_by_mode(source: &SourceTree) -> String {
-    let mut reasons = Vec::new();
-    let mut cell = |error: Option<String>| {
-        let Some(error) = error else {
-            return "yes".to_owned();
-        };
-        let known = reasons.iter().position(|reason| *reason == error);
-        reasons.extend(known.is_none().then_some(error));
-        format!("no ({})", known.map_or(reasons.len(), |index| index + 1))
-    };
+    let cell = |error: Option<String>| if error.is_none() { "yes" } else { "no" }.to_owned();
     let mut rows = Vec::new();
     let mut previous_kind = None;
     for row in fault_modes::rows() {
@@ -110,9 +102,7 @@ fn faults_by_mode(source: &SourceTree) -> String {
             },
         ]);
     }
-    let notes = (1..).zip(reasons).map(|(number, reason)| vec![format!("{number}"), reason]);
     table(&["Example", "Effect", "Kind", "Running cluster", "`lab sim`", "`lab run`"], &rows)
-        + &table(&["Note", "Error message"], &Vec::from_iter(notes))
 }
 
 fn events(source: &SourceTree) -> String {
