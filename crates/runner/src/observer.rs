@@ -209,10 +209,13 @@ impl Observations {
         }
     }
 
-    /// Forgets the nodes that are no longer members of the cluster.
-    fn retain_nodes(&self, nodes: &BTreeMap<NodeName, AdminClient>) {
-        let mut state = self.0.borrow_mut();
-        state.nodes.retain(|name, _| nodes.contains_key(name));
+    /// Records the nodes that are no longer members of the cluster as down, and forgets them.
+    fn retain_nodes(&self, members: &BTreeMap<NodeName, AdminClient>, at_us: u64) {
+        let removed = Vec::from_iter(self.0.borrow().nodes.keys().filter(|name| !members.contains_key(name)).cloned());
+        for name in removed {
+            self.record_status(&name, None, at_us);
+            self.0.borrow_mut().nodes.remove(&name);
+        }
     }
 
     /// Records the state of a multi-Region key in one Region, if the state has changed.
@@ -256,7 +259,7 @@ pub(crate) async fn observe(
             continue;
         };
         let admins = &injector.nodes;
-        observations.retain_nodes(admins);
+        observations.retain_nodes(admins, recorder.now_us());
         processes::update_cluster_map(api.cluster(), &data_dir);
 
         let poll_started_us = recorder.now_us();

@@ -238,10 +238,14 @@ impl Run {
 
         // Stop the node. Forget the faults that damaged it or took it down, so that none of them restarts it.
         self.reset_process(location);
-        self.recording.record_node_down(location);
         self.damaged_disks.remove(&location);
         self.down.remove(&location);
         self.hosts.kill(&location.host());
+
+        // Record it as down now, because no later step looks at it.
+        self.recording.record_node_down(location);
+        self.network.message_recorder.record_node(self.time.ms(), location, &self.machine(location).process.borrow());
+        self.observe_nodes();
 
         // Remove it from the lists of the run and of the clients.
         self.inventory.remove(location);

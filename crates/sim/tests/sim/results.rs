@@ -1,5 +1,6 @@
 //! Tests that a run's status and measurements describe what a user would see.
 
+use keyrum_lab::animation::Role;
 use keyrum_lab::experiment::Status;
 use keyrum_lab::measure::{Measurements, impacts};
 use keyrum_sim::{SimOptions, record};
@@ -258,4 +259,16 @@ fn the_logs_are_recorded_without_changing_the_run() {
     let [old, new] = ["us-east-1/1", "us-east-1/4"].map(|node| *logs_of(node).last().unwrap());
     assert!(old.committed < old.last && old.term < new.term, "{old:?} {new:?}");
     assert!(logs_of("us-east-1/4")[0].is_learner && !new.is_learner);
+}
+
+/// Catches a removed leader that keeps its role to the end of the playback.
+#[test]
+fn a_removed_leader_is_recorded_as_down() {
+    let script = "old = node us-east-1/leader\nfault member-added us-east-1\nwait 5s\nfault member-removed $old\n\
+                  wait 5s\nus-east-1 CreateKey";
+    let animation = record(scripted(SEED, script, "")).1.animation;
+
+    let roles = animation.roles.iter().filter(|(_, host, _)| animation.hosts[*host] == "us-east-1/1");
+    let roles = Vec::from_iter(roles.map(|(.., role)| *role));
+    assert!(roles.contains(&Role::Leader) && roles.ends_with(&[Role::Down]), "{roles:?}");
 }
