@@ -122,7 +122,7 @@ impl Verdict {
         let mut command = match &self.scenario {
             Some(file) => {
                 let file = shell_quote(file);
-                format!("keyrum lab sim --seed {seed} --scenario {file} --minutes {minutes}")
+                format!("keyrum lab sim --seed {seed} {file} --minutes {minutes}")
             }
             None if self.swarm => format!("keyrum lab sim --seed {seed}"),
             None => format!("keyrum lab sim --seed {seed} --region-count {regions} --minutes {minutes}"),

@@ -45,7 +45,7 @@ pub(crate) fn experiment() -> Experiment {
     let results = check_results(stale_read_calls, failed_decrypt_calls);
     Experiment {
         title: "Moves of a primary while Regions are cut off".to_owned(),
-        replay: "keyrum lab sim --seed 17 --scenario experiments/primary-moves.toml".to_owned(),
+        replay: "keyrum lab sim --seed 17 experiments/primary-moves.toml".to_owned(),
         simulated: true,
         regions: (REGIONS.iter())
             .map(|name| RegionMembers { name: (*name).to_owned(), nodes: vec![1, 2, 3] })

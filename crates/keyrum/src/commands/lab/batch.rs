@@ -109,18 +109,17 @@ pub(super) fn replay_command(args: &LabSim) -> String {
     format!("keyrum lab sim {}", quoted_flags.join(" "))
 }
 
-/// Returns the flags of `keyrum lab sim` that reproduce `args`.
+/// Returns the arguments of `keyrum lab sim` that reproduce `args`.
 pub(super) fn sim_flags(args: &LabSim) -> Vec<String> {
     let mut flags = vec!["--seed".to_owned(), first_seed(args).to_string()];
+    flags.extend(args.scenario.as_ref().map(|file| file.display().to_string()));
     let mut add = |name: &str, value: Option<String>| {
         if let Some(value) = value {
             flags.extend([name.to_owned(), value]);
         }
     };
 
-    let file = args.scenario.as_ref();
     add("--seeds", args.seeds.map(|count| count.to_string()));
-    add("--scenario", file.map(|file| file.display().to_string()));
     add("--region-count", args.region_count.map(|count| count.to_string()));
     add("--nodes", args.nodes.map(|count| count.to_string()));
     add("--minutes", args.minutes.map(|minutes| minutes.to_string()));

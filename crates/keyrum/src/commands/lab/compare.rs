@@ -180,7 +180,7 @@ impl Runs {
 fn replay_command(args: &LabCompare, mechanism: Mechanism, seed: u64) -> String {
     let mut command = format!("keyrum lab compare --without {mechanism} --seed {seed}");
     if let Some(file) = &args.scenario {
-        command += &format!(" --scenario {}", shell_quote(&file.to_string_lossy()));
+        command += &format!(" {}", shell_quote(&file.to_string_lossy()));
     }
     for flag in args.deployment.flags() {
         command += &format!(" {}", shell_quote(&flag.to_string_lossy()));
