@@ -123,13 +123,12 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     verdict.summary = Summary::of(&experiment, seed, scenario, &options.metrics, options.measure || asks_nothing);
     verdict.answers = verdict.summary.answers();
 
+    let without =
+        if options.without.is_empty() { String::new() } else { format!(" without {}", list(&options.without)) };
     experiment.title = match scenario {
-        Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
-        None => format!("Seed {seed}, simulated"),
+        Some(scenario) => format!("{} (seed {seed}{without})", scenario.title),
+        None => format!("Seed {seed}, simulated{without}"),
     };
-    if !options.without.is_empty() {
-        experiment.title += &format!(" without {}", list(&options.without));
-    }
     if let Some(scenario) = scenario {
         experiment.about.clone_from(&scenario.about);
     }
