@@ -108,6 +108,10 @@ pub struct Experiment {
     /// The IDs of the keys that the script created, in order, by their variable such as `$old`, or else by their line.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub script_keys: BTreeMap<String, Vec<String>>,
+    /// The other generated IDs in the script's responses, by their kind such as `material`. Each has a number from 1,
+    /// in the order in which the IDs of its kind appeared.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub script_ids: BTreeMap<String, BTreeMap<String, usize>>,
     /// When the clients' final reads began. All Regions had recovered and delivered their messages by then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub final_reads_from_us: Option<u64>,

@@ -101,7 +101,7 @@ impl Summary {
         metrics: &[&Metric],
         adds_defaults: bool,
     ) -> Self {
-        let record = Record { experiment, seed };
+        let record = Record::new(experiment, seed);
         let measured = LazyCell::new(|| Measurements::of(experiment));
         let question = scenario.and_then(|scenario| Some(scenario.question.as_ref()?.changed_by(&scenario.overrides)));
         let mut summary = Self { faults: describe_faults(experiment), seeds: vec![seed], ..Self::default() };

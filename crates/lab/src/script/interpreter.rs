@@ -79,6 +79,8 @@ pub struct ScriptRun {
     outcomes: RefCell<BTreeMap<String, Vec<Outcome>>>,
     /// The keys that the script has created, for [`Experiment::script_keys`].
     keys: RefCell<BTreeMap<String, Vec<String>>>,
+    /// The other generated IDs that the script has received, for [`Experiment::script_ids`].
+    ids: RefCell<BTreeMap<String, BTreeMap<String, usize>>>,
     /// Maps the Base64 form of each blob that the script contains to its text in the script.
     literals: RefCell<BTreeMap<String, String>>,
     /// How far the script has advanced each Region's clock, by Region index.
@@ -120,6 +122,7 @@ impl ScriptRun {
             steps: RefCell::default(),
             outcomes: RefCell::default(),
             keys: RefCell::default(),
+            ids: RefCell::default(),
             literals: RefCell::default(),
             advanced_ms: RefCell::new(vec![0; scenario.topology.regions().len()]),
             unknown_write_line: Cell::new(None),
@@ -187,6 +190,7 @@ impl ScriptRun {
     pub fn record(&self, experiment: &mut Experiment) {
         experiment.script = self.steps.take();
         experiment.script_keys = self.keys.take();
+        experiment.script_ids = self.ids.take();
         if self.is_over() && !self.has_failed() {
             self.check_metrics(experiment);
         }

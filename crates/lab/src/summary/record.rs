@@ -20,26 +20,51 @@ const NAME_CHARS_MAX: usize = 36;
 
 /// A checked experiment, and the seed that repeats it.
 pub(super) struct Record<'e> {
-    pub(super) experiment: &'e Experiment,
-    pub(super) seed: u64,
+    experiment: &'e Experiment,
+    seed: u64,
+    /// The generated IDs that the script received, each with a name such as `$key` or `material#2`. Every seed has
+    /// other IDs, but the same names.
+    id_names: Vec<(&'e str, String)>,
 }
 
-impl Record<'_> {
-    fn sample(&self, mut value: LineValue, times: u64) -> Sample {
-        if let LineValue::Text(text) | LineValue::Call { outcome: text, .. } = &mut value {
-            *text = self.name_keys(text);
+impl<'e> Record<'e> {
+    pub(super) fn new(experiment: &'e Experiment, seed: u64) -> Self {
+        let mut id_names = Vec::new();
+        for (name, ids) in &experiment.script_keys {
+            for (id, nth) in ids.iter().zip(1..) {
+                id_names.push((id.as_str(), if nth > 1 { format!("{name}#{nth}") } else { name.clone() }));
+            }
         }
-        Sample { seed: self.seed, value: Some(value), times }
+        for (kind, ids) in &experiment.script_ids {
+            id_names.extend(ids.iter().map(|(id, nth)| (id.as_str(), format!("{kind}#{nth}"))));
+        }
+        Self { experiment, seed, id_names }
     }
 
-    /// Replaces the ID in the ARN of each of the script's keys with its name, because every seed has other IDs.
-    fn name_keys(&self, text: &str) -> String {
+    fn sample(&self, mut value: LineValue, times: u64) -> Sample {
+        // JSON and CSV files name a key only in its ARN, and keep all other IDs.
+        if let LineValue::Text(text) | LineValue::Call { outcome: text, .. } = &mut value {
+            *text = self.name_ids_after(":key/", text);
+        }
+        let mut sample = Sample { seed: self.seed, value: Some(value), times, text_with_names: None };
+
+        let shown = sample.shown_text();
+        let named = self.name_ids(&shown);
+        if named != shown {
+            sample.text_with_names = Some(named);
+        }
+        sample
+    }
+
+    fn name_ids(&self, text: &str) -> String {
+        self.name_ids_after("", text)
+    }
+
+    /// Replaces each generated ID that follows `prefix` with its name.
+    fn name_ids_after(&self, prefix: &str, text: &str) -> String {
         let mut named = text.to_owned();
-        for (name, ids) in &self.experiment.script_keys {
-            for (id, nth) in ids.iter().zip(1..).filter(|(id, _)| text.contains(*id)) {
-                let suffix = if nth > 1 { format!("#{nth}") } else { String::new() };
-                named = named.replace(&format!(":key/{id}"), &format!(":key/{name}{suffix}"));
-            }
+        for (id, name) in self.id_names.iter().filter(|(id, _)| text.contains(id)) {
+            named = named.replace(&format!("{prefix}{id}"), &format!("{prefix}{name}"));
         }
         named
     }
@@ -171,7 +196,7 @@ impl Record<'_> {
                 step.start_us + step.longest_us,
             ));
             if !step.shown_results().contains_key("") {
-                row.evidence = format!(" ({})", self.name_keys(&list(step.shown_results().keys())));
+                row.evidence = format!(" ({})", self.name_ids(&list(step.shown_results().keys())));
             }
         }
         row

@@ -44,11 +44,14 @@ pub(super) struct Sample {
     /// `None` if the run did not get that far.
     pub(super) value: Option<LineValue>,
     pub(super) times: u64,
+    /// The shown text with names in place of its generated IDs, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) text_with_names: Option<String>,
 }
 
 impl Sample {
     pub(super) fn not_reached(seed: u64) -> Self {
-        Self { seed, value: None, times: 1 }
+        Self { seed, value: None, times: 1, text_with_names: None }
     }
 
     fn number(&self) -> Option<f64> {
@@ -68,6 +71,16 @@ impl Sample {
             Some(LineValue::Number(number)) => format_number(*number),
             Some(LineValue::Text(text)) => text.clone(),
             Some(LineValue::Stopped(_)) => STOPPED.to_owned(),
+        }
+    }
+
+    /// Returns the value as the terminal and the reports show it.
+    pub(super) fn shown_text(&self) -> String {
+        match (&self.text_with_names, &self.value) {
+            (Some(text), _) => text.clone(),
+            (None, Some(LineValue::Stopped(Some(result)))) => format!("{} (unexpected)", result.received),
+            (None, Some(LineValue::Stopped(None))) => "unexpected result".to_owned(),
+            (None, _) => self.text(),
         }
     }
 }
@@ -175,11 +188,7 @@ impl Row {
     pub(crate) fn value(&self) -> String {
         let samples = self.shown_samples();
         let runs = seeds(samples.iter()).len();
-        let results = count_results(&samples, |sample| match &sample.value {
-            Some(LineValue::Stopped(Some(result))) => format!("{} (unexpected)", result.received),
-            Some(LineValue::Stopped(None)) => "unexpected result".to_owned(),
-            _ => sample.text(),
-        });
+        let results = count_results(&samples, Sample::shown_text);
 
         let mut parts = Vec::from_iter(spread(&samples).map(|spread| self.describe_numbers(spread, &samples)));
         let is_unanimous = parts.is_empty() && results.len() == 1 && !matches!(self.source, Source::Earlier(_));
@@ -212,7 +221,7 @@ impl Row {
 
     /// Returns the results that ended the row's waits, if they differ.
     fn describe_wait_results(&self) -> String {
-        let results = count_results(&self.wait_results, Sample::text);
+        let results = count_results(&self.wait_results, Sample::shown_text);
         if results.len() < 2 {
             return String::new();
         }
@@ -230,7 +239,7 @@ impl Row {
         if runs == 1 && !self.evidence.is_empty() {
             return self.evidence.clone();
         }
-        match &count_results(&self.wait_results, Sample::text)[..] {
+        match &count_results(&self.wait_results, Sample::shown_text)[..] {
             [(result, _)] => format!(" ({result})").replace(char::is_control, " "),
             _ => String::new(),
         }

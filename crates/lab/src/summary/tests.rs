@@ -100,6 +100,23 @@ fn a_wait_keeps_its_result_over_seeds() {
     }
 }
 
+/// Catches each seed's generated IDs as rare results, two IDs with one name, and a CSV field that loses an ID.
+#[test]
+fn generated_ids_have_the_same_names_in_every_seed() {
+    let scenario = scenario(LABELED, "");
+    let summary_of = |seed: u64| {
+        let mut run = run(&[LineValue::Text(format!("mrk-{seed} a{seed} b{seed}"))]);
+        run.script_keys.insert("$key".to_owned(), vec![format!("mrk-{seed}")]);
+        run.script_ids.insert("material".to_owned(), [(format!("b{seed}"), 1), (format!("a{seed}"), 2)].into());
+        Summary::of(&run, seed, Some(&scenario), &[], false)
+    };
+
+    let mut summary = summary_of(1);
+    assert_eq!(summary.csv_field(LINE), "mrk-1 a1 b1");
+    summary.merge(&summary_of(2));
+    assert_eq!(summary.to_string().trim_end(), "it  $key material#2 material#1");
+}
+
 /// Catches "no violations" from a script that stopped before the calls that could have shown one.
 #[test]
 fn a_stopped_script_counts_no_zero() {

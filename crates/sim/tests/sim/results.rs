@@ -272,3 +272,14 @@ fn a_removed_leader_is_recorded_as_down() {
     let roles = Vec::from_iter(roles.map(|(.., role)| *role));
     assert!(roles.contains(&Role::Leader) && roles.ends_with(&[Role::Down]), "{roles:?}");
 }
+
+/// Catches an answer that shows the ID of key material, or numbers one ID twice.
+#[test]
+fn an_answer_names_key_material() {
+    let script = "key = us-east-1 CreateKey\nold = us-east-1 GenerateDataKey KeyId=$key KeySpec=AES_256\n\
+                  us-east-1 RotateKeyOnDemand KeyId=$key\n\
+                  within 20s: us-east-1 GenerateDataKey KeyId=$key KeySpec=AES_256 \
+                  => KeyMaterialId!=$old.KeyMaterialId  # answer: new material";
+    let answer = keyrum_sim::run(scripted(SEED, script, "")).summary.to_string();
+    assert!(answer.contains("(KeyMaterialId=material#2)"), "{answer}");
+}

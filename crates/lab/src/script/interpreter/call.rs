@@ -61,6 +61,9 @@ impl ScriptClient<'_> {
             if operation.id == Operation::CreateKey {
                 self.record_key(statement, &outcome);
             }
+            if let Some(response) = outcome.response() {
+                self.record_ids("", response);
+            }
 
             let (is_expected, tested_fields) = self.match_outcome(call, &outcome)?;
             let result = self.describe(call, &outcome, &tested_fields);
@@ -147,6 +150,27 @@ impl ScriptClient<'_> {
         if let Some(id) = outcome.response().and_then(|response| response["KeyMetadata"]["KeyId"].as_str()) {
             let name = statement.save_as.as_ref().map_or(format!("line-{}", statement.line), |name| format!("${name}"));
             self.run.keys.borrow_mut().entry(name).or_default().push(id.to_owned());
+        }
+    }
+
+    /// Numbers the new IDs of key material, grants and key stores at any depth of a response's member.
+    fn record_ids(&self, member: &str, value: &Value) {
+        match value {
+            Value::Object(members) => members.iter().for_each(|(name, inner)| self.record_ids(name, inner)),
+            Value::Array(items) => items.iter().for_each(|item| self.record_ids(member, item)),
+            Value::String(id) if !id.is_empty() => {
+                let kind = match member {
+                    "GrantId" => "grant",
+                    "CustomKeyStoreId" => "key-store",
+                    _ if member.ends_with("KeyMaterialId") => "material",
+                    _ => return,
+                };
+                let mut ids = self.run.ids.borrow_mut();
+                let numbers = ids.entry(kind.to_owned()).or_default();
+                let next = numbers.len() + 1;
+                numbers.entry(id.clone()).or_insert(next);
+            }
+            _ => {}
         }
     }
 
