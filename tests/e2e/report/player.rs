@@ -55,10 +55,12 @@ fn a_run_can_be_played() {
         browser.open(&file);
         browser.wait_for_paint();
         assert_no_overflow(&mut browser, width);
-        // A link selects a moment.
+        // A link selects a moment, and scrolls to the player.
         browser.evaluate("location.hash = '#t=12.504'");
         browser.wait_for_paint();
         assert_eq!(text_of(&mut browser, "#moment"), "12.504 s");
+        let is_scrolled = "scrollY > 0 && document.getElementById('stage').getBoundingClientRect().top > 0";
+        assert_eq!(browser.evaluate(is_scrolled), true);
         assert!(text_of(&mut browser, "#now").contains("us-east-1: node 1 is leader in term"));
         // Each log has its indexes, and a bar of its length.
         let rows = "[...document.querySelectorAll('#logs tbody tr')].slice(0, 2)";
@@ -67,6 +69,7 @@ fn a_run_can_be_played() {
         assert_eq!(cells, "1 leader,,30,40,2 2 learner,,10,10,1");
         let widths = format!("{rows}.map((row) => row.querySelector('.committed').offsetWidth)");
         assert_eq!(browser.evaluate(&format!("{widths}.reduce((long, short) => Math.round(long / short))")), 3);
+        assert_eq!(browser.evaluate(&format!("{widths}[0] > 200")), true);
         // The arrow key advances by 0.1 s, and `n` jumps to the next event.
         let before = browser.evaluate("document.getElementById('stage').toDataURL()");
         browser.evaluate("document.getElementById('stage').focus()");

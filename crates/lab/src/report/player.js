@@ -78,7 +78,7 @@ function player(page) {
     const column = width / regions.length;
     const around = Math.min(column * 0.31, 92), size = Math.max(11, Math.min(19, column * 0.09));
     const dip = regions.length > 2 ? around * 0.45 : 0;
-    const middle = 40 + size + around;
+    const middle = 56 + size + around;
     const spots = new Map();
     const areas = regions.map((region, nth) => {
       const here = nodes.filter((node) => node.region === region);
@@ -86,12 +86,14 @@ function player(page) {
       here.forEach((node, at) => {
         const angle = (at / here.length) * 2 * Math.PI - Math.PI / 2;
         const by = here.length > 1 ? around : 0;
-        spots.set(node.name, { x: x + by * Math.cos(angle), y: y + by * Math.sin(angle) });
+        // A caption is outside the ring of nodes, where the Region's own links do not run.
+        const captionSide = Math.sin(angle) < -0.01 ? -1 : 1;
+        spots.set(node.name, { x: x + by * Math.cos(angle), y: y + by * Math.sin(angle), captionSide });
       });
       spots.set(region, { x, y });
-      return { region, x, top: y - around - size - 28, bottom: y + around + size + 12 };
+      return { region, x, top: y - around - size - 44, bottom: y + around + size + 24 };
     });
-    const familiesTop = middle + dip + around + size + 22;
+    const familiesTop = middle + dip + around + size + 28;
     const clientsTop = familiesTop + (families.size ? 34 : 0) + 26;
     clients.forEach(({ name }, nth) => spots.set(name, { x: (width * (nth + 0.5)) / clients.length, y: clientsTop }));
     return { column, size, spots, areas, familiesTop, height: clientsTop + (clients.length ? 30 : -6) };
@@ -227,9 +229,13 @@ function player(page) {
     const caption = isLearner(node, role) ? 'learner' : { leader: `term ${term}`, follower: `follows ${leader}` }[role];
     if (caption && size > 14) {
       g.font = `11px ${page.family}`;
+      const y = spot.y + spot.captionSide * (size + 14), width = g.measureText(caption).width + 6;
+      // Links to other Regions and to clients pass behind it.
+      g.fillStyle = colours.raised;
+      g.fillRect(spot.x - width / 2, y - 7, width, 14);
       g.fillStyle = colours.soft;
-      g.textAlign = 'left';
-      g.fillText(caption, spot.x + size + 5, spot.y);
+      g.textAlign = 'center';
+      g.fillText(caption, spot.x, y);
     }
   }
 
@@ -466,8 +472,14 @@ function player(page) {
 
   // Where the address says; else at the first violation, or the first fault.
   const asked = () => Number(/^#t=(\d+(?:\.\d+)?)$/.exec(location.hash)?.[1] ?? NaN) * 1e6;
-  window.addEventListener('hashchange', () => { if (Number.isFinite(asked())) show(asked()); });
+  function followLink() {
+    if (!Number.isFinite(asked())) return;
+    show(asked());
+    box.scrollIntoView();
+  }
+  window.addEventListener('hashchange', followLink);
   const first = data.cited.length ? page.start[data.cited.at(-1)] : faults.length ? faults[0].from + 1e3 : 0;
-  show(Number.isFinite(asked()) ? asked() : first);
+  show(first);
+  followLink();
   return { show, draw: all };
 }
