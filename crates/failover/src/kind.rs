@@ -48,6 +48,8 @@ pub(crate) enum Kind {
     Combinations,
     SessionPolicy,
     UnknownPrincipal,
+    /// The surviving key's statement for a principal with unknown policies does not apply.
+    UnknownPrincipalNearMiss,
     UnevaluatedPolicy,
     ListedPolicy,
     UnseenCallers {

@@ -84,6 +84,24 @@ impl Denial<'_> {
         causes
     }
 
+    /// Returns what keeps a statement of the surviving key from applying, if only the lost key's policy allows the
+    /// request to the principal itself, and not just to its account.
+    pub(super) fn key_policy_near_miss(&self) -> Causes {
+        let names_principal = |(_, named): &(&Rule, PrincipalMatch)| *named > PrincipalMatch::Account;
+        let model = self.lost.strongest_allow(Layer::Key, self.operation, self.lost_request).filter(names_principal);
+        let surviving = self.survivor.strongest_allow(Layer::Key, self.operation, self.surviving_request);
+        let (Some((model, named)), None) = (model, surviving.filter(names_principal)) else {
+            return Causes::new();
+        };
+        if model.statement().is_none() {
+            return Causes::new();
+        }
+
+        let mut causes = self.closest_statement(model, named).map(|rule| self.near_miss(rule)).unwrap_or_default();
+        causes.retain(|(diagnosis, _)| diagnosis.cause == Cause::KeyPolicy);
+        causes
+    }
+
     /// Returns the principal's layers that need an Allow and have none, if the surviving key names it as `named` says.
     fn lacking_layers(&self, named: PrincipalMatch) -> Vec<Layer> {
         let survivor = self.survivor;

@@ -9,10 +9,11 @@
 use keyrum_authz::PrincipalMatch;
 use keyrum_types::GrantOperation;
 
-use super::access::diagnosis;
+use super::access::{Causes, Denial, diagnosis};
 use crate::doubt::Doubt;
-use crate::findings::{Diagnosis, Fix};
+use crate::findings::{Diagnosis, Fix, Remark};
 use crate::kind::Kind;
+use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
 use crate::regional_values::{admitted_buckets, bucket_in};
 use crate::report::{Cause, Place};
@@ -77,6 +78,30 @@ pub(crate) fn undecided(lost: &Side<'_>, side: &Side<'_>, operation: GrantOperat
     };
     let fix = Fix::Text(format!("{fix}, {conjunction} use --accept-principal, which accepts all of its failures."));
     diagnosis(side, cause, kind_of(doubt), place, reason, fix)
+}
+
+/// Describes a request that `side` leaves to the principal's unknown policies, because the statement that names the
+/// principal does not apply there, as when its condition names the lost Region. Returns no causes in any other case.
+pub(crate) fn near_miss_of_unknown_principal(
+    lost: &Side<'_>,
+    side: &Side<'_>,
+    operation: GrantOperation,
+    lost_request: &Probe,
+) -> Causes {
+    let surviving_request = &side.equivalent_probe(lost_request, lost);
+    let mut causes = Denial { lost, survivor: side, operation, lost_request, surviving_request }.key_policy_near_miss();
+    for (diagnosis, _) in &mut causes {
+        diagnosis.cause = Cause::UnknownPolicy;
+        diagnosis.kind = Kind::UnknownPrincipalNearMiss;
+    }
+    causes
+}
+
+/// Returns why a cause from [`near_miss_of_unknown_principal`] is not certain.
+pub(crate) fn unknown_principal_remark() -> Remark {
+    let text = "Keyrum does not have the principal's own policies. If they allow this, define them in a template, an \
+                identity file or the IAM API.";
+    Remark { text: text.to_owned(), is_doubt: true }
 }
 
 fn kind_of(doubt: &Doubt) -> Kind {

@@ -12,9 +12,10 @@ use crate::attempt::{Attempt, Survivor};
 use crate::cohorts::Representative;
 use crate::compare::{Cache, Decision};
 use crate::diagnose::access::{Causes, Denial, missing_identity};
-use crate::diagnose::doubt::undecided;
+use crate::diagnose::doubt::{near_miss_of_unknown_principal, undecided, unknown_principal_remark};
 use crate::diagnose::key::{no_replica, require_alias, wrong_alias};
 use crate::diagnose::standby::{self, Twin};
+use crate::doubt::Doubt;
 use crate::findings::{Diagnosis, Failure, Fix, Remark, unreachable};
 use crate::footnotes::{Flag, Footnotes};
 use crate::gaps::{self, Excuse};
@@ -234,6 +235,9 @@ impl<'s> KeyCheck<'s> {
                     remark.append(own);
                 }
             }
+            if diagnosis.kind == Kind::UnknownPrincipalNearMiss {
+                remark.append(&unknown_principal_remark());
+            }
 
             match self.gaps.excuse(diagnosis.cause, actor).filter(|_| diagnosis.cause.breaks()) {
                 Some(Excuse::Accepted) => {
@@ -315,9 +319,17 @@ impl<'s> KeyCheck<'s> {
         }
         let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
         for (side, decision) in reached.flat_map(|survivor| attempt.decisions(survivor)) {
-            if let Decision::Undecided(doubt) = decision {
-                return Some(Explanation::without_example(side, undecided(lost, side, operation, doubt)));
+            let Decision::Undecided(doubt) = decision else {
+                continue;
+            };
+
+            if *doubt == Doubt::Principal && !attempt.usage.is_catch_all {
+                let causes = near_miss_of_unknown_principal(lost, side, operation, &attempt.request());
+                if !causes.is_empty() {
+                    return Some(Explanation { side, causes, failing_probe: None });
+                }
             }
+            return Some(Explanation::without_example(side, undecided(lost, side, operation, doubt)));
         }
         None
     }
