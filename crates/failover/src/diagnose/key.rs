@@ -34,9 +34,11 @@ pub(crate) fn no_replica(lost: &RegionalKey<'_>, to: Option<&Region>) -> Diagnos
         ),
     };
 
-    let loss = match key.usage {
-        keyrum_types::KeyUsage::EncryptDecrypt => "Its data cannot be decrypted",
-        _ => "It cannot be used",
+    let reason = match key.usage {
+        keyrum_types::KeyUsage::EncryptDecrypt => format!(
+            "Its data is unreadable until {region} returns, unless a service keeps a copy under another Region's key."
+        ),
+        _ => format!("It cannot be used until {region} returns."),
     };
     Diagnosis {
         cause: Cause::NoReplica,
@@ -44,7 +46,7 @@ pub(crate) fn no_replica(lost: &RegionalKey<'_>, to: Option<&Region>) -> Diagnos
         region: None,
         place: Some(Place::of(&lost.arn)),
         problem: Some(to.map_or("has no replica".to_owned(), |to| format!("has no replica in {to}"))),
-        reason: format!("{loss} until {region} returns."),
+        reason,
         fix: Fix::Text(format!("{fix}, or use --accept-key.")),
     }
 }
