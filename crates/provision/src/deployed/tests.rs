@@ -268,6 +268,42 @@ fn a_planned_share_is_a_gap_if_it_may_include_a_key() {
     }
 }
 
+/// Catches an alias of `replica[each.key]` that stays a gap, or is resolved although its index selects the key.
+#[test]
+fn a_computed_index_is_followed_if_it_cannot_matter() {
+    let other_key = key_arn("us-east-1").replace("1234abcd", "5678abcd");
+    for (second_primary, references, expected) in [
+        (key_arn("us-east-1"), json!(["aws_kms_replica_key.r", "each.key"]), "!does not know its key"),
+        (key_arn("us-east-1"), json!(["aws_kms_replica_key.r", "count.index"]), "!does not know its key"),
+        (key_arn("us-east-1"), json!(["aws_kms_replica_key.r", "local.other"]), "does not know its key"),
+        (other_key, json!(["aws_kms_replica_key.r", "each.key"]), "does not know its key"),
+    ] {
+        let create = |kind: &str, index: u8, after: Value, after_unknown: Value| {
+            let change = json!({ "actions": ["create"], "after": after, "after_unknown": after_unknown });
+            json!({ "address": format!("{kind}.r[{index}]"), "mode": "managed", "type": kind, "change": change })
+        };
+        let replica = |index, region: &str, primary: &str| {
+            let after = json!({ "region": region, "primary_key_arn": primary });
+            create("aws_kms_replica_key", index, after, json!({ "arn": true, "key_id": true }))
+        };
+        let alias = json!({ "region": "eu-west-1", "name": "alias/app" });
+        let changes = [
+            replica(0, "eu-west-1", &key_arn("us-east-1")),
+            replica(1, "us-west-2", &second_primary),
+            create("aws_kms_alias", 0, alias, json!({ "target_key_id": true })),
+        ];
+        let block =
+            json!({ "address": "aws_kms_alias.r", "expressions": { "target_key_id": { "references": references } } });
+        let plan = json!({
+            "format_version": "1.2",
+            "terraform_version": "1.11.5",
+            "resource_changes": changes,
+            "configuration": { "root_module": { "resources": [block] } },
+        });
+        check(&[plan.to_string()], &[expected]);
+    }
+}
+
 /// Catches two sources of one fact, of which either silently wins, and a gap although they agree.
 #[test]
 fn files_and_resources_that_disagree_are_a_gap() {

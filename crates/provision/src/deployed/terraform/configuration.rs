@@ -3,7 +3,9 @@
 //! For `role = aws_iam_role.app.id`, it lists the references `aws_iam_role.app.id` and `aws_iam_role.app`. It omits
 //! operators, functions, locals and `dynamic` blocks. An unknown value therefore becomes a [`Link`] only if it refers to
 //! one attribute of one instance, and to nothing else. A `policy_arn` may also refer to a whole `aws_iam_policy`, as a
-//! splat does. That link leads somewhere only if the policy has one instance.
+//! splat does. That link leads somewhere only if the policy has one instance. Likewise, a value that must name a key
+//! may refer to a whole key resource, as `aws_kms_replica_key.app[each.key].key_id` does. That link leads somewhere
+//! only if the index cannot matter.
 //!
 //! A *path* names an attribute with the blocks around it, as in `replica.kms_key_id`.
 
@@ -13,7 +15,8 @@ use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::instance::{Instance, Link};
+use super::context::only;
+use super::instance::{Instance, Kind, Link};
 
 /// The member `configuration`.
 #[derive(Default, Deserialize)]
@@ -122,15 +125,37 @@ impl References {
         first.rsplit_once('.').filter(|_| others.iter().all(|other| other == first))
     }
 
+    /// Returns the key resource from which a path selects an instance, and the attribute that the path must have.
+    fn indexed_key(&self, path: &str) -> Option<(&str, &str)> {
+        let attribute = match path {
+            "key_id" | "target_key_id" => "key_id",
+            "primary_key_arn" => "arn",
+            _ => return None,
+        };
+        let resource = only(BTreeSet::from_iter(self.targets(path)))?;
+
+        let (kind, name) = resource.split_once('.')?;
+        let is_data = false;
+        match Kind::of(kind, is_data) {
+            Some(Kind::Key { .. }) if !name.contains(['.', '[']) => Some((resource, attribute)),
+            _ => None,
+        }
+    }
+
+    /// Returns a path's references, without those to the index of its own instance.
+    fn targets(&self, path: &str) -> impl Iterator<Item = &str> + use<'_> {
+        let references = self.0.get(path).into_iter().flatten().map(String::as_str);
+        references.filter(|reference| !["count.index", "each.key"].contains(reference))
+    }
+
     /// Returns whether a path refers only to resources outside KMS: to their ARNs, or with a computed index.
     fn are_arns_of_other_services(&self, path: &str) -> bool {
-        let is_other_service = |reference: &String| {
+        let is_other_service = |reference: &str| {
             let reference = without_indexes(reference);
             let (kind, rest) = reference.split_once('.').unwrap_or_default();
             kind.starts_with("aws") && !kind.contains("kms") && (rest.ends_with(".arn") || !rest.contains('.'))
         };
-        let references = self.0.get(path).into_iter().flatten();
-        let mut targets = references.filter(|it| !["count.index", "each.key"].contains(&it.as_str())).peekable();
+        let mut targets = self.targets(path).peekable();
         targets.peek().is_some() && targets.all(is_other_service)
     }
 
@@ -231,7 +256,10 @@ impl<'c> Index<'c> {
             }
 
             if let (Some(resource), [pointer]) = (resource, pointers.as_slice())
-                && let Some((target, attribute)) = resource.expressions.sole(path.trim_end_matches(".*"))
+                && let Some((target, attribute)) = resource
+                    .expressions
+                    .indexed_key(&path)
+                    .or_else(|| resource.expressions.sole(path.trim_end_matches(".*")))
                 && let Some(module) = module_of(&instance.address, &resource.address)
             {
                 instance.links.push(Link {

@@ -346,13 +346,17 @@ impl State {
 
     /// Returns the instance that a plan has at an address, or else the only instance of the resource with that address.
     pub(super) fn only_instance(&self, address: &str) -> Option<&Instance> {
-        let start = format!("{address}[");
-        let first = self.instances.partition_point(|instance| instance.address < start);
-        let mut indexed = self.instances[first..].iter().take_while(|instance| instance.address.starts_with(&start));
-        match (indexed.next(), indexed.next()) {
-            (Some(only), None) => Some(only),
+        match self.indexed_instances(address) {
+            [only] => Some(only),
             _ => self.planned(address),
         }
+    }
+
+    /// Returns the instances that `count` or `for_each` gives the resource with an address.
+    pub(super) fn indexed_instances(&self, address: &str) -> &[Instance] {
+        let start = format!("{address}[");
+        let rest = &self.instances[self.instances.partition_point(|instance| instance.address < start)..];
+        &rest[..rest.partition_point(|instance| instance.address.starts_with(&start))]
     }
 
     /// Returns whether a plan changes a role. If not, its apply ignores an unknown `dynamic` block, and the next plan shows it.

@@ -3,9 +3,12 @@
 //! For example, an attachment's `policy_arn` is unknown, because the policy is new. Its [`Link`] leads to that policy,
 //! whose ARN follows from its account, path and name. A value without a link stays unknown, and becomes a gap.
 
+use std::collections::BTreeSet;
+
+use keyrum_types::KeyId;
 use serde_json::Value;
 
-use super::context::Context;
+use super::context::{Context, only};
 use super::document::State;
 use super::instance::{Instance, Kind, Link};
 use crate::defaults::SeedDefaults;
@@ -71,6 +74,12 @@ impl Context<'_> {
             return plan.late_documents.get(&link.target)?.text.clone();
         }
 
+        if let instances @ [_, _, ..] = plan.indexed_instances(&link.target)
+            && attribute == "key_id"
+        {
+            return self.shared_key_id(instances, plan, inventory).map(|id| id.to_string());
+        }
+
         // If the plan knows the target's attribute, then a function such as `uuid` makes the value unknown.
         let target =
             plan.only_instance(&link.target).filter(|it| it.is_new && !plan.excluded_keys.contains_key(&it.address))?;
@@ -91,11 +100,10 @@ impl Context<'_> {
                 "policy_arn" | "permissions_boundary" | "policy_arns.*" | "managed_policy_arns.*",
                 "arn" | "id",
             ) => target.text("policy").and_then(|_| self.iam_arn(target, "policy", inventory)),
-            (Kind::Key { is_replica, .. }, path, "arn" | "id" | "key_id")
+            (Kind::Key { .. }, path, "arn" | "id" | "key_id")
                 if (path.ends_with("key_id") && !path.starts_with("tags")) || path == "primary_key_arn" =>
             {
-                let primary = if is_replica { Some(KeyPlace::parse(target.text("primary_key_arn")?)?) } else { None };
-                let place = self.key_place(target, primary.as_ref(), inventory).ok()?;
+                let place = self.planned_place(target, inventory)?;
                 Some(if attribute == "arn" { place.arn() } else { place.key.id.to_string() })
             }
             (Kind::Bucket, "bucket" | "rule.destination.bucket", "arn" | "id" | "bucket") => {
@@ -103,6 +111,29 @@ impl Context<'_> {
             }
             _ => None,
         }
+    }
+
+    /// Returns the key ID of a resource's instances, if all are replicas of one key. Any index then selects that ID,
+    /// and the Region of the alias, grant or key policy selects the replica.
+    fn shared_key_id(&self, keys: &[Instance], plan: &State, inventory: &Inventory) -> Option<KeyId> {
+        // The plan knows the ID of an existing key, so without a new one the unknown value is something else.
+        let has_new_key = keys.iter().any(|key| key.is_new);
+        if !has_new_key || keys.iter().any(|key| plan.excluded_keys.contains_key(&key.address)) {
+            return None;
+        }
+
+        let id_of = |key| Some(self.planned_place(key, inventory)?.key.id);
+        only(keys.iter().map(id_of).collect::<Option<BTreeSet<_>>>()?)
+    }
+
+    /// Returns where a key or a replica will be, if the plan shows that.
+    fn planned_place(&self, key: &Instance, inventory: &Inventory) -> Option<KeyPlace> {
+        let primary = match key.kind {
+            Kind::Key { is_replica: true, .. } => Some(KeyPlace::parse(key.text("primary_key_arn")?)?),
+            Kind::Key { is_replica: false, .. } => None,
+            _ => return None,
+        };
+        self.key_place(key, primary.as_ref(), inventory).ok()
     }
 }
 
