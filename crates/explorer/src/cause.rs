@@ -40,6 +40,8 @@ pub(crate) enum Cause {
     HangAfter(ApiAction),
     /// A lasting fault stopped this [`task`]. It counts only under `--must-fail-over`, so its advice names that flag.
     NoFailover(&'static str),
+    /// The command stopped at a key that an operator had disabled. This too counts only under `--must-fail-over`.
+    StoppedByDisabledKey,
     ExpectsFixedAlias,
     ExpectsFixedMaterial,
     ExpectsFixedPrimary,
@@ -108,6 +110,7 @@ impl Cause {
         match fault {
             // In an outage, a timeout is a missing failover and not a hang.
             _ if run.has_timed_out() && !fault.is_outage() => Self::HangAfter(operation),
+            Fault::KeyDisabled => Self::StoppedByDisabledKey,
             _ if fault.is_lasting() => Self::NoFailover(task(operation)),
             // Only a call that depends on a write gets this fault.
             Fault::StaleRead => Self::UnseenWrite(call.matcher.identity.depends_on.unwrap_or(operation)),
@@ -177,6 +180,7 @@ impl Cause {
                 format!("after a failover, {operation} fails with {error}")
             }
             Self::NoFailover(task) => format!("{task} does not fail over to another Region"),
+            Self::StoppedByDisabledKey => "the command fails when an operator disables its key".to_owned(),
             Self::ExpectsFixedAlias => "the command expects an alias to keep its key".to_owned(),
             Self::ExpectsFixedMaterial => "the command fails after a key rotation".to_owned(),
             Self::ExpectsFixedPrimary => "the command expects the primary Region to stay the same".to_owned(),
@@ -276,6 +280,10 @@ impl Cause {
             Self::NoFailover(_) => {
                 "--must-fail-over selects this call. On each of this finding's faults, continue with a replica key in \
                  another Region. A keyring that encrypts with the keys of several Regions needs all of them."
+            }
+            Self::StoppedByDisabledKey => {
+                "--must-fail-over requires this call to succeed even then. An operator usually disables a key to stop \
+                 its use, so failing can be right. If it is, pass --skip-fault key-disabled."
             }
             Self::ExpectsFixedAlias => {
                 "Store the key ARN from the response with the ciphertext or signature, and use that ARN to decrypt or \
@@ -419,5 +427,12 @@ mod tests {
                 Cause::FailoverRejected { operation: ApiAction::Kms(Operation::Decrypt), error: error.to_owned() };
             assert!(cause.advice(Fault::OutageRefused).contains(expected), "{error}");
         }
+    }
+
+    /// Catches advice to bypass an operator's decision through another Region.
+    #[test]
+    fn the_advice_for_a_disabled_key_is_to_skip_the_fault() {
+        let advice = Cause::StoppedByDisabledKey.advice(Fault::KeyDisabled);
+        assert!(advice.contains("--skip-fault key-disabled") && !advice.contains("Region"), "{advice}");
     }
 }

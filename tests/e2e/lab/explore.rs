@@ -370,16 +370,22 @@ fn unmatched_selectors_are_reported() {
 }
 
 /// Catches one finding for each fault and each call of a keyring that needs all of its keys, and advice that fits
-/// only the case that happened to finish first.
+/// only the case that happened to finish first. Also catches a disabled key that is reported as a missing failover.
 #[test]
 fn a_missing_failover_is_one_finding() {
     let flags = ["--must-fail-over", "--fault=key-disabled,burst,outage,outage-refused", "--jobs=2"];
     let exploration = explore_with_key(&flags, "data_key && encrypt");
-    let explanation = exploration.json["findings"][0]["explanation"].as_str().unwrap();
-    assert!(explanation.contains("keyring"), "{explanation}");
-    let title = "encryption does not fail over to another Region";
-    assert_eq!(exploration.titles(), [title], "{}", exploration.text);
-    assert_eq!(exploration.json["findings"][0]["cases"].as_array().unwrap().len(), 8);
+    let findings = exploration.json["findings"].as_array().unwrap();
+    assert_eq!((exploration.code, findings.len()), (1, 2), "{}", exploration.text);
+
+    for (title, advice, cases) in [
+        ("encryption does not fail over to another Region", "keyring", 6),
+        ("the command fails when an operator disables its key", "--skip-fault key-disabled", 2),
+    ] {
+        let finding = findings.iter().find(|finding| finding["title"] == title).expect(title);
+        assert!(finding["explanation"].as_str().unwrap().contains(advice), "{finding}");
+        assert_eq!(finding["cases"].as_array().unwrap().len(), cases, "{finding}");
+    }
 }
 
 /// Catches a progress line that names a case that has ended. The throttled case starts last and ends first.

@@ -342,6 +342,6 @@ fn every_verdict_and_cause_has_a_row() {
         Cause: Duplicate Orphan ExtraKeyAfter NoRetry RetryRejected FailedDespiteRetry UnseenWrite UnawaitedTransition
             FailoverRejected HangAfter NoFailover ExpectsFixedAlias ExpectsFixedMaterial ExpectsFixedPrimary
             ExpectsSinglePage CheckFailedAfter ViolatedInvariant IgnoredFailure NoRecovery UnreadPage NoTimeout
-            EndlessRetry
+            EndlessRetry StoppedByDisabledKey
     );
 }
