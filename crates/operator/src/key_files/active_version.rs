@@ -17,32 +17,50 @@ use super::error::KeyFilesError;
 use crate::Failure;
 use crate::domain_key::read_report;
 
+/// What the nodes that are running report about the active version.
+enum NodeReport {
+    /// A quorum has confirmed this version.
+    Confirmed(u32),
+    /// The cluster runs, but the Region has no quorum. `highest` is `None` if none of its nodes responds.
+    NoQuorum { cause: String, highest: Option<u32> },
+    /// No cluster runs.
+    NotRunning { cause: String },
+}
+
 /// Returns the active version, and warns unless a quorum has confirmed it. Returns `None` if only this host's key files
 /// can name it. Fails if the nodes' data on this host could, but cannot be read.
 pub(super) async fn find(data_dir: &DataDir, region: &Region) -> Result<Option<u32>, Failure> {
     // On one host, all nodes share the key files, whose marker names the active version.
     let has_shared_files = !data_dir.record().is_multi_host();
-    let (cause, reported) = match RunningCluster::find(data_dir.root()).await {
-        Ok(cluster) => match read_report(&RegionClient::of(&cluster, region)).await {
-            Ok(report) => return Ok(Some(report.active_version)),
-            Err(cause) => (cause.to_string(), highest_in_memory(&cluster, region).await),
-        },
-        Err(_) if has_shared_files => return Ok(None),
-        Err(cause) => (cause.to_string(), None),
+    let (cause, mut version) = match query_nodes(data_dir, region).await {
+        NodeReport::Confirmed(version) => return Ok(Some(version)),
+        NodeReport::NotRunning { .. } if has_shared_files => return Ok(None),
+        NodeReport::NotRunning { cause } => (cause, None),
+        NodeReport::NoQuorum { cause, highest } => (cause, highest),
     };
 
-    let (stored, problem) = if has_shared_files { (None, None) } else { newest_stored(data_dir, region) };
-    let version = reported.max(stored);
-    // A host without any node's data only gets the warning, because its cluster may never have started.
-    if let (None, Some(cause)) = (version, problem) {
-        return Err(KeyFilesError::VersionUnknown { region: region.clone(), cause }.into());
+    if !has_shared_files {
+        version = highest_with_stored(version, data_dir, region)?;
     }
-
     output::print_stderr(&format!(
         "keyrum: warning: no quorum has confirmed the active version of the domain key ({cause}). Make another backup \
          once {region} has a quorum"
     ));
     Ok(version)
+}
+
+async fn query_nodes(data_dir: &DataDir, region: &Region) -> NodeReport {
+    let cluster = match RunningCluster::find(data_dir.root()).await {
+        Ok(cluster) => cluster,
+        Err(cause) => return NodeReport::NotRunning { cause: cause.to_string() },
+    };
+    match read_report(&RegionClient::of(&cluster, region)).await {
+        Ok(report) => NodeReport::Confirmed(report.active_version),
+        Err(cause) => {
+            let cause = cause.to_string();
+            NodeReport::NoQuorum { cause, highest: highest_in_memory(&cluster, region).await }
+        }
+    }
 }
 
 /// Returns the versions that a quorum reports as destroyed. Without one, the nodes erase them at their next start.
@@ -66,9 +84,22 @@ async fn highest_in_memory(cluster: &RunningCluster, region: &Region) -> Option<
     join_all(versions).await.into_iter().flatten().max()
 }
 
-/// Returns the active version according to the most recent log of this host's stopped nodes, and why a log is unreadable.
-fn newest_stored(data_dir: &DataDir, region: &Region) -> (Option<u32>, Option<String>) {
-    let (logs, problem) = data_dir.stored_logs(region);
-    let outline = logs.into_iter().max().and_then(|(_, node)| data_dir.stored_state(&node).ok()?.outline(region).ok());
-    (outline.map(|outline| outline.state.active_domain_key_version()), problem)
+/// Returns the higher of the version that running nodes have `reported` and the one in the most recent log of this
+/// host's stopped nodes.
+///
+/// Fails if neither exists and a log is unreadable, because that log may need a version that the backup would lack. A
+/// host without any node's data gets `None`, because its cluster may never have started.
+fn highest_with_stored(reported: Option<u32>, data_dir: &DataDir, region: &Region) -> Result<Option<u32>, Failure> {
+    let (logs, read_error) = data_dir.stored_logs(region);
+    let newest_log = logs.into_iter().max();
+    let outline = newest_log.and_then(|(_, node)| data_dir.stored_state(&node).ok()?.outline(region).ok());
+    let stored = outline.map(|outline| outline.state.active_domain_key_version());
+
+    if let Some(version) = reported.max(stored) {
+        return Ok(Some(version));
+    }
+    match read_error {
+        Some(cause) => Err(KeyFilesError::VersionUnknown { region: region.clone(), cause }.into()),
+        None => Ok(None),
+    }
 }
