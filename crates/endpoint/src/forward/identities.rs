@@ -67,50 +67,59 @@ impl Upstream {
         apply: impl FnOnce(Bytes, Option<AccountId>) -> BoxFuture<'a, Result<(), ApiError>>,
     ) -> Response<Full<Bytes>> {
         let action = parameter(request, "Action").unwrap_or_default();
-        let starts_with = |verbs: &[&str]| verbs.iter().any(|verb| action.starts_with(verb));
-        let is_write = !starts_with(&["Generate", "Get", "List", "Simulate"]);
-        if is_write && self.iam.is_none() {
+        let is_write = !starts_with_any(&action, &["Generate", "Get", "List", "Simulate"]);
+        if !is_write {
+            return self.pass_on_iam(request).await;
+        }
+        let Some(mirror) = &self.iam else {
             self.notices.log(Notice::IamWrite);
             self.notices.markers.set(Marker::Identities);
-        }
+            return self.pass_on_iam(request).await;
+        };
 
-        let mut mirror = self.iam.as_ref().filter(|_| is_write);
-        if mirror.is_some() {
-            let checked = match iam::classify_upstream_write(&request.parts, &request.body) {
-                Ok(UpstreamWrite::Applied) => can_apply.await,
-                Ok(UpstreamWrite::Unrelated) => {
-                    mirror = None;
-                    Ok(())
-                }
-                Err(error) => Err(error),
-            };
-            if let Err(error) = checked {
-                return iam::error_response(&error, request.id);
-            }
+        match iam::classify_upstream_write(&request.parts, &request.body) {
+            Ok(UpstreamWrite::Applied) => {}
+            Ok(UpstreamWrite::Unrelated) => return self.pass_on_iam(request).await,
+            Err(error) => return iam::error_response(&error, request.id),
         }
+        if let Err(error) = can_apply.await {
+            return iam::error_response(&error, request.id);
+        }
+        self.mirror_write(mirror, &action, request, apply).await
+    }
 
-        let mut _writing = None;
-        let mut account = None;
-        if let Some(mirror) = mirror {
-            _writing = Some(mirror.writing.lock().await);
-            // This comes first, because the write may delete the caller's own access key.
-            account = self.account_of_caller(&request.parts).await;
+    /// Returns the upstream's response to an IAM request that changes nothing in Keyrum.
+    async fn pass_on_iam(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
+        match self.repeat(&request.parts, request.body.clone(), IAM_TIMEOUT).await {
+            Ok(response) => response.map(Full::new),
+            Err(cause) => self.bad_gateway(&request.parts, request.id, &cause),
         }
+    }
+
+    /// Sends an IAM write to the upstream, and applies it to Keyrum if it succeeds there.
+    async fn mirror_write<'a>(
+        &self,
+        mirror: &IamMirror,
+        action: &str,
+        request: &IncomingRequest,
+        apply: impl FnOnce(Bytes, Option<AccountId>) -> BoxFuture<'a, Result<(), ApiError>>,
+    ) -> Response<Full<Bytes>> {
+        let _writing = mirror.writing.lock().await;
+        // This comes first, because the write may delete the caller's own access key.
+        let account = self.account_of_caller(&request.parts).await;
 
         let response = match self.repeat(&request.parts, request.body.clone(), IAM_TIMEOUT).await {
             Ok(response) => response,
             Err(cause) => {
-                if mirror.is_some() {
-                    tracing::warn!(?action, %cause, "an IAM change got no response, and was not applied to Keyrum");
-                    self.notices.markers.set(Marker::Identities);
-                }
+                tracing::warn!(?action, %cause, "an IAM change got no response, and was not applied to Keyrum");
+                self.notices.markers.set(Marker::Identities);
                 return self.bad_gateway(&request.parts, request.id, &cause);
             }
         };
-
-        let Some(mirror) = mirror.filter(|_| response.status().is_success()) else {
+        if !response.status().is_success() {
             return response.map(Full::new);
-        };
+        }
+
         let body = response.body().clone();
         if action == "CreateAccessKey" {
             lock(&mirror.access_keys).extend(member(&body, "AccessKeyId"));
@@ -120,11 +129,11 @@ impl Upstream {
         match apply(body, account).await {
             Ok(()) => {}
             // Keyrum never had what was removed.
-            Err(error) if error.code == "NoSuchEntity" && starts_with(&["Delete", "Detach", "Untag"]) => {}
+            Err(error) if error.code == "NoSuchEntity" && starts_with_any(action, &["Delete", "Detach", "Untag"]) => {}
             Err(error) => {
                 tracing::warn!(?action, code = error.code, cause = ?error.message, "cannot apply a change to the upstream's IAM to Keyrum");
                 self.notices.markers.set(Marker::Identities);
-                return iam::error_response(&self.not_applied_error(&action, &error), request.id);
+                return iam::error_response(&self.not_applied_error(action, &error), request.id);
             }
         }
         response.map(Full::new)
@@ -149,7 +158,10 @@ impl Upstream {
 
     /// Returns whether the upstream has the role of an AssumeRole request. Only `--enforce-iam` needs to know.
     pub(crate) async fn has_role(&self, request: &IncomingRequest) -> bool {
-        let Some(arn) = parameter(request, "RoleArn").filter(|_| self.iam.is_some()) else {
+        if self.iam.is_none() {
+            return false;
+        }
+        let Some(arn) = parameter(request, "RoleArn") else {
             return false;
         };
         let name = arn.rsplit('/').next().unwrap_or_default();
@@ -202,7 +214,7 @@ impl Upstream {
             return None;
         }
         let response = self.repeat(&request.parts, request.body.clone(), STS_TIMEOUT).await.ok()?;
-        response.status().is_success().then(|| response.map(Full::new))
+        if response.status().is_success() { Some(response.map(Full::new)) } else { None }
     }
 
     /// Sends a request's head with this body, and returns the whole response without compression.
@@ -214,6 +226,10 @@ impl Upstream {
         parts.headers.insert(header::ACCEPT_ENCODING, identity);
         self.fetch(parts, body, wait).await
     }
+}
+
+fn starts_with_any(action: &str, verbs: &[&str]) -> bool {
+    verbs.iter().any(|verb| action.starts_with(verb))
 }
 
 /// Returns a parameter in a request's body or query.
