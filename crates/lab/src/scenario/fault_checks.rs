@@ -2,6 +2,10 @@
 //!
 //! For example, `cut us-east-1/4` is well formed. It is valid only if the topology has us-east-1 with four nodes, or an
 //! earlier fault adds the fourth. The first check that fails supplies the message, so their order is visible to users.
+//!
+//! A fault has one of two forms: a *command*, in the words of `keyrum fault`, or a *table*, which is a kind with its
+//! settings. Only [`Scenario::check_fault`] tells them apart. Each form has its own list of checks, and the checks that
+//! both lists share see only the fault's plan.
 
 use std::time::Duration;
 
@@ -59,10 +63,17 @@ impl Scenario {
         parsed.check_mode(execution_mode)?;
         if parsed.is_command() {
             self.check_command(fault, execution_mode)?;
+            self.check_trigger(fault, execution_mode)?;
+            self.check_command_nodes(fault)
         } else {
             self.check_table(&parsed.table, fault, execution_mode)?;
+            self.check_trigger(fault, execution_mode)?;
+            self.check_table_nodes(fault)
         }
+    }
 
+    /// Checks the event that a fault waits for, if any.
+    fn check_trigger(&self, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
         if let Some(event) = fault.when {
             event.check(execution_mode, &self.topology)?;
             if fault.kind == FaultKind::CertificatesEnd {
@@ -74,10 +85,11 @@ impl Scenario {
             if fault.when.is_none() {
                 return Err("--when-in names the Region of an event; add --when EVENT".to_owned());
             }
-            self.check_region(Some(region.as_str()).filter(|region| *region != ANY_REGION))?;
+            if region != ANY_REGION {
+                self.check_region(Some(region.as_str()))?;
+            }
         }
-
-        self.check_nodes(parsed)
+        Ok(())
     }
 
     /// Checks a fault of `keyrum fault`. Its effects show whether the topology has its links, and the API its errors.
@@ -178,38 +190,48 @@ impl Scenario {
         self.check_region(fault.targets.other_region())
     }
 
-    /// Checks that the nodes that a fault names can exist when the fault starts.
-    fn check_nodes(&self, parsed: &ParsedFault) -> Result<(), String> {
-        let fault = &parsed.plan;
-        let targets = &fault.targets;
-        if targets.node == Some(NodeChoice::Number(0)) {
-            return Err("nodes are numbered from 1".to_owned());
-        }
-        if let Some(node) = targets.node {
-            node.check_role(self.topology.nodes())?;
-        }
-
-        // The setting `to` can name only an initial node. A command's far end is checked like its near end.
-        let near_region = targets.region.clone().unwrap_or_else(|| self.topology.regions().swap_remove(0));
-        let mut ends = vec![(&near_region, targets.node)];
-        match &targets.far_end {
-            Some(FarEnd { region, node }) if parsed.is_command() => ends.push((region, *node)),
-            Some(FarEnd { node: Some(node), .. }) => self.topology.check_node(*node)?,
-            _ => {}
-        }
-
-        // The remaining checks apply only to a `[[fault]]` table that names a node by ID.
-        for (region, node) in ends {
-            if let (Some(NodeChoice::Number(node)), Origin::Listed) = (node, fault.origin) {
-                self.check_member(fault, region, node)?;
-            }
+    /// Checks the nodes of a command. Both of its ends may be nodes that an earlier fault adds.
+    fn check_command_nodes(&self, fault: &FaultPlan) -> Result<(), String> {
+        self.check_node_choice(fault.targets.node)?;
+        self.check_member(fault, fault.targets.region.as_deref(), fault.targets.node)?;
+        if let Some(FarEnd { region, node }) = &fault.targets.far_end {
+            self.check_member(fault, Some(region.as_str()), *node)?;
         }
         Ok(())
     }
 
-    /// Checks that a Region can have this node when a listed fault starts.
-    fn check_member(&self, fault: &FaultPlan, region: &str, node: NodeId) -> Result<(), String> {
+    /// Checks the nodes of a table. Its setting `to` can name only an initial node.
+    fn check_table_nodes(&self, fault: &FaultPlan) -> Result<(), String> {
+        self.check_node_choice(fault.targets.node)?;
+        if let Some(FarEnd { node: Some(node), .. }) = &fault.targets.far_end {
+            self.topology.check_node(*node)?;
+        }
+        self.check_member(fault, fault.targets.region.as_deref(), fault.targets.node)
+    }
+
+    /// Checks that a node's number or role can exist at all.
+    fn check_node_choice(&self, node: Option<NodeChoice>) -> Result<(), String> {
+        if node == Some(NodeChoice::Number(0)) {
+            return Err("nodes are numbered from 1".to_owned());
+        }
+        if let Some(node) = node {
+            node.check_role(self.topology.nodes())?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a Region, by default the first, can have a node with this ID when a fault starts.
+    fn check_member(&self, fault: &FaultPlan, region: Option<&str>, node: Option<NodeChoice>) -> Result<(), String> {
+        // Which faults precede a script's line or a random fault is known only during the run.
+        if fault.origin != Origin::Listed {
+            return Ok(());
+        }
+        let Some(NodeChoice::Number(node)) = node else {
+            return Ok(());
+        };
+
         let first_region = self.topology.regions().swap_remove(0);
+        let region = region.unwrap_or(&first_region);
         // These are the faults of the same Region that may start earlier. If this fault waits for an event, any of them
         // may.
         let earlier_faults = || {
