@@ -90,8 +90,8 @@ pub struct RecordingClient {
     pub caller: Caller,
     /// The credentials that sign the next calls, unless the caller has a role.
     pub credentials: Option<Session>,
-    /// The session of the role that was assumed last.
-    pub last_session: Option<Session>,
+    /// The session that the current call has assumed for its role.
+    assumed_session: Option<Session>,
     /// Whether the read mode of the next calls is only a default, which a `lag` fault overrides.
     pub has_default_reads: bool,
     /// The call number of the most recent attempt.
@@ -123,7 +123,7 @@ impl RecordingClient {
             timeout: RESPONSE_TIMEOUT,
             caller: Caller::default(),
             credentials: None,
-            last_session: None,
+            assumed_session: None,
             has_default_reads: false,
             last_call: 0,
             had_unknown_attempt: false,
@@ -139,6 +139,7 @@ impl RecordingClient {
     /// Makes a call with up to `attempts` attempts, and retries only after a transient error. The outcome stays unknown
     /// if an earlier attempt may have been applied and no later one got a definite response.
     pub async fn call(&mut self, request: Request<'_>, attempts: u32, rng: &mut SeededRng) -> Outcome {
+        self.assumed_session = None;
         let is_retry = false;
         let (mut outcome, mut is_transient) = self.recorded_attempt(request, is_retry).await;
         for retry in 1..attempts {
@@ -155,6 +156,11 @@ impl RecordingClient {
             }
         }
         outcome
+    }
+
+    /// Returns the session with which the most recent [`Self::call`] acted as the caller's role, if it got one.
+    pub(super) fn assumed_session(&self) -> Option<Session> {
+        self.assumed_session.clone()
     }
 
     /// Sends a request directly to one node, without retries.
@@ -334,7 +340,7 @@ impl RecordingClient {
         let mut credentials = self.credentials.clone();
         if let Some(role) = self.caller.role.clone() {
             credentials = Some(self.assume_role(request, &account, &role).await?);
-            self.last_session.clone_from(&credentials);
+            self.assumed_session.clone_from(&credentials);
         }
         if let Some(credentials) = credentials {
             http = self.sign(&credentials, http, &input, request.region, "kms")?;

@@ -33,6 +33,13 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 const DECISION_WAIT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The chance that a new principal is a user instead of a role.
+const USER_PERCENT: u64 = 50;
+/// The chance that a step changes its principal before it calls KMS.
+const WRITE_PERCENT: u64 = 80;
+/// The chance that a step tries the latest revoked credentials again, instead of calling as its principal.
+const RETRY_REVOKED_PERCENT: u64 = 25;
+
 /// The errors with which KMS denies a caller, or rejects its credentials.
 const DENIALS: [&str; 3] = ["AccessDeniedException", "ExpiredTokenException", "UnrecognizedClientException"];
 
@@ -84,6 +91,21 @@ enum Written {
     Unknown,
 }
 
+/// The result of one call to KMS.
+struct Probe {
+    decision: Decision,
+    /// The session that the call has assumed, if its caller is a role.
+    session: Option<Session>,
+}
+
+/// How KMS decided a call, compared with its [`Expectation`].
+enum Decision {
+    Expected,
+    Wrong(Finding),
+    /// KMS neither allowed nor denied the call, for this reason.
+    Missing(String),
+}
+
 /// The state of one client of this workload.
 struct IdentityClient<'w> {
     worker: &'w Worker,
@@ -121,45 +143,59 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
 impl IdentityClient<'_> {
     /// Usually changes a principal. Then calls as that principal, or with revoked credentials.
     async fn step(&mut self) {
-        let count = if self.awaits_decision { 1 } else { self.worker.workload.key_count };
-        while self.principals.len() < count {
-            let name = format!("{}-{}-{}", self.worker.name, self.worker.index, self.drawn);
-            let is_user = self.client.rng.percent(50) && !self.awaits_decision;
-            self.principals.push(Principal::draw(&mut self.client.rng, name, is_user));
-            self.drawn += 1;
-        }
-
+        self.add_missing_principals();
         let mut principal = self.principals.swap_remove(self.client.rng.index(self.principals.len()));
+
         let revoked_before = self.revoked.len();
-        let written = if self.client.rng.percent(80) { self.change(&mut principal).await } else { Written::Locally };
+        let written =
+            if self.client.rng.percent(WRITE_PERCENT) { self.change(&mut principal).await } else { Written::Locally };
         if written == Written::Unknown {
+            // Drop the principal. The next step draws a new one.
             return;
         }
 
-        let worker = self.worker;
-        let client = &mut self.client;
+        // Credentials that the write has just revoked are always tried.
         let is_everywhere = written == Written::Everywhere;
-        let region = if is_everywhere { client.random_region() } else { client.home };
+        let region = if is_everywhere { self.client.random_region() } else { self.client.home };
         let has_revoked = self.revoked.len() > revoked_before;
-        let decision = match (self.revoked.last(), Expectation::of(&principal)) {
-            (Some(revoked), _) if has_revoked || client.rng.percent(25) => {
-                call_as(worker, client, revoked, region).await
+        let decision = match self.revoked.last() {
+            Some(revoked) if has_revoked || self.client.rng.percent(RETRY_REVOKED_PERCENT) => {
+                Some(call_as(self.worker, &mut self.client, revoked, region).await.decision)
             }
-            (_, Some(expectation)) => {
-                let decision = call_as(worker, client, &expectation, region).await;
-                self.awaits_decision &= decision.is_err();
-                if !principal.is_user {
-                    principal.credentials = client.api.last_session.take().or(principal.credentials.take());
-                }
-                decision
-            }
-            (_, None) => Ok(None),
+            _ => self.call_as_principal(&mut principal, region).await,
         };
         self.principals.push(principal);
 
-        let must_be_current = (is_everywhere || region == HOME_REGION) && client.has_strong_reads();
-        let finding = decision.unwrap_or_default().filter(|_| must_be_current);
-        self.worker.progress.findings.borrow_mut().extend(finding);
+        let must_be_current = (is_everywhere || region == HOME_REGION) && self.client.has_strong_reads();
+        if must_be_current && let Some(Decision::Wrong(finding)) = decision {
+            self.worker.progress.findings.borrow_mut().push(finding);
+        }
+    }
+
+    /// Draws new principals until the client has as many as it needs.
+    fn add_missing_principals(&mut self) {
+        let count = if self.awaits_decision { 1 } else { self.worker.workload.key_count };
+        while self.principals.len() < count {
+            let name = format!("{}-{}-{}", self.worker.name, self.worker.index, self.drawn);
+            let is_user = self.client.rng.percent(USER_PERCENT) && !self.awaits_decision;
+            self.principals.push(Principal::draw(&mut self.client.rng, name, is_user));
+            self.drawn += 1;
+        }
+    }
+
+    /// Calls KMS as a principal. Returns `None` if there is no way to call as it yet.
+    async fn call_as_principal(&mut self, principal: &mut Principal, region: usize) -> Option<Decision> {
+        let expectation = Expectation::of(principal)?;
+        let Probe { decision, session } = call_as(self.worker, &mut self.client, &expectation, region).await;
+
+        if !matches!(decision, Decision::Missing(_)) {
+            self.awaits_decision = false;
+        }
+        // Keep a role's latest session, which the role's deletion must revoke.
+        if session.is_some() {
+            principal.credentials = session;
+        }
+        Some(decision)
     }
 
     /// Sends a principal's next write.
@@ -231,10 +267,11 @@ async fn final_call_as(
 ) -> Option<Finding> {
     let deadline = Instant::now() + DECISION_WAIT;
     loop {
-        match call_as(worker, client, expectation, region).await {
-            Ok(finding) => return finding,
-            Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
-            Err(cause) => {
+        match call_as(worker, client, expectation, region).await.decision {
+            Decision::Expected => return None,
+            Decision::Wrong(finding) => return Some(finding),
+            Decision::Missing(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            Decision::Missing(cause) => {
                 let region = client.region_name(region);
                 let caller = &expectation.description;
                 let message = format!("{region} has recovered, but neither allows nor denies {caller}: {cause}");
@@ -244,28 +281,33 @@ async fn final_call_as(
     }
 }
 
-/// Calls KMS. Returns a finding if the decision is not the expected one, and fails with the cause if there is no
-/// decision.
-async fn call_as(
-    worker: &Worker,
-    client: &mut WorkloadClient,
-    expectation: &Expectation,
-    region: usize,
-) -> Result<Option<Finding>, String> {
+/// Calls KMS as the caller of `expectation`.
+async fn call_as(worker: &Worker, client: &mut WorkloadClient, expectation: &Expectation, region: usize) -> Probe {
     client.api.caller.role.clone_from(&expectation.role);
     client.api.credentials.clone_from(&expectation.credentials);
-    client.api.last_session = None;
     let outcome = client.call_in(region, Operation::ListAliases, json!({ "Limit": 1 })).await;
+    Probe { decision: judge(worker, client, expectation, region, outcome), session: client.api.assumed_session() }
+}
+
+/// Compares the outcome of the client's most recent call with the expected decision.
+fn judge(
+    worker: &Worker,
+    client: &WorkloadClient,
+    expectation: &Expectation,
+    region: usize,
+    outcome: Outcome,
+) -> Decision {
     // A new session has expired only if two nodes' clocks differ. They agree again before the final reads.
     let may_expire = expectation.role.is_some() && worker.context.has_wrong_wall_clocks;
     if may_expire && outcome.error() == Some("ExpiredTokenException") {
-        return Err("a new session has expired".to_owned());
+        return Decision::Missing("a new session has expired".to_owned());
     }
 
-    let (observed, required) = match (is_allowed(outcome)?, expectation.is_allowed) {
-        (false, true) => ("denied", "allow"),
-        (true, false) => ("allowed", "do not allow"),
-        (true, true) | (false, false) => return Ok(None),
+    let (observed, required) = match (is_allowed(outcome), expectation.is_allowed) {
+        (Ok(false), true) => ("denied", "allow"),
+        (Ok(true), false) => ("allowed", "do not allow"),
+        (Ok(_), _) => return Decision::Expected,
+        (Err(cause), _) => return Decision::Missing(cause),
     };
     let message = format!(
         "{} {observed} call #{} with {}, although the acknowledged IAM writes {required} ListAliases",
@@ -273,7 +315,7 @@ async fn call_as(
         client.api.last_call,
         expectation.description
     );
-    Ok(Some(Finding::new(CHECK, message)))
+    Decision::Wrong(Finding::new(CHECK, message))
 }
 
 /// Returns whether a call was allowed, or the reason why its outcome does not tell.
