@@ -18,6 +18,27 @@ const NEW: &str = "NEW_KEY_MATERIAL";
 const EXISTING: &str = "EXISTING_KEY_MATERIAL";
 const INCORRECT: &str = "IncorrectKeyMaterialException";
 
+// The chances of `draw_import` that keep a request valid.
+
+/// The chance of importing a version whose material is missing, if there is one.
+const MISSING_VERSION_PERCENT: u64 = 80;
+const EXPIRY_PERCENT: u64 = 55;
+
+// The chances that can make it invalid. `Key::check_import` and `Model::import` predict the errors.
+
+/// The chance of sending a `KeyMaterialId`, which is invalid with new material.
+const MATERIAL_ID_PERCENT: u64 = 25;
+/// The chance that this is the imported version's ID. Otherwise it is the first version's, which may be wrong.
+const FITTING_MATERIAL_ID_PERCENT: u64 = 75;
+/// The chance of an `ImportType` that fits the material. Otherwise it is any, which may be wrong.
+const FITTING_TYPE_PERCENT: u64 = 85;
+/// The chance that an expiry is in the past, which is always invalid.
+const PAST_EXPIRY_PERCENT: u64 = 4;
+/// The chance of a description, which is invalid for a replica.
+const DESCRIPTION_PERCENT: u64 = 25;
+/// The times until an expiry in the future. Only the last is invalid, because it exceeds 365 days.
+const LIFETIMES_MS: [u64; 6] = [2 * HOUR_MS, 3 * HOUR_MS, 5 * HOUR_MS, 9 * DAY_MS, 364 * DAY_MS, 366 * DAY_MS];
+
 /// The options of ImportKeyMaterial.
 struct Import {
     fill_byte: u8,
@@ -92,22 +113,32 @@ impl Model {
         let now = self.now();
         let target = &self.keys[key];
         let rng = &mut self.rng;
-        let known = Vec::from_iter(target.versions.iter().chain(&target.pending));
-        let missing = known.iter().copied().find(|version| version.is_missing).filter(|_| rng.percent(80));
-        let version = missing.or_else(|| known.get(rng.index(known.len() + 1)).copied());
-        let new_byte = known.iter().map(|version| version.fill_byte).max().unwrap_or(0) + 1;
 
+        // Choose the material. A `version` of `None` stands for new material.
+        let known = Vec::from_iter(target.versions.iter().chain(&target.pending));
+        let version = match known.iter().copied().find(|version| version.is_missing) {
+            Some(missing) if rng.percent(MISSING_VERSION_PERCENT) => Some(missing),
+            _ => known.get(rng.index(known.len() + 1)).copied(),
+        };
+        let new_byte = known.iter().map(|version| version.fill_byte).max().unwrap_or(0) + 1;
+        let fill_byte = version.map_or(new_byte, |version| version.fill_byte);
+
+        // Draw the values that the options would have.
         let fitting_type = if version.is_some() { rng.pick(&[None, Some(EXISTING)]) } else { Some(NEW) };
-        let named = if rng.percent(75) { version } else { known.first().copied() };
-        let lifetimes = [2 * HOUR_MS, 3 * HOUR_MS, 5 * HOUR_MS, 9 * DAY_MS, 364 * DAY_MS, 366 * DAY_MS];
-        let expires = if rng.percent(4) { now - HOUR_MS } else { now + rng.pick(&lifetimes) };
-        Import {
-            fill_byte: version.map_or(new_byte, |version| version.fill_byte),
-            import_type: if rng.percent(85) { fitting_type } else { rng.pick(&[None, Some(NEW), Some(EXISTING)]) },
-            material_id: named.map(|version| version.id.clone()).filter(|_| rng.percent(25)),
-            expires: rng.percent(55).then_some(expires),
-            description: rng.percent(25).then(|| format!("import {}", rng.below(100))),
-        }
+        let named = if rng.percent(FITTING_MATERIAL_ID_PERCENT) { version } else { known.first().copied() };
+        let expiry = if rng.percent(PAST_EXPIRY_PERCENT) { now - HOUR_MS } else { now + rng.pick(&LIFETIMES_MS) };
+
+        // Choose the options to send.
+        let import_type =
+            if rng.percent(FITTING_TYPE_PERCENT) { fitting_type } else { rng.pick(&[None, Some(NEW), Some(EXISTING)]) };
+        let material_id = match named {
+            Some(version) if rng.percent(MATERIAL_ID_PERCENT) => Some(version.id.clone()),
+            _ => None,
+        };
+        let expires = if rng.percent(EXPIRY_PERCENT) { Some(expiry) } else { None };
+        let description =
+            if rng.percent(DESCRIPTION_PERCENT) { Some(format!("import {}", rng.below(100))) } else { None };
+        Import { fill_byte, import_type, material_id, expires, description }
     }
 
     async fn import(&mut self, key: KeyIndex) -> Step {
