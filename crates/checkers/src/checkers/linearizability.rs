@@ -33,7 +33,7 @@ pub(crate) fn real_time_entry(op: &ObjectOp, calls: &[Call]) -> SearchEntry {
     SearchEntry {
         call: op.call,
         start: call.start_us,
-        end: call.end_us.filter(|_| !op.is_pending),
+        end: if op.is_pending { None } else { call.end_us },
         effect: op.effect.clone(),
         session: None,
         after: Vec::new(),
@@ -115,7 +115,9 @@ fn check_final_reads(builder: &mut ResultBuilder, experiment: &Experiment) {
             (earlier.client, &earlier.region, &earlier.operation, &earlier.input)
                 != (call.client, &call.region, &call.operation, &call.input)
         });
-        unanswered.extend((!call.outcome.is_definite()).then_some(number));
+        if !call.outcome.is_definite() {
+            unanswered.push(number);
+        }
     }
 
     let mut first_by_region = BTreeMap::new();
@@ -150,9 +152,12 @@ pub(crate) fn check_objects(
         }
 
         let restarted = spec.with_unknown_start();
-        let suffix = (result == SearchResult::GaveUp || entries.len() > SHRUNK_WHOLE_MAX)
-            .then(|| windows::invalid_suffix(&restarted, &entries, stuck_us, &mut suffix_steps));
-        let counterexample = match suffix.flatten() {
+        let suffix = if result == SearchResult::GaveUp || entries.len() > SHRUNK_WHOLE_MAX {
+            windows::invalid_suffix(&restarted, &entries, stuck_us, &mut suffix_steps)
+        } else {
+            None
+        };
+        let counterexample = match suffix {
             Some(suffix) => minimal_counterexample(&restarted, &suffix),
             None if result == SearchResult::NoOrder => minimal_counterexample(spec, &entries),
             None => continue,

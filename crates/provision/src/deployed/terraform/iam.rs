@@ -20,7 +20,11 @@ impl Context<'_> {
         if let Some(arn) = instance.text("arn") {
             return Some(arn.to_owned());
         }
-        let path = Some(instance.text("path").unwrap_or("/")).filter(|_| !instance.is_unknown("path"))?;
+        if instance.is_unknown("path") {
+            return None;
+        }
+
+        let path = instance.text("path").unwrap_or("/");
         let account = self.account(instance, inventory)?;
         Some(format!("arn:{}:iam::{account}:{word}{path}{}", self.partition, instance.text("name")?))
     }
@@ -270,7 +274,7 @@ impl Context<'_> {
                 continue;
             };
             let arn = holder.arn.clone();
-            let principal = Some(arn.as_str()).filter(|_| kind != HolderKind::Group);
+            let principal = if kind == HolderKind::Group { None } else { Some(arn.as_str()) };
 
             let is_known = match (instance.kind, instance.text("policy"), instance.text("policy_arn")) {
                 (Kind::InlinePolicy(_), Some(document), _) => {
@@ -365,5 +369,9 @@ fn holder_name(kind: HolderKind, arn: &str) -> Option<HolderName> {
 /// Returns the names in a list such as `roles`, and `None` for those that a plan does not know.
 fn names_in(instance: &Instance, kind: HolderKind) -> Vec<Option<&str>> {
     let list = format!("{}s", kind.word());
-    instance.texts(&list).map(Some).chain(instance.is_unknown(&list).then_some(None)).collect()
+    let mut names = Vec::from_iter(instance.texts(&list).map(Some));
+    if instance.is_unknown(&list) {
+        names.push(None);
+    }
+    names
 }
