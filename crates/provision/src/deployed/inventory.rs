@@ -42,9 +42,22 @@ pub(super) struct Inventory {
     /// The address and the document of the last Terraform resource that has set each key policy and inline policy. The
     /// flag is true among plans, which may overrule states.
     pub(super) policy_claims: BTreeMap<(bool, String), (String, String)>,
-    /// The stacks that have one gap for all unknown references of one type. The flag is true if the apply closes it.
-    pub(super) summarized: BTreeSet<(usize, &'static str, bool)>,
+    /// The gaps that each stack has already reported for all of its similar resources.
+    pub(super) summarized: BTreeSet<(usize, SummarizedGap)>,
     pub(super) report: Report,
+}
+
+/// A gap that a stack reports once, and not for each resource that has it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SummarizedGap {
+    /// A policy goes to an unknown holder of this kind.
+    UnknownHolder(HolderKind),
+    /// Resources refer to unknown keys.
+    UnknownKey {
+        /// Their type in the plural, such as `aliases`.
+        resources: &'static str,
+        is_known_after_apply: bool,
+    },
 }
 
 /// Identifies a key or a replica.

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use super::context::{Context, only};
 use super::instance::{Instance, Kind};
-use crate::deployed::inventory::{Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory, ManagedPolicy};
+use crate::deployed::inventory::{
+    Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory, ManagedPolicy, SummarizedGap,
+};
 use crate::deployed::repair::policy_concerns_kms;
 use crate::deployed::report::Definition;
 
@@ -214,9 +216,14 @@ impl Context<'_> {
 
     /// Repeats the gap of a resource with an unknown holder for each new holder. The plan's first such resource suffices.
     fn note_possible_holders(&self, instance: &Instance, kind: HolderKind, reason: &str, inventory: &mut Inventory) {
-        if kind == HolderKind::Group || !inventory.summarized.insert((self.stack, kind.word(), true)) {
+        if kind == HolderKind::Group {
             return;
         }
+        let is_first = inventory.summarized.insert((self.stack, SummarizedGap::UnknownHolder(kind)));
+        if !is_first {
+            return;
+        }
+
         for holder in self.state.instances.iter().filter(|it| it.is_new && it.kind == Kind::Holder(kind)) {
             if let Some(arn) = self.iam_arn(holder, kind.word(), inventory) {
                 inventory.report.late_permissions_gap(

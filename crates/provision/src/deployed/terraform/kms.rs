@@ -14,7 +14,7 @@ use keyrum_types::{GrantOperation, KeySpec, KeyUsage, Origin, RotationDays};
 use super::context::{Context, only};
 use super::instance::{Instance, Kind, text_map};
 use super::outlook::generated_id;
-use crate::deployed::inventory::{Inventory, Key, KeyPlace, grant_id, grant_principal, parse_key_id};
+use crate::deployed::inventory::{Inventory, Key, KeyPlace, SummarizedGap, grant_id, grant_principal, parse_key_id};
 use crate::description::WantedState;
 
 /// The most new keys in a plan whose every unknown reference is a gap of its own. Each such gap concerns all new keys.
@@ -52,7 +52,8 @@ impl Context<'_> {
             value @ UnknownValue::KeyPolicy => ("key policies", value),
             value => ("replicas", value),
         };
-        if inventory.summarized.insert((self.stack, what, is_late)) {
+        let gap = SummarizedGap::UnknownKey { resources: what, is_known_after_apply: is_late };
+        if inventory.summarized.insert((self.stack, gap)) {
             let reason = format!("the plan does not know the keys of its {what}");
             inventory.report.late_key_gap(&self.whole_file(), kind, keys, None, &reason, is_late.then_some(value));
         }
