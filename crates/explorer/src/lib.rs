@@ -5,7 +5,7 @@
 //! For example, a script calls CreateKey once. In one case, the explorer executes that call but responds with status
 //! 500. The SDK retries, and the script succeeds, but two keys now exist. The explorer reports that as a *finding*.
 //!
-//! The `session` module runs the command against a private `keyrum dev` cluster, and restores one snapshot before each
+//! The `session` module runs the command against a private `keyrum dev` cluster, and restores its state before each
 //! run. The command's endpoint is the `interceptor`, which injects the run's fault. The `identity` module, which is
 //! unrelated to IAM, recognizes the same call in different runs. The lab's recorder and its `left-behind` checker find
 //! duplicate keys and grants. The `driver` decides which cases to run, and groups the failures by `cause` into an

@@ -1,16 +1,12 @@
 //! Runs the user's command repeatedly for `keyrum lab explore`, which tests it with a fault at each of its KMS calls.
-//! Each parallel *job* has one [`ExploreSession`], on which the `driver` and the `runner` call [`ExploreSession::run`].
-//!
-//! Every run starts from the same *snapshot*, a saved state of the whole cluster and not a Raft snapshot. An optional
-//! *set-up command* runs once, before that snapshot is taken. After a run, an optional *check*, the user's `--check`
-//! command, looks for harm. A request takes this path:
+//! Each parallel job (`--jobs`) has one [`ExploreSession`]. Every run starts from its [`InitialState`], follows
+//! [`RunSettings`], and yields a [`CommandRun`]. A request takes this path:
 //!
 //! ```text
 //! command -> CurrentRun -> RecordingEndpoint -> Interceptor -> cluster
 //! ```
 //!
 //! The middle two are new in each run: `RecordingEndpoint` records the calls, and `Interceptor` injects the fault.
-//! Here, unlike in the glossary, the *history* is that list of calls.
 //!
 //! The `driver` prepares a session in this order: `open`, `run` for the set-up command if there is one, `save`, and
 //! `act_as` if the user has named a role.
@@ -80,7 +76,7 @@ pub(crate) struct RunSettings<'a> {
     pub(crate) case: Option<&'a PlannedCase>,
     /// The limit for the command, and separately for the check.
     pub(crate) timeout: Option<Duration>,
-    /// The shell command to run afterwards.
+    /// The *check*: the shell command of `--check`, which runs afterwards and looks for harm.
     pub(crate) check: Option<&'a str>,
     /// Whether the output is also printed.
     pub(crate) echo_output: bool,
@@ -107,7 +103,7 @@ pub(crate) struct CommandRun {
     /// The keys and grants that were created without the command receiving their IDs.
     pub(crate) orphans: Vec<Orphan>,
     /// The recorded calls, after those of the set-up command.
-    history: Vec<Call>,
+    recorded_calls: Vec<Call>,
 }
 
 /// A key or grant that was created without the command receiving its ID, as when CreateKey's response is lost.
@@ -179,17 +175,17 @@ impl CommandRun {
     }
 }
 
-/// The state from which every run starts.
+/// The state from which every run starts. It is saved after the *set-up command*, which the user may have run once.
 #[derive(Default)]
 struct InitialState {
-    /// The name of the cluster's snapshot. `None` until the set-up is done.
-    snapshot: Option<String>,
+    /// The name under which the control API has saved the whole cluster. `None` until the set-up is done.
+    saved_as: Option<String>,
     /// The IDs of the keys that exist.
     keys: BTreeSet<String>,
     /// The keys and aliases that the set-up command created.
     tracker: RunTracker,
     /// The calls of the set-up command, which name the grants that exist.
-    history: Vec<Call>,
+    setup_calls: Vec<Call>,
 }
 
 /// The parts of the explorer that serve one run.
@@ -230,7 +226,7 @@ impl Handler for CurrentRun {
         Box::pin(async move {
             match run {
                 // The cluster would pass a reset on to the upstream emulator, but never sees this one: `wait` restores
-                // the snapshot instead. So empty the upstream here.
+                // the saved state instead. So empty the upstream here.
                 Some(run) if is_reset && let Some(upstream) = &self.upstream => {
                     upstream.follow_reset(run.handle(request).await).await
                 }
@@ -257,7 +253,7 @@ pub(crate) struct ExploreSession {
     accounts: BTreeMap<String, String>,
     default_account: Option<keyrum_types::AccountId>,
     initial_state: InitialState,
-    /// The time that the explorer added to each run, by restoring the snapshot and looking for orphans.
+    /// The time that the explorer added to each run, by restoring the saved state and looking for orphans.
     pub(crate) overheads: Vec<Duration>,
     fork_server: Option<ForkServer>,
     /// Why runs were not forked although the options allow it, as a clause for the report.
@@ -336,14 +332,15 @@ impl ExploreSession {
         // Wait until every write has reached every node and Region.
         controller.settle().await?;
 
-        let (mut tracker, history) = setup.map(|run| (run.observations.tracker, run.history)).unwrap_or_default();
+        let (mut tracker, setup_calls) =
+            setup.map(|run| (run.observations.tracker, run.recorded_calls)).unwrap_or_default();
         // Later runs treat the set-up command's keys as having always existed.
         tracker.forget_creations();
         self.initial_state = InitialState {
-            snapshot: Some(controller.snapshot().await?.snapshot),
+            saved_as: Some(controller.snapshot().await?.snapshot),
             keys: initial_state::key_ids(&self.cluster.data_dir).await?,
             tracker,
-            history,
+            setup_calls,
         };
         // The set-up command does not count among the exploration's runs.
         self.overheads.clear();
@@ -376,7 +373,7 @@ impl ExploreSession {
     /// Restores the saved state, and gives a new run its own recorder and interceptor.
     async fn begin_run(&self, case: Option<&PlannedCase>) -> Result<ActiveRun, Failure> {
         let started_at = Instant::now();
-        if self.initial_state.snapshot.is_some() {
+        if self.initial_state.saved_as.is_some() {
             self.restore().await?;
         }
 
@@ -416,12 +413,12 @@ impl ExploreSession {
             let status = self.wait(running.wait(), &mut active, settings.timeout, NO_SAVED_TIME).await?.transpose()?;
             let has_passed = status.is_some_and(|status| status.success());
             let check_output = running.finish().await?;
-            run.failed_check = (!has_passed).then_some(check_output);
+            run.failed_check = if has_passed { None } else { Some(check_output) };
         }
 
         *lock(&self.current.handler) = None;
-        let (orphans, history) = self.find_orphans(recorder);
-        Ok(CommandRun { orphans, history, ..run })
+        let (orphans, recorded_calls) = self.find_orphans(recorder);
+        Ok(CommandRun { orphans, recorded_calls, ..run })
     }
 
     /// Installs a new run's handler behind the endpoint, and returns its interceptor.
@@ -508,15 +505,14 @@ impl ExploreSession {
     /// Restores the saved state, or resets the cluster if no state has been saved yet.
     async fn restore(&self) -> Result<(), Failure> {
         let controller = self.cluster.controller();
-        match &self.initial_state.snapshot {
-            Some(snapshot) => controller.restore(snapshot).await?,
+        match &self.initial_state.saved_as {
+            Some(name) => controller.restore(name).await?,
             None => controller.reset().await?,
         }
         Ok(())
     }
 
-    /// Lists the keys and grants that calls with an unknown outcome may have created, and records these reads in the
-    /// history.
+    /// Lists the keys and grants that calls with an unknown outcome may have created, and records these reads.
     async fn record_possible_orphans(&self, recorder: &Recorder) -> Result<(), Failure> {
         let cluster_map = ClusterMap::new(self.cluster.regions()?.iter().map(ToString::to_string).collect());
         processes::update_cluster_map(&cluster_map, &self.cluster.data_dir);
@@ -524,12 +520,13 @@ impl ExploreSession {
         Ok(())
     }
 
-    /// Runs the lab's `left-behind` checker on the history. Returns the orphans that it found, and the history
-    /// including the set-up command's calls.
+    /// Runs the lab's `left-behind` checker on the recorded calls. Returns the orphans that it found, and the calls,
+    /// including those of the set-up command.
     fn find_orphans(&self, recorder: &Recorder) -> (Vec<Orphan>, Vec<Call>) {
         let (clients, calls) = recorder.take();
         // Client numbers are per run, so give the set-up command a number that this run does not use.
-        let setup_calls = self.initial_state.history.iter().map(|call| Call { client: clients.len(), ..call.clone() });
+        let setup_calls =
+            self.initial_state.setup_calls.iter().map(|call| Call { client: clients.len(), ..call.clone() });
         let experiment = Experiment {
             calls: setup_calls.chain(calls).collect(),
             clients,
