@@ -171,36 +171,39 @@ async fn a_slow_disk_delays_writes() {
 /// cluster that loses data because one node's files are corrupt.
 #[tokio::test]
 async fn a_corrupted_node_serves_no_wrong_data() {
+    // Each corruption needs a cluster of its own, because two nodes that refuse to start would cost the quorum.
+    for (node, corruption) in [(1, "--flip"), (2, "--tear"), (3, "--flip=mark")] {
+        assert_corruption_does_no_harm(&format!("{FIRST_REGION}/{node}"), corruption).await;
+    }
+}
+
+/// Corrupts a node of a new cluster under load, and asserts that the clients see no wrong data.
+async fn assert_corruption_does_no_harm(node: &str, corruption: &str) {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let writers = Writers::start("flip", WRITERS, &cluster.clients("test"));
     let goal = async || writers.acknowledged() >= 50;
     wait::until_true("data to corrupt", wait::LONG, goal).await;
-    let mut restart_failed = false;
-    for (node, corruption) in [(1, "--flip"), (2, "--tear"), (3, "--flip=mark")] {
-        let node = format!("{FIRST_REGION}/{node}");
-        let reason = fault_error(&cluster, &["error", &node, corruption]).await;
-        assert!(reason.contains("nothing was corrupted"), "{reason}");
-        assert!(reason.contains("is running"), "{reason}");
-        fault(&cluster, &["kill", &node]).await;
-        let printed = fault(&cluster, &["error", &node, corruption]).await;
-        assert!(printed.contains("`keyrum fault heal` does not repair the file"), "{printed}");
-        let healed = cluster.run_keyrum("fault", &["heal"]).await;
-        if healed.status.success() {
-            continue;
-        }
-        // The node refused to start, and its error must name the file. Stop here, because corrupting another node could
-        // cost the quorum.
-        let stderr = String::from_utf8(healed.stderr).unwrap();
-        assert!(stderr.contains("store/"), "{stderr}");
-        restart_failed = true;
-        break;
-    }
+
+    let reason = fault_error(&cluster, &["error", node, corruption]).await;
+    assert!(reason.contains("nothing was corrupted"), "{reason}");
+    assert!(reason.contains("is running"), "{reason}");
+
+    fault(&cluster, &["kill", node]).await;
+    let printed = fault(&cluster, &["error", node, corruption]).await;
+    assert!(printed.contains("`keyrum fault heal` does not repair the file"), "{printed}");
+
+    // The node either recovers, or refuses to start with an error that names the file.
+    let healed = cluster.run_keyrum("fault", &["heal"]).await;
     let histories = writers.stop().await;
-    if !restart_failed {
+    if healed.status.success() {
         cluster.wait_for_agreement().await;
+    } else {
+        let stderr = String::from_utf8(healed.stderr).unwrap();
+        assert!(stderr.contains("store/"), "{corruption}: {stderr}");
     }
+
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
-    writers::assert_no_violations("after corruption", &writers::check(&kms, &histories).await);
+    writers::assert_no_violations(&format!("after {corruption}"), &writers::check(&kms, &histories).await);
 }
 
 /// Catches a flipped bit in the log that a restarted node does not detect.
