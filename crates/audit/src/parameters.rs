@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::{Value, write_text};
-use keyrum_server::protocol::model::{Kind, Model, OperationModel, ShapeId};
+use keyrum_server::protocol::model::{Model, OperationModel, ShapeId, ShapeKind};
 use keyrum_types::{Operation, UnixMillis};
 
 use crate::record::date;
@@ -145,7 +145,7 @@ impl ParameterWriter {
     fn write_value(&mut self, shape: ShapeId, value: &Value<'_>) {
         let model = Model::get();
         match (&model.shape(shape).kind, value) {
-            (Kind::Timestamp, Value::Number(number)) => {
+            (ShapeKind::Timestamp, Value::Number(number)) => {
                 let date = date(number.time().min(DATE_MAX));
                 write_text(&mut self.out, &date);
             }
@@ -161,7 +161,7 @@ impl ParameterWriter {
                 };
                 self.out.extend_from_slice(text.as_bytes());
             }
-            (Kind::List(entry), Value::List(values)) => {
+            (ShapeKind::List(entry), Value::List(values)) => {
                 self.out.push(b'[');
                 for (position, value) in values.iter().enumerate() {
                     if position > 0 {
@@ -171,7 +171,7 @@ impl ParameterWriter {
                 }
                 self.out.push(b']');
             }
-            (Kind::Map(entry), Value::Object(members)) => {
+            (ShapeKind::Map(entry), Value::Object(members)) => {
                 self.out.push(b'{');
                 for (position, (key, value)) in members.iter().enumerate() {
                     if self.out.len() > BYTES_MAX {
@@ -186,7 +186,7 @@ impl ParameterWriter {
                 }
                 self.out.push(b'}');
             }
-            (Kind::Structure(shape_members), Value::Object(members)) => {
+            (ShapeKind::Structure(shape_members), Value::Object(members)) => {
                 self.out.push(b'{');
                 let find_member = |name| keyrum_server::protocol::json::find(members, name);
                 let is_secret = matches!(find_member("TagKey"), Some(Value::Text(key)) if key == MATERIAL_TAG);
@@ -232,7 +232,7 @@ mod tests {
             for recorded in allowlist {
                 let member = members.iter().find(|member| member.name == *recorded);
                 let shape = Model::get().shape(member.expect(recorded).shape);
-                assert!(!matches!(shape.kind, Kind::Blob), "{recorded} of {}", operation.name);
+                assert!(!matches!(shape.kind, ShapeKind::Blob), "{recorded} of {}", operation.name);
                 assert!(!shape.sensitive, "{recorded} of {}", operation.name);
             }
         }

@@ -20,7 +20,7 @@ use keyrum_types::{AccountId, GrantId};
 
 use crate::decision::{Denied, DeniedReason, DeniedResource, Permit};
 use crate::evidence;
-use crate::policy::{Policy, Verdict};
+use crate::policy::{Policy, PolicyEvaluation};
 use crate::principal::{NamedPrincipal, PrincipalMatch};
 use crate::request::{AuthorizationRequest, PrincipalKind, Requester};
 use crate::request_view::RequestView;
@@ -105,17 +105,17 @@ impl ResourceSide<'_> {
 }
 
 impl KeyPolicy<'_> {
-    fn evaluate(&self, view: &RequestView<'_>, owner: AccountId) -> Verdict {
+    fn evaluate(&self, view: &RequestView<'_>, owner: AccountId) -> PolicyEvaluation {
         match self {
             Self::Default => {
                 let revised_rules = true;
-                Verdict {
+                PolicyEvaluation {
                     denied: false,
                     allowed: NamedPrincipal::Account(owner).match_requester(&view.request.requester, revised_rules),
                 }
             }
             Self::Parsed(policy) => policy.evaluate(view),
-            Self::Unparsable => Verdict { denied: false, allowed: PrincipalMatch::NoMatch },
+            Self::Unparsable => PolicyEvaluation { denied: false, allowed: PrincipalMatch::NoMatch },
         }
     }
 }
@@ -252,7 +252,7 @@ fn evaluate(
         ResourceSide::None => [Some(Requirements::ALL), None],
         ResourceSide::Key { owner, policy, grant } => {
             let view = view.for_resource_policy(identity.is_never_exempt());
-            let Verdict { denied, allowed } = policy.evaluate(&view, owner);
+            let PolicyEvaluation { denied, allowed } = policy.evaluate(&view, owner);
             if denied {
                 return Err(DeniedReason::DeniedByResourcePolicy);
             }

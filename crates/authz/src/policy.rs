@@ -60,7 +60,7 @@ pub struct Policy {
 
 /// The result of evaluating one policy for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct PolicyEvaluation {
     pub(crate) denied: bool,
     /// The strongest match of the requester in an Allow statement that applies. `NoMatch` if the request is denied.
     pub(crate) allowed: PrincipalMatch,
@@ -172,18 +172,18 @@ impl Policy {
     }
 
     /// Evaluates the statements for a request. A Deny that applies overrides every Allow.
-    pub(crate) fn evaluate(&self, view: &RequestView<'_>) -> Verdict {
+    pub(crate) fn evaluate(&self, view: &RequestView<'_>) -> PolicyEvaluation {
         let mut allowed = PrincipalMatch::NoMatch;
         for statement in &self.statements {
             if statement.deny {
                 if statement.principal_match(view) != PrincipalMatch::NoMatch {
-                    return Verdict { denied: true, allowed: PrincipalMatch::NoMatch };
+                    return PolicyEvaluation { denied: true, allowed: PrincipalMatch::NoMatch };
                 }
             } else if allowed != PrincipalMatch::Direct {
                 allowed = allowed.max(statement.principal_match(view));
             }
         }
-        Verdict { denied: false, allowed }
+        PolicyEvaluation { denied: false, allowed }
     }
 }
 

@@ -21,7 +21,7 @@ const SENTENCE_CHARS_MAX: usize = 220;
 /// What a pair of runs shows. Of several seeds, the one with the first of these outcomes is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum ComparisonOutcome {
     /// The run failed although it had the mechanism.
     FailsAnyway,
     /// The run passed with the mechanism, and failed without it.
@@ -34,7 +34,7 @@ pub enum Outcome {
     NotExercised,
 }
 
-impl Outcome {
+impl ComparisonOutcome {
     /// Judges the statuses of the runs with and without a mechanism, which would have acted `skips` times.
     pub fn of(with: Status, without: Status, skips: u64) -> Self {
         match (with, without) {
@@ -85,7 +85,7 @@ pub struct Comparison {
     /// The run without it.
     pub without: Experiment,
     /// The outcome of each seed, if several were compared.
-    pub seeds: Vec<(u64, Outcome)>,
+    pub seeds: Vec<(u64, ComparisonOutcome)>,
 }
 
 impl Comparison {
@@ -103,9 +103,9 @@ impl Comparison {
     }
 
     /// Returns what the two runs show.
-    pub fn outcome(&self) -> Outcome {
+    pub fn outcome(&self) -> ComparisonOutcome {
         let [with, without] = self.runs().map(|(_, run)| run.conclusion().status);
-        Outcome::of(with, without, self.skips())
+        ComparisonOutcome::of(with, without, self.skips())
     }
 
     /// Returns the outcome as a sentence.
@@ -113,18 +113,18 @@ impl Comparison {
         let name = self.mechanism;
         let skips = describe_skips(self.skips());
         match self.outcome() {
-            Outcome::Prevented if self.is_built_in => {
+            ComparisonOutcome::Prevented if self.is_built_in => {
                 format!("Confirmed: without {name}, {}.", self.profile().failure)
             }
-            Outcome::Prevented => format!("The scenario passes with {name}, and fails without it."),
-            Outcome::FailsAnyway => {
+            ComparisonOutcome::Prevented => format!("The scenario passes with {name}, and fails without it."),
+            ComparisonOutcome::FailsAnyway => {
                 format!("The scenario fails even with {name}, so it does not show what {name} prevents.")
             }
-            Outcome::Inconclusive => "A run was inconclusive, so the comparison is too.".to_owned(),
-            Outcome::NothingBroke => {
+            ComparisonOutcome::Inconclusive => "A run was inconclusive, so the comparison is too.".to_owned(),
+            ComparisonOutcome::NothingBroke => {
                 format!("Nothing broke without {name}, although {skips}. Other seeds or faults may need it.")
             }
-            Outcome::NotExercised => {
+            ComparisonOutcome::NotExercised => {
                 format!("The scenario never exercised {name}. Its built-in scenario shows what does.")
             }
         }
@@ -136,7 +136,8 @@ impl Comparison {
         if !self.with.without.is_empty() {
             caveats.push(format!("Both runs also lack {}.", list(self.with.without.keys())));
         }
-        let is_unconfirmed = !self.is_built_in && self.seeds.is_empty() && self.outcome() == Outcome::Prevented;
+        let is_unconfirmed =
+            !self.is_built_in && self.seeds.is_empty() && self.outcome() == ComparisonOutcome::Prevented;
         if is_unconfirmed && self.without.conclusion().reasons.iter().all(|reason| reason.check == "script") {
             caveats.push("Only an expectation of the script failed, which a mere change of timing can also cause. Confirm it with --seeds.".to_owned());
         }
@@ -173,7 +174,7 @@ impl Comparison {
     pub(crate) fn describe_seeds(&self) -> Option<String> {
         let mut seeds = self.seeds.clone();
         seeds.sort_by_key(|(_, outcome)| *outcome);
-        let describe = |same: &[(u64, Outcome)]| match same[0] {
+        let describe = |same: &[(u64, ComparisonOutcome)]| match same[0] {
             (_, outcome) if same.len() == seeds.len() => {
                 format!("{} {}", same.len(), outcome.words())
             }
@@ -292,7 +293,7 @@ mod tests {
     fn only_a_pass_against_a_failure_counts_as_prevented() {
         let statuses = [Status::Passed, Status::Inconclusive, Status::Failed];
         for (with, without) in statuses.into_iter().flat_map(|with| statuses.map(|without| (with, without))) {
-            let is_prevented = |skips| Outcome::of(with, without, skips).status() == Status::Passed;
+            let is_prevented = |skips| ComparisonOutcome::of(with, without, skips).status() == Status::Passed;
             assert_eq!(is_prevented(1), (with, without) == (Status::Passed, Status::Failed));
             assert_eq!(is_prevented(0), is_prevented(1));
         }

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::data::DataDir;
-use crate::topology::{Credentials, HISTORY_BYTES_MAX, History, Topology};
+use crate::topology::{Credentials, HISTORY_BYTES_MAX, HistoryLimit, Topology};
 
 mod blueprint;
 mod disk_usage;
@@ -481,15 +481,15 @@ fn admin_limits() -> Limits {
 ///
 /// The history has a size limit by default. `is_bounded` is false for data directories that were created before that
 /// default existed; these keep all history unless the topology sets a limit.
-fn store_config(history: History, is_bounded: bool) -> StoreConfig {
+fn store_config(history: HistoryLimit, is_bounded: bool) -> StoreConfig {
     StoreConfig {
         history: match history {
-            History::Bounded if is_bounded => Retention::Bytes(HISTORY_BYTES_MAX),
-            History::Bounded | History::All => Retention::All,
-            History::Entries(count) => Retention::Entries(count),
-            History::Bytes(bytes) => Retention::Bytes(bytes),
+            HistoryLimit::Bounded if is_bounded => Retention::Bytes(HISTORY_BYTES_MAX),
+            HistoryLimit::Bounded | HistoryLimit::All => Retention::All,
+            HistoryLimit::Entries(count) => Retention::Entries(count),
+            HistoryLimit::Bytes(bytes) => Retention::Bytes(bytes),
         },
-        refills_history: history == History::All,
+        refills_history: history == HistoryLimit::All,
         ..StoreConfig::default()
     }
 }

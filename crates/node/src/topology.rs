@@ -35,7 +35,7 @@ use crate::parse_errors;
 use link::LinkPlan;
 
 pub use address::{Address, InvalidAddress};
-pub use history::{HISTORY_BYTES_MAX, History};
+pub use history::{HISTORY_BYTES_MAX, HistoryLimit};
 
 /// The default port of the endpoint.
 pub const DEFAULT_PORT: u16 = 4599;
@@ -145,7 +145,7 @@ pub struct Topology {
     /// entries, or `"all"`. With a size, the history also never takes more disk space than remains free. `"all"` is
     /// never trimmed, even if the disk fills up. Default: `"1GiB"`.
     #[serde(default)]
-    pub history: History,
+    pub history: HistoryLimit,
     /// The number of log entries after which a node writes a snapshot and compacts its Raft log. The minimum is 1. A
     /// node does so earlier if the log grows large.
     #[serde(default = "default_snapshot_entries")]
@@ -385,7 +385,7 @@ impl Topology {
             request_quotas: false,
             request_quota_factor: default_request_quota_factor(),
             audit: None,
-            history: History::default(),
+            history: HistoryLimit::default(),
             snapshot_entries: DEFAULT_SNAPSHOT_ENTRIES,
             heartbeat: None,
             election_timeout: None,

@@ -63,7 +63,7 @@ pub(crate) struct Options {
 }
 
 /// The result of an installation.
-pub(crate) struct Outcome {
+pub(crate) struct Installed {
     /// The text for the user.
     pub(crate) summary: String,
     /// The catalog's stacks, with the ARNs and IDs that the resources really have.
@@ -77,7 +77,7 @@ pub(crate) async fn run(
     names: &Path,
     nodes: &RegionServices<'_>,
     options: Options,
-) -> Result<Outcome, SeedFileError> {
+) -> Result<Installed, SeedFileError> {
     let all_files = Position::of_file(names);
     let failed = |cause: String| SeedFileError::failed(&all_files, cause);
     let has_stacks = !description.catalog.stacks.is_empty();
@@ -132,7 +132,7 @@ pub(crate) async fn run(
         );
     }
     summary += &notice.render(update, description.catalog.noun());
-    Ok(Outcome { summary, stacks: installed_stacks(description, &regions) })
+    Ok(Installed { summary, stacks: installed_stacks(description, &regions) })
 }
 
 /// Returns the catalog's stacks, with the ARNs and unique IDs that the files assume replaced by the real ones.

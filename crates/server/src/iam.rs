@@ -41,7 +41,7 @@ const NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 
 /// The kind of entity that an operation acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum EntityKind {
     User,
     Role,
     Group,
@@ -50,7 +50,7 @@ enum Kind {
     Account,
 }
 
-impl Kind {
+impl EntityKind {
     /// Returns the kind as it appears in an ARN.
     fn resource_type(self) -> &'static str {
         match self {

@@ -5,7 +5,7 @@
 //! store's metadata records how much of it has been synced. Recovery discards the rest, and the node regenerates
 //! identical events by replaying the Raft log, so a crash loses no history.
 //!
-//! The state machine adds rows to the [`History`] in memory, whose lock is never held during I/O. Only the store's
+//! The state machine adds rows to the [`RecentHistory`], whose lock is never held during I/O. Only the store's
 //! writer, which log appends wake anyway, moves them to the `HistoryFiles`. Trade-off: while the disk hangs, the rows
 //! accumulate in memory, as the log's rows do.
 //!
@@ -36,7 +36,7 @@ const RECORD_BYTES: usize = 16 << 10;
 const WAKE_BYTES: usize = 256 << 10;
 
 /// The part of the event history that is in memory.
-pub(crate) struct History {
+pub(crate) struct RecentHistory {
     /// The rows that have not been written yet. They stay readable here while they are being written.
     pub(crate) pending: Vec<LogRow>,
     /// The size of the pending rows that the writer has not begun to write.
@@ -48,7 +48,7 @@ pub(crate) struct History {
     pub(crate) coverage: Coverage,
 }
 
-impl History {
+impl RecentHistory {
     pub(crate) fn new(locator: Arc<RowLocator>, coverage: Coverage, last_written_index: Option<LogIndex>) -> Self {
         Self { pending: Vec::new(), unclaimed_bytes: 0, last_written_index, locator, coverage }
     }

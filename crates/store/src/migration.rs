@@ -23,7 +23,7 @@ use keyrum_types::{LogIndex, Switches};
 use crate::StoreError;
 use crate::disk::{Database, StoreDir, read_all};
 use crate::error::IoContext;
-use crate::history::History;
+use crate::history::RecentHistory;
 use crate::history::coverage::Coverage;
 use crate::history::files::HistoryFiles;
 use crate::journal::locator::RowLocator;
@@ -219,7 +219,7 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
     let last_written_index = None;
     let mut history_files = HistoryFiles::new(create_journal(HISTORY)?, file_bytes_max);
     let locator = history_files.journal.locator.clone();
-    let history = Mutex::new(History::new(locator, Coverage::load(&log.metadata, patches), last_written_index));
+    let history = Mutex::new(RecentHistory::new(locator, Coverage::load(&log.metadata, patches), last_written_index));
 
     old_database.copy_history(dir, &history, &mut history_files, &mut log.metadata)?;
     old_database.copy_log(dir, &mut log)?;
@@ -420,7 +420,7 @@ impl OldDatabase {
     fn copy_history(
         &self,
         dir: &dyn StoreDir,
-        history: &Mutex<History>,
+        history: &Mutex<RecentHistory>,
         files: &mut HistoryFiles,
         metadata: &mut Metadata,
     ) -> Result<(), StoreError> {

@@ -26,7 +26,7 @@ use crate::history::files::HistoryFiles;
 use crate::history::patch::{self, Patch};
 use crate::history::reclaim::TrimMarker;
 use crate::history::recovery::{RecoveredHistory, is_damaged_copy};
-use crate::history::{self, History};
+use crate::history::{self, RecentHistory};
 use crate::journal::locator::RowLocator;
 use crate::journal::record::{Metadata, Record};
 use crate::journal::{self, HISTORY, Journal, LOG, SegmentReader};
@@ -38,7 +38,7 @@ use crate::{StoreError, migration};
 /// The recovered state of a store, which is consistent and durable.
 pub(crate) struct Recovered {
     pub(crate) log: Log,
-    pub(crate) history: History,
+    pub(crate) history: RecentHistory,
     pub(crate) history_files: HistoryFiles,
     /// The size of the latest snapshot, or 0.
     pub(crate) snapshot_bytes: u64,
@@ -108,7 +108,7 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
         log,
         was_trimmed: trim_marker.is_some(),
         history_damage,
-        history: History::new(history_journal.locator.clone(), coverage, history_last),
+        history: RecentHistory::new(history_journal.locator.clone(), coverage, history_last),
         history_files: HistoryFiles::new(history_journal, file_bytes_max),
         snapshot_bytes: snapshot.and_then(|index| snapshot::bytes(dir, index)).unwrap_or(0),
         committed,

@@ -47,7 +47,7 @@ const SCALARS: [(&str, &str, &str); 27] = [
 /// The types with a handwritten `Deserialize` that accepts several forms, each with its description on the page.
 const UNIONS: [(&str, &str); 3] = [
     ("Without", "string or array of strings"),
-    ("History", "size, integer or `\"all\"`"),
+    ("HistoryLimit", "size, integer or `\"all\"`"),
     ("NodeSetting", "string or integer"),
 ];
 

@@ -34,7 +34,7 @@ pub(crate) enum DigestResponse {
 
 /// The result of a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
+enum DigestComparison {
     /// A majority of the voters has this node's digest.
     Agreed,
     /// A majority has another digest, so this node's state is wrong.
@@ -104,7 +104,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
     }
 
     match check_digests(own_digest, digests.values().copied(), voter_count) {
-        Verdict::Agreed => {
+        DigestComparison::Agreed => {
             if inner.proposer.resume_writes() {
                 tracing::warn!(
                     index,
@@ -113,14 +113,14 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             }
             return Some(index);
         }
-        Verdict::TooFewResponses => {}
-        Verdict::Diverged => inner.stop(format!(
+        DigestComparison::TooFewResponses => {}
+        DigestComparison::Diverged => inner.stop(format!(
             "node {me} is stopping because its state differs from the majority's at log index {index} (its digest is \
              {own_digest}; all digests: {}). An acknowledged write may exist only on node {me}, so keep a copy of its \
              directory. Then remove node {me} from its Region and add a node with another id",
             format_digests(&digests)
         )),
-        Verdict::NoMajority => {
+        DigestComparison::NoMajority => {
             let reason = format!(
                 "the nodes' states differ at log index {index} ({}), and no majority agrees on one state; start the \
                  missing nodes",
@@ -135,7 +135,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
 
 /// Returns the verdict on this node's digest, given the digests of the voters that responded and the number of all
 /// voters.
-fn check_digests(own_digest: Digest, digests: impl Iterator<Item = Digest>, voters: usize) -> Verdict {
+fn check_digests(own_digest: Digest, digests: impl Iterator<Item = Digest>, voters: usize) -> DigestComparison {
     let mut counts: BTreeMap<u128, usize> = BTreeMap::new();
     for digest in digests {
         *counts.entry(digest.0).or_default() += 1;
@@ -143,10 +143,10 @@ fn check_digests(own_digest: Digest, digests: impl Iterator<Item = Digest>, vote
 
     let majority = counts.iter().find(|(_, count)| **count > voters / 2).map(|(digest, _)| *digest);
     match majority {
-        Some(digest) if digest == own_digest.0 => Verdict::Agreed,
-        Some(_) => Verdict::Diverged,
-        None if counts.keys().any(|digest| *digest != own_digest.0) => Verdict::NoMajority,
-        None => Verdict::TooFewResponses,
+        Some(digest) if digest == own_digest.0 => DigestComparison::Agreed,
+        Some(_) => DigestComparison::Diverged,
+        None if counts.keys().any(|digest| *digest != own_digest.0) => DigestComparison::NoMajority,
+        None => DigestComparison::TooFewResponses,
     }
 }
 
@@ -165,14 +165,14 @@ mod tests {
         let [a, b, c] = [Digest(1), Digest(2), Digest(3)];
         let check = |own_digest, all: &[Digest], voters| check_digests(own_digest, all.iter().copied(), voters);
         // This node's digest, the digests of the voters that responded, and the number of voters.
-        assert_eq!(check(a, &[a, a, b], 3), Verdict::Agreed);
-        assert_eq!(check(b, &[a, a, b], 3), Verdict::Diverged);
-        assert_eq!(check(a, &[a, b], 3), Verdict::NoMajority);
-        assert_eq!(check(a, &[a, b, c], 3), Verdict::NoMajority);
-        assert_eq!(check(a, &[a], 3), Verdict::TooFewResponses);
-        assert_eq!(check(a, &[a, a], 3), Verdict::Agreed);
-        assert_eq!(check(a, &[b, b], 3), Verdict::Diverged);
-        assert_eq!(check(a, &[a], 1), Verdict::Agreed);
-        assert_eq!(check(a, &[a, a, b, b], 5), Verdict::NoMajority);
+        assert_eq!(check(a, &[a, a, b], 3), DigestComparison::Agreed);
+        assert_eq!(check(b, &[a, a, b], 3), DigestComparison::Diverged);
+        assert_eq!(check(a, &[a, b], 3), DigestComparison::NoMajority);
+        assert_eq!(check(a, &[a, b, c], 3), DigestComparison::NoMajority);
+        assert_eq!(check(a, &[a], 3), DigestComparison::TooFewResponses);
+        assert_eq!(check(a, &[a, a], 3), DigestComparison::Agreed);
+        assert_eq!(check(a, &[b, b], 3), DigestComparison::Diverged);
+        assert_eq!(check(a, &[a], 1), DigestComparison::Agreed);
+        assert_eq!(check(a, &[a, a, b, b], 5), DigestComparison::NoMajority);
     }
 }

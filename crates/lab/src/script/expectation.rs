@@ -1,7 +1,7 @@
 //! The expected outcomes of a script's call, which follow its `=>`, and the comparison of values. A *member* is a field
 //! of a KMS response, as in the service model.
 
-use keyrum_server::protocol::model::{Kind, Model};
+use keyrum_server::protocol::model::{Model, ShapeKind};
 use keyrum_types::key_id_of;
 use serde_json::Value;
 
@@ -201,8 +201,8 @@ impl Comparison {
         let member_kind = member.shape.map(|shape| &Model::get().shape(shape).kind);
         match (self, member_kind) {
             (Self::Equal | Self::Unequal, _)
-            | (_, None | Some(Kind::Integer | Kind::Timestamp | Kind::List(_)))
-            | (Self::Contains, Some(Kind::Text)) => {}
+            | (_, None | Some(ShapeKind::Integer | ShapeKind::Timestamp | ShapeKind::List(_)))
+            | (Self::Contains, Some(ShapeKind::Text)) => {}
             _ => {
                 return Err(format!("{} cannot be compared with `{}`; use = or !=", member.name(), self.sign()));
             }

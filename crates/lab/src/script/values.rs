@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_server::protocol::model::{Kind, Model, ShapeId};
+use keyrum_server::protocol::model::{Model, ShapeId, ShapeKind};
 use keyrum_types::similar_names;
 use serde_json::{Value, json};
 
@@ -91,7 +91,8 @@ impl MemberPath {
                     return Self::of(output, &format!("{prefix}{path}"), is_response);
                 }
                 names.push(member.name);
-                let inner = if let Kind::List(item) = model.shape(member.shape).kind { item } else { member.shape };
+                let inner =
+                    if let ShapeKind::List(item) = model.shape(member.shape).kind { item } else { member.shape };
                 queue.push((format!("{prefix}{}.", member.name), inner));
             }
         }
@@ -107,26 +108,26 @@ impl MemberPath {
         while let Some(text) = rest {
             let (mut name, mut after) = text.split_once('.').map_or((text, None), |(name, after)| (name, Some(after)));
             resolved.shape = match resolved.shape.map(|shape| &model.shape(shape).kind) {
-                Some(Kind::Structure(members)) => {
+                Some(ShapeKind::Structure(members)) => {
                     let member = members.iter().find(|member| member.name == name);
                     let category = if is_response { "member" } else { "parameter" };
                     let names = members.iter().map(|member| member.name);
                     let member = member.ok_or_else(|| unknown_name_error(category, name, names))?;
                     Some(member.shape)
                 }
-                Some(Kind::Map(value)) => {
+                Some(ShapeKind::Map(value)) => {
                     // The rest of the path is the map's key, which may contain dots.
                     (name, after) = (text, None);
                     Some(*value)
                 }
-                Some(Kind::List(_)) if is_response && name == "length" => None,
-                Some(Kind::List(item)) if name.parse::<u8>().is_ok() => Some(*item),
-                Some(Kind::List(item)) if is_response => {
+                Some(ShapeKind::List(_)) if is_response && name == "length" => None,
+                Some(ShapeKind::List(item)) if name.parse::<u8>().is_ok() => Some(*item),
+                Some(ShapeKind::List(item)) if is_response => {
                     // Without an index, the path applies to every item. Parse the same segment again for the item type.
                     (name, after) = (EVERY_ITEM, Some(text));
                     Some(*item)
                 }
-                Some(Kind::List(_)) => {
+                Some(ShapeKind::List(_)) => {
                     return Err(format!("{} is a list; follow it with an index, such as .0", resolved.path.join(".")));
                 }
                 _ => {
@@ -183,7 +184,7 @@ pub(super) fn set_request_member(request: &mut Value, structure: ShapeId, path: 
     };
     let model = Model::get();
     match &model.shape(structure).kind {
-        Kind::List(item) => {
+        ShapeKind::List(item) => {
             let index: usize = name.parse().unwrap_or(0);
             let mut items = request.as_array().cloned().unwrap_or_default();
             items.resize(items.len().max(index + 1), Value::Null);
@@ -307,7 +308,7 @@ impl Template {
             return Ok(());
         };
         let (shape, values) = match model.shape(shape).kind {
-            Kind::List(item) if !text.starts_with('[') => (item, text.split(',').collect()),
+            ShapeKind::List(item) if !text.starts_with('[') => (item, text.split(',').collect()),
             _ => (shape, vec![text.as_str()]),
         };
         let accepted = model.shape(shape).accepted_values();
@@ -356,9 +357,9 @@ impl Template {
             // A template that is a single variable yields that variable's JSON value, unless the required type needs a
             // conversion. Any other template is concatenated as text, and converted at the end.
             match (is_single_variable, kind, value) {
-                (true, Some(Kind::Text | Kind::Blob), value @ Value::Number(_)) => text += &value.to_string(),
-                (true, Some(Kind::Blob), Value::String(part)) if !is_blob => text += &part,
-                (true, Some(Kind::List(_)), value @ Value::String(_)) => {
+                (true, Some(ShapeKind::Text | ShapeKind::Blob), value @ Value::Number(_)) => text += &value.to_string(),
+                (true, Some(ShapeKind::Blob), Value::String(part)) if !is_blob => text += &part,
+                (true, Some(ShapeKind::List(_)), value @ Value::String(_)) => {
                     return Ok((json!([value]), None));
                 }
                 (true, _, value) => return Ok((value, None)),
@@ -409,7 +410,7 @@ impl TemplatePart {
             (Some(_), None) => whole_variable,
         };
         let is_blob = scope[name] == VariableType::Blob
-            || member.shape.is_some_and(|shape| matches!(Model::get().shape(shape).kind, Kind::Blob));
+            || member.shape.is_some_and(|shape| matches!(Model::get().shape(shape).kind, ShapeKind::Blob));
         Ok(Self::Variable { name: name.to_owned(), member, is_blob })
     }
 }
@@ -425,8 +426,8 @@ fn text_to_json(text: &str, shape: Option<ShapeId>, now_s: u64) -> Result<Value,
         serde_json::from_str(text).ok().filter(has_type).ok_or_else(|| type_error(description))
     };
     match Model::get().shape(shape).kind {
-        Kind::Text => Ok(json!(text)),
-        Kind::Blob => {
+        ShapeKind::Text => Ok(json!(text)),
+        ShapeKind::Blob => {
             let bytes = match text.split_once(':') {
                 Some(("base64", data)) => STANDARD.decode(data).map_err(|_| type_error("valid base64"))?,
                 Some(("hex", data)) => {
@@ -436,16 +437,16 @@ fn text_to_json(text: &str, shape: Option<ShapeId>, now_s: u64) -> Result<Value,
             };
             Ok(json!(STANDARD.encode(bytes)))
         }
-        Kind::Boolean => parsed(Value::is_boolean, "true or false"),
-        Kind::Integer => parsed(Value::is_i64, "a whole number"),
-        Kind::Timestamp => match text.strip_prefix('+').map(humantime::parse_duration) {
+        ShapeKind::Boolean => parsed(Value::is_boolean, "true or false"),
+        ShapeKind::Integer => parsed(Value::is_i64, "a whole number"),
+        ShapeKind::Timestamp => match text.strip_prefix('+').map(humantime::parse_duration) {
             Some(Ok(later)) => Ok(json!(now_s.saturating_add(later.as_secs()))),
             _ => parsed(Value::is_number, "a time; use seconds since 1970, or an offset from now such as +1h"),
         },
-        Kind::List(item) if !text.starts_with('[') && Model::get().members(item).is_empty() => {
+        ShapeKind::List(item) if !text.starts_with('[') && Model::get().members(item).is_empty() => {
             text.split(',').map(|text| text_to_json(text, Some(item), now_s)).collect()
         }
-        Kind::List(_) => parsed(Value::is_array, "a JSON array"),
-        Kind::Map(_) | Kind::Structure(_) => parsed(Value::is_object, "a JSON object"),
+        ShapeKind::List(_) => parsed(Value::is_array, "a JSON array"),
+        ShapeKind::Map(_) | ShapeKind::Structure(_) => parsed(Value::is_object, "a JSON object"),
     }
 }

@@ -23,10 +23,10 @@ impl Entropy for ConstantEntropy {
 fn history_is_bounded_only_in_new_clusters() {
     let retention = |history, is_bounded| store_config(history, is_bounded).history;
     let (new_cluster, old_cluster) = (true, false);
-    assert_eq!(retention(History::Bounded, new_cluster), Retention::Bytes(HISTORY_BYTES_MAX));
-    assert_eq!(retention(History::Bounded, old_cluster), Retention::All);
-    assert_eq!(retention(History::All, new_cluster), Retention::All);
-    assert_eq!(retention(History::Entries(5), new_cluster), Retention::Entries(5));
+    assert_eq!(retention(HistoryLimit::Bounded, new_cluster), Retention::Bytes(HISTORY_BYTES_MAX));
+    assert_eq!(retention(HistoryLimit::Bounded, old_cluster), Retention::All);
+    assert_eq!(retention(HistoryLimit::All, new_cluster), Retention::All);
+    assert_eq!(retention(HistoryLimit::Entries(5), new_cluster), Retention::Entries(5));
 }
 
 /// Appends a placeholder log entry, and waits until it is written. A store counts as new until it has an entry after

@@ -10,7 +10,7 @@ pub const HISTORY_BYTES_MAX: u64 = 1 << 30;
 
 /// The amount of event history that a node keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum History {
+pub enum HistoryLimit {
     /// The default: at most [`HISTORY_BYTES_MAX`] bytes.
     #[default]
     Bounded,
@@ -22,28 +22,28 @@ pub enum History {
     Bytes(u64),
 }
 
-impl<'de> Deserialize<'de> for History {
+impl<'de> Deserialize<'de> for HistoryLimit {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct HistoryVisitor;
         impl Visitor<'_> for HistoryVisitor {
-            type Value = History;
+            type Value = HistoryLimit;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("\"all\", a size such as \"200MiB\", or a number of log entries")
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<History, E> {
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<HistoryLimit, E> {
                 match text {
-                    "all" => Ok(History::All),
+                    "all" => Ok(HistoryLimit::All),
                     _ => parse_size(text)
-                        .map(History::Bytes)
+                        .map(HistoryLimit::Bytes)
                         .ok_or_else(|| E::invalid_value(de::Unexpected::Str(text), &self)),
                 }
             }
 
-            fn visit_i64<E: de::Error>(self, number: i64) -> Result<History, E> {
+            fn visit_i64<E: de::Error>(self, number: i64) -> Result<HistoryLimit, E> {
                 u64::try_from(number)
-                    .map(History::Entries)
+                    .map(HistoryLimit::Entries)
                     .map_err(|_| E::invalid_value(de::Unexpected::Signed(number), &self))
             }
         }

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use super::{DryRunResult, Explanation, SESSION_POLICIES, report};
 use crate::ApiError;
 use crate::decision::{Denial, truncate};
-use crate::protocol::model::{Kind, Model, OperationModel};
+use crate::protocol::model::{Model, OperationModel, ShapeKind};
 
 /// Members that are credentials, although the service model does not mark them as sensitive.
 const TOKEN_MEMBERS: [&str; 2] = ["GrantToken", "GrantTokens"];
@@ -151,12 +151,12 @@ fn public_members(operation: &OperationModel, body: &[u8]) -> (Map<String, Value
 
         let is_secret = |shape| {
             let shape = model.shape(shape);
-            shape.sensitive || matches!(shape.kind, Kind::Blob)
+            shape.sensitive || matches!(shape.kind, ShapeKind::Blob)
         };
         let has_nested_secret = match &model.shape(member.shape).kind {
             // A nested blob does not count as secret: it is an attestation document, which is public and sets condition
             // keys.
-            Kind::Structure(inner) => inner.iter().any(|item| model.shape(item.shape).sensitive),
+            ShapeKind::Structure(inner) => inner.iter().any(|item| model.shape(item.shape).sensitive),
             _ => false,
         };
         if is_secret(member.shape) || has_nested_secret {

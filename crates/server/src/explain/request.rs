@@ -9,7 +9,7 @@ use keyrum_types::{AliasName, Operation, key_arn};
 use serde_json::{Map, Value, json};
 
 use super::{Question, SESSION_POLICIES};
-use crate::protocol::model::{Kind, Model, OperationModel, ShapeId};
+use crate::protocol::model::{Model, OperationModel, ShapeId, ShapeKind};
 
 /// The condition keys whose values come from a request member, each with the name of that member.
 const MEMBER_CONDITION_KEYS: [(&str, &str); 20] = [
@@ -353,9 +353,9 @@ fn insert_if_absent(request: &mut Map<String, Value>, member: &str, value: impl 
 fn parse_as_shape(shape: ShapeId, values: &[String]) -> Option<Value> {
     let first = values.first()?;
     Some(match &Model::get().shape(shape).kind {
-        Kind::List(_) => json!(values),
-        Kind::Integer | Kind::Timestamp => json!(first.parse::<i64>().ok()?),
-        Kind::Boolean => json!(first.parse::<bool>().ok()?),
+        ShapeKind::List(_) => json!(values),
+        ShapeKind::Integer | ShapeKind::Timestamp => json!(first.parse::<i64>().ok()?),
+        ShapeKind::Boolean => json!(first.parse::<bool>().ok()?),
         _ => json!(first),
     })
 }
@@ -366,18 +366,18 @@ fn placeholder_value(id: ShapeId) -> Value {
     let model = Model::get();
     let shape = model.shape(id);
     match &shape.kind {
-        Kind::Text => match shape.values.as_ref().and_then(|values| values.first()) {
+        ShapeKind::Text => match shape.values.as_ref().and_then(|values| values.first()) {
             Some(first) => json!(first),
             None => {
                 json!(PLACEHOLDER.repeat(1 + usize::try_from(shape.min.unwrap_or(0)).unwrap_or(0) / PLACEHOLDER.len()))
             }
         },
-        Kind::Blob => json!("AAAA"),
-        Kind::Boolean => json!(false),
-        Kind::Integer | Kind::Timestamp => json!(shape.min.unwrap_or(1)),
-        Kind::List(entry) => json!([placeholder_value(*entry)]),
-        Kind::Map(_) => json!({}),
-        Kind::Structure(members) => {
+        ShapeKind::Blob => json!("AAAA"),
+        ShapeKind::Boolean => json!(false),
+        ShapeKind::Integer | ShapeKind::Timestamp => json!(shape.min.unwrap_or(1)),
+        ShapeKind::List(entry) => json!([placeholder_value(*entry)]),
+        ShapeKind::Map(_) => json!({}),
+        ShapeKind::Structure(members) => {
             let required = members.iter().filter(|member| member.required);
             let members = required.map(|member| (member.name.to_owned(), placeholder_value(member.shape)));
             Value::Object(members.collect())

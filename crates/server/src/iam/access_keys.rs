@@ -3,7 +3,7 @@
 use keyrum_service::NewAccessKey;
 use keyrum_state::{ACCESS_KEYS_MAX, AccessKey, Account, Identity, User};
 
-use super::call::{Call, Outcome};
+use super::call::{Call, IamResult};
 use super::{invalid_input, no_such_entity};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{MemberValue, Members};
@@ -33,7 +33,7 @@ fn describe(call: &Call<'_, '_>, key: &AccessKey) -> Members {
     ]
 }
 
-pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create(call: &mut Call<'_, '_>) -> IamResult {
     let mut owner = call.target()?;
     // Storing the root user would declare the account, after which policies could name only its existing users and roles.
     if matches!(owner, Identity::Account(_)) && !call.state.account_is_declared(call.account) {
@@ -56,26 +56,26 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
     Ok(vec![("AccessKey", MemberValue::Group(members))])
 }
 
-pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list(call: &mut Call<'_, '_>) -> IamResult {
     let owner = call.target()?;
     let items = owner.access_keys().iter().map(|key| (format!("{:020}{}", key.created.0, key.id), key));
     call.page("AccessKeyMetadata", items, |key| MemberValue::Group(describe(call, key)))
 }
 
-pub(super) fn update(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn update(call: &mut Call<'_, '_>) -> IamResult {
     let (mut owner, index) = find(call)?;
     keys_of(&mut owner)[index].active = call.text("Status") == "Active";
     call.put(owner)
 }
 
-pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete(call: &mut Call<'_, '_>) -> IamResult {
     let (mut owner, index) = find(call)?;
     keys_of(&mut owner).remove(index);
     call.put(owner)
 }
 
 /// Returns the owner of an access key. Deviation: Keyrum does not record the use of access keys.
-pub(super) fn last_used(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn last_used(call: &mut Call<'_, '_>) -> IamResult {
     // AWS does not reveal whether an access key exists in another account.
     find(call).map_err(|_| {
         let (caller, id) = (&call.transaction.caller.arn, call.text("AccessKeyId"));

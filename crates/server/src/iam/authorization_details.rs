@@ -7,9 +7,9 @@
 
 use keyrum_state::{Group, Identity, PolicyArn, Role, User};
 
-use super::call::{Call, Outcome, encoded_document, tags_member};
+use super::call::{Call, IamResult, encoded_document, tags_member};
 use super::entity::Entity;
-use super::{Kind, instance_profiles, parameters, policies, principals};
+use super::{EntityKind, instance_profiles, parameters, policies, principals};
 use crate::protocol::query::{MemberValue, Members};
 
 /// The name in the ARN that stands for a permissions boundary from an identity file.
@@ -23,7 +23,7 @@ enum Item<'a> {
     Policy(String),
 }
 
-pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get(call: &mut Call<'_, '_>) -> IamResult {
     let call = &*call;
     let is_selected = |entity_type| parameters::filter_selects(&call.request.form, entity_type);
     let usages = policies::usages(call);
@@ -36,8 +36,8 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
             items.push((format!("{kind:?} {}", name.to_ascii_lowercase()), Item::Holder(identity)));
         }
     }
-    let own = call.state.identities_like(Kind::Policy.identity_name(call.account, "")).map(Entity::of);
-    let own = own.map(|policy| call.arn_of_kind(Kind::Policy, policy.path, policy.name));
+    let own = call.state.identities_like(EntityKind::Policy.identity_name(call.account, "")).map(Entity::of);
+    let own = own.map(|policy| call.arn_of_kind(EntityKind::Policy, policy.path, policy.name));
     let of_aws = usages.keys().filter(|arn| is_evaluated_aws_policy(call, arn)).map(|arn| (*arn).to_owned());
     let arns =
         own.filter(|_| is_selected("LocalManagedPolicy")).chain(of_aws.filter(|_| is_selected("AWSManagedPolicy")));
@@ -95,7 +95,7 @@ fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
         ])
     });
     members.push(("AttachedManagedPolicies", list_of(attached)));
-    let file_boundary = has_file_boundary.then(|| call.arn_of_kind(Kind::Policy, "/keyrum/", FILE_BOUNDARY_NAME));
+    let file_boundary = has_file_boundary.then(|| call.arn_of_kind(EntityKind::Policy, "/keyrum/", FILE_BOUNDARY_NAME));
     members.extend(iam.boundary_arn.as_deref().or(file_boundary.as_deref()).map(principals::boundary_member));
 
     if let Identity::User(_) = identity {

@@ -11,7 +11,7 @@ use keyrum_state::{Account, Identity, IdentityName, ManagedPolicy, PolicyArn, St
 use keyrum_types::{AccountId, UnixMillis, root_arn};
 
 use super::entity::Entity;
-use super::{Kind, Request, conflict, invalid_input, no_such_entity, parameters, service_linked};
+use super::{EntityKind, Request, conflict, invalid_input, no_such_entity, parameters, service_linked};
 use crate::operations::errors::not_authorized;
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, MemberValue, Members};
@@ -22,7 +22,7 @@ const PAGE_ITEMS_DEFAULT: usize = 100;
 /// The prefix of every pagination marker, before it is encoded.
 const MARKER_PREFIX: &str = "from:";
 
-pub(super) type Outcome = Result<Members, ApiError>;
+pub(super) type IamResult = Result<Members, ApiError>;
 
 /// An authorized request.
 pub(super) struct Call<'c, 'a> {
@@ -30,7 +30,7 @@ pub(super) struct Call<'c, 'a> {
     pub(super) request: &'c Request,
     pub(super) state: &'a State,
     pub(super) account: AccountId,
-    pub(super) kind: Kind,
+    pub(super) kind: EntityKind,
     /// The target's name and ARN. They are set even if the target does not exist.
     pub(super) name: String,
     pub(super) arn: String,
@@ -56,11 +56,11 @@ impl<'c, 'a> Call<'c, 'a> {
         call.require(request.name(), &arn)?;
         if call.is_creation() && call.takes("Tags") && !call.tags().is_empty() {
             let action = match call.kind {
-                Kind::User => "TagUser",
-                Kind::Role => "TagRole",
-                Kind::InstanceProfile => "TagInstanceProfile",
-                Kind::Policy => "TagPolicy",
-                Kind::Group | Kind::Account => unreachable!("these have no tags"),
+                EntityKind::User => "TagUser",
+                EntityKind::Role => "TagRole",
+                EntityKind::InstanceProfile => "TagInstanceProfile",
+                EntityKind::Policy => "TagPolicy",
+                EntityKind::Group | EntityKind::Account => unreachable!("these have no tags"),
             };
             call.require(action, &arn)?;
         }
@@ -99,21 +99,21 @@ impl<'c, 'a> Call<'c, 'a> {
         }
 
         let name = match (self.kind, self.optional("UserName")) {
-            (Kind::Account, _) => IdentityName::Account(account),
-            (Kind::Policy, _) if self.is_creation() => {
+            (EntityKind::Account, _) => IdentityName::Account(account),
+            (EntityKind::Policy, _) if self.is_creation() => {
                 IdentityName::Policy(account, self.text("PolicyName").to_owned())
             }
-            (kind @ (Kind::Role | Kind::Group | Kind::InstanceProfile), _) => {
+            (kind @ (EntityKind::Role | EntityKind::Group | EntityKind::InstanceProfile), _) => {
                 kind.identity_name(account, self.text(kind.members().name))
             }
-            (Kind::Policy, _) => return self.find_policy(),
+            (EntityKind::Policy, _) => return self.find_policy(),
             // Keyrum does not know the caller of a request that another emulator has accepted.
-            (Kind::User, name) if operation == "GetAccessKeyLastUsed" || name.is_none() && self.is_upstream() => {
+            (EntityKind::User, name) if operation == "GetAccessKeyLastUsed" || name.is_none() && self.is_upstream() => {
                 let owner = self.state.access_key(self.text("AccessKeyId")).map(|(_, owner, _)| owner.name());
                 owner.filter(|owner| owner.account() == Some(account)).unwrap_or(IdentityName::Account(account))
             }
-            (Kind::User, Some(name)) => IdentityName::User(account, name.to_owned()),
-            (Kind::User, None) => match self.transaction.caller.identity_name() {
+            (EntityKind::User, Some(name)) => IdentityName::User(account, name.to_owned()),
+            (EntityKind::User, None) => match self.transaction.caller.identity_name() {
                 IdentityName::Role(..) => {
                     return Err(ApiError::validation("Must specify userName when calling with non-User credentials"));
                 }
@@ -142,7 +142,7 @@ impl<'c, 'a> Call<'c, 'a> {
             organization: None,
         }));
         self.name = "root".to_owned();
-        if self.kind == Kind::User {
+        if self.kind == EntityKind::User {
             self.arn = root_arn(self.partition(), account);
         }
         Ok(())
@@ -158,7 +158,7 @@ impl<'c, 'a> Call<'c, 'a> {
     }
 
     /// Returns the second entity that a request names, such as the user of AddUserToGroup.
-    pub(super) fn other(&mut self, kind: Kind) -> Result<&'a Identity, ApiError> {
+    pub(super) fn other(&mut self, kind: EntityKind) -> Result<&'a Identity, ApiError> {
         let name = self.text(kind.members().name);
         let found = self.transaction.get(kind.identity_name(self.account, name));
         found.ok_or_else(|| not_found(kind, name))
@@ -245,7 +245,7 @@ impl<'c, 'a> Call<'c, 'a> {
         for (key, value) in &tags {
             add(format!("aws:RequestTag/{key}"), value);
         }
-        if takes("PolicyArn") && self.kind != Kind::Policy {
+        if takes("PolicyArn") && self.kind != EntityKind::Policy {
             add("iam:PolicyARN".to_owned(), &self.policy_arn_as_stored(self.text("PolicyArn")));
         }
         let boundary = self.optional("PermissionsBoundary").filter(|_| takes("PermissionsBoundary"));
@@ -275,7 +275,7 @@ impl<'c, 'a> Call<'c, 'a> {
         self.arn_of_kind(self.kind, path, name)
     }
 
-    pub(super) fn arn_of_kind(&self, kind: Kind, path: &str, name: &str) -> String {
+    pub(super) fn arn_of_kind(&self, kind: EntityKind, path: &str, name: &str) -> String {
         format!("arn:{}:iam::{}:{}{path}{name}", self.partition(), self.account, kind.resource_type())
     }
 
@@ -296,13 +296,13 @@ impl<'c, 'a> Call<'c, 'a> {
     /// Returns a copy of the target, or the error for a target that does not exist.
     pub(super) fn target(&self) -> Result<Identity, ApiError> {
         self.target.clone().ok_or_else(|| match self.kind {
-            Kind::Policy => no_such_policy(&self.arn),
+            EntityKind::Policy => no_such_policy(&self.arn),
             kind => not_found(kind, &self.name),
         })
     }
 
     /// Stores a changed identity, and returns an empty result.
-    pub(super) fn put(&mut self, identity: Identity) -> Outcome {
+    pub(super) fn put(&mut self, identity: Identity) -> IamResult {
         assert_eq!(identity.name().account(), Some(self.account), "a request changes only its caller's account");
         assert!(self.transaction.put.is_none(), "a second identity would replace the request's first change");
         self.transaction.put = Some(identity);
@@ -320,7 +320,7 @@ impl<'c, 'a> Call<'c, 'a> {
             if let Identity::Group(group) = existing {
                 return Ok(group.id.clone());
             }
-            self.transaction.delete = (self.kind != Kind::Policy).then(|| existing.name());
+            self.transaction.delete = (self.kind != EntityKind::Policy).then(|| existing.name());
         }
         let is_valid = |id: &&str| {
             let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
@@ -362,7 +362,7 @@ impl<'c, 'a> Call<'c, 'a> {
         let text = self.text("PolicyDocument");
         self.check_quota(quota, policy_length(text), chars_max)?;
         Policy::parse(text, PolicyKind::Identity).map_err(|error| malformed(error, text))?;
-        let document = if self.kind == Kind::Policy { IamDocument::Managed } else { IamDocument::Inline };
+        let document = if self.kind == EntityKind::Policy { IamDocument::Managed } else { IamDocument::Inline };
         self.check_document(text, document)?;
         Ok(text.into())
     }
@@ -407,7 +407,7 @@ impl<'c, 'a> Call<'c, 'a> {
         list: &'static str,
         items: impl IntoIterator<Item = (String, T)>,
         describe: impl Fn(T) -> MemberValue<'static>,
-    ) -> Outcome {
+    ) -> IamResult {
         let (page, mut members) = self.select_page(items)?;
         members.push((list, MemberValue::List(page.into_iter().map(describe).collect())));
         Ok(members)
@@ -442,9 +442,9 @@ pub(super) fn parse_policy_arn(arn: &str) -> Result<PolicyArn<'_>, ApiError> {
     PolicyArn::parse(arn).ok_or_else(|| invalid_input(format!("ARN {arn} is not valid.")))
 }
 
-fn not_found(kind: Kind, name: &str) -> ApiError {
+fn not_found(kind: EntityKind, name: &str) -> ApiError {
     no_such_entity(match kind {
-        Kind::InstanceProfile => format!("Instance Profile {name} cannot be found."),
+        EntityKind::InstanceProfile => format!("Instance Profile {name} cannot be found."),
         _ => format!("The {} with name {name} cannot be found.", kind.resource_type()),
     })
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use keyrum_state::{Group, IamSettings, Identity, InstanceProfile, ManagedPolicy, Role, StoredPolicy, User};
 use keyrum_types::UnixMillis;
 
-use super::Kind;
+use super::EntityKind;
 
 /// The fields that every entity has.
 pub(super) struct Entity<'e> {
-    pub(super) kind: Kind,
+    pub(super) kind: EntityKind,
     pub(super) path: &'e str,
     pub(super) name: &'e str,
     pub(super) id: &'e str,
@@ -21,12 +21,12 @@ impl<'e> Entity<'e> {
     pub(super) fn of(identity: &'e Identity) -> Self {
         static NO_TAGS: BTreeMap<String, String> = BTreeMap::new();
         let (kind, tags) = match identity {
-            Identity::User(user) => (Kind::User, &user.tags),
-            Identity::Role(role) => (Kind::Role, &role.tags),
-            Identity::Group(_) => (Kind::Group, &NO_TAGS),
-            Identity::InstanceProfile(profile) => (Kind::InstanceProfile, &profile.tags),
-            Identity::Policy(policy) => (Kind::Policy, &policy.tags),
-            Identity::Account(_) | Identity::SessionKey(_) => (Kind::Account, &NO_TAGS),
+            Identity::User(user) => (EntityKind::User, &user.tags),
+            Identity::Role(role) => (EntityKind::Role, &role.tags),
+            Identity::Group(_) => (EntityKind::Group, &NO_TAGS),
+            Identity::InstanceProfile(profile) => (EntityKind::InstanceProfile, &profile.tags),
+            Identity::Policy(policy) => (EntityKind::Policy, &policy.tags),
+            Identity::Account(_) | Identity::SessionKey(_) => (EntityKind::Account, &NO_TAGS),
         };
         let (path, name, id, created) = match identity {
             Identity::User(User { path, name, id, created, .. })

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use keyrum_state::{Group, IamSettings, Identity, User};
 
-use super::call::{Call, Outcome};
-use super::{Kind, principals};
+use super::call::{Call, IamResult};
+use super::{EntityKind, principals};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::MemberValue;
 
 /// Source: IAM User Guide, "IAM and AWS STS quotas".
 const GROUPS_PER_USER_MAX: usize = 10;
 
-pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create(call: &mut Call<'_, '_>) -> IamResult {
     let group = Group {
         id: call.claim_name("AGPA")?,
         account: call.account,
@@ -31,11 +31,11 @@ fn target(call: &Call<'_, '_>) -> Result<Group, ApiError> {
 }
 
 fn members<'a>(call: &Call<'_, 'a>, group: &Group) -> impl Iterator<Item = &'a Identity> {
-    let users = call.state.identities_like(Kind::User.identity_name(call.account, ""));
+    let users = call.state.identities_like(EntityKind::User.identity_name(call.account, ""));
     users.filter(|user| user.iam_settings().is_some_and(|iam| iam.groups.contains(&group.id)))
 }
 
-pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get(call: &mut Call<'_, '_>) -> IamResult {
     let group = target(call)?;
     let mut result = principals::page_of(call, "Users", members(call, &group))?;
     let description = principals::describe(call, &Identity::Group(group));
@@ -43,31 +43,33 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     Ok(result)
 }
 
-pub(super) fn update(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn update(call: &mut Call<'_, '_>) -> IamResult {
     let mut group = target(call)?;
     call.rename("NewGroupName", &mut group.path, &mut group.name)?;
     call.put(Identity::Group(group))
 }
 
-pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete(call: &mut Call<'_, '_>) -> IamResult {
     let has_members = members(call, &target(call)?).next().is_some();
     call.check_deletable(has_members, "remove users from group")?;
     principals::delete(call)
 }
 
 fn named_user(call: &mut Call<'_, '_>) -> Result<User, ApiError> {
-    let Identity::User(user) = call.other(Kind::User)? else { unreachable!("the identity was looked up as a user") };
+    let Identity::User(user) = call.other(EntityKind::User)? else {
+        unreachable!("the identity was looked up as a user")
+    };
     Ok(user.clone())
 }
 
-pub(super) fn add_user(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn add_user(call: &mut Call<'_, '_>) -> IamResult {
     let (group, mut user) = (target(call)?, named_user(call)?);
     user.iam.groups.insert(group.id);
     call.check_quota("GroupsPerUser", user.iam.groups.len(), GROUPS_PER_USER_MAX)?;
     call.put(Identity::User(user))
 }
 
-pub(super) fn remove_user(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn remove_user(call: &mut Call<'_, '_>) -> IamResult {
     let mut user = named_user(call)?;
     let groups = &mut user.iam.groups;
     match target(call) {
@@ -81,7 +83,7 @@ pub(super) fn remove_user(call: &mut Call<'_, '_>) -> Outcome {
     call.put(Identity::User(user))
 }
 
-pub(super) fn list_for_user(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list_for_user(call: &mut Call<'_, '_>) -> IamResult {
     let user = call.target()?;
     let ids = user.iam_settings().into_iter().flat_map(|iam| &iam.groups);
     principals::page_of(call, "Groups", ids.filter_map(|id| call.state.identity_with_id(id)))

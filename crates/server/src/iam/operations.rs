@@ -1,9 +1,9 @@
 //! The table of the IAM operations that Keyrum implements.
 
-use super::call::{Call, Outcome};
+use super::call::{Call, IamResult};
 use super::{
-    API_VERSION, Kind, access_keys, authorization_details, groups, instance_profiles, no_such_entity, permissions,
-    policies, principals, service_linked,
+    API_VERSION, EntityKind, access_keys, authorization_details, groups, instance_profiles, no_such_entity,
+    permissions, policies, principals, service_linked,
 };
 use crate::protocol::query::{Form, MemberValue};
 
@@ -19,10 +19,10 @@ enum Access {
 pub struct Operation {
     pub(crate) name: &'static str,
     access: Access,
-    pub(super) kind: Kind,
+    pub(super) kind: EntityKind,
     /// The required parameters, separated by spaces.
     pub(super) required: &'static str,
-    pub(super) run: fn(&mut Call<'_, '_>) -> Outcome,
+    pub(super) run: fn(&mut Call<'_, '_>) -> IamResult,
 }
 
 impl Operation {
@@ -53,7 +53,7 @@ macro_rules! operations {
         &[$(Operation {
             name: stringify!($name),
             access: Access::$access,
-            kind: Kind::$kind,
+            kind: EntityKind::$kind,
             required: $required,
             run: $run,
         }),*]
@@ -161,18 +161,18 @@ const OPERATIONS: &[Operation] = operations! {
     Write User DeleteLoginProfile "" => no_login_profile;
 };
 
-fn list_account_aliases(call: &mut Call<'_, '_>) -> Outcome {
+fn list_account_aliases(call: &mut Call<'_, '_>) -> IamResult {
     let account = call.state.account(call.account);
     let alias = account.and_then(|account| account.alias.as_ref());
     call.page("AccountAliases", alias.map(|alias| (alias.clone(), alias)), MemberValue::text)
 }
 
-fn list_nothing(call: &mut Call<'_, '_>, list: &'static str) -> Outcome {
+fn list_nothing(call: &mut Call<'_, '_>, list: &'static str) -> IamResult {
     call.target()?;
     Ok(vec![(list, MemberValue::List(Vec::new())), ("IsTruncated", MemberValue::Boolean(false))])
 }
 
-fn no_login_profile(call: &mut Call<'_, '_>) -> Outcome {
+fn no_login_profile(call: &mut Call<'_, '_>) -> IamResult {
     call.target()?;
     Err(no_such_entity(format!("Login Profile for User {} cannot be found.", call.name)))
 }

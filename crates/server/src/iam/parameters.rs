@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
-use super::{Kind, Request, invalid_input};
+use super::{EntityKind, Request, invalid_input};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Form};
 
@@ -46,13 +46,13 @@ fn constraint(request: &Request, parameter: &str) -> Option<Constraint> {
         "PolicyName" | "GroupName" | "NewGroupName" | "InstanceProfileName" | "AWSServiceName" => Text(1..=128, NAME),
         "CustomSuffix" => Text(1..=64, NAME),
         "DeletionTaskId" => Text(1..=1000, ANY),
-        "Path" if kind == Kind::Policy => Text(1..=512, POLICY_PATH),
+        "Path" if kind == EntityKind::Policy => Text(1..=512, POLICY_PATH),
         "Path" | "NewPath" => Text(1..=512, PATH),
         "PathPrefix" if name == "ListEntitiesForPolicy" => Text(1..=512, PATH),
         "PathPrefix" if name.ends_with("Policies") => Text(1..=512, POLICY_PATH),
         "PathPrefix" => Text(1..=512, r"\u002F[\u0021-\u007F]*"),
         "PolicyDocument" | "AssumeRolePolicyDocument" => Text(1..=131_072, DOCUMENT),
-        "Description" if kind == Kind::Policy => Text(0..=1000, ANY),
+        "Description" if kind == EntityKind::Policy => Text(0..=1000, ANY),
         "Description" => Text(0..=1000, r"[\u0009\u000A\u000D\u0020-\u007E\u00A1-\u00FF]*"),
         "PolicyArn" | "PermissionsBoundary" => Text(20..=2048, ANY),
         "AccessKeyId" => Text(16..=128, "[A-Za-z0-9_]+"),

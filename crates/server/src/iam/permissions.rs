@@ -2,9 +2,9 @@
 
 use keyrum_state::{Identity, POLICIES_CHARS_MAX, PolicyArn, Role, User, policy_length};
 
-use super::call::{Call, Outcome, encoded_document, no_such_policy, parse_policy_arn};
+use super::call::{Call, IamResult, encoded_document, no_such_policy, parse_policy_arn};
 use super::entity::Permissions;
-use super::{Kind, conflict, no_such_entity};
+use super::{EntityKind, conflict, no_such_entity};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::MemberValue;
 
@@ -17,10 +17,10 @@ const ATTACHED_MAX: usize = 10;
 /// Every change to the identity replicates all of them.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-pub(super) fn put_inline(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn put_inline(call: &mut Call<'_, '_>) -> IamResult {
     let chars_max = match call.kind {
-        Kind::User => USER_INLINE_CHARS_MAX,
-        Kind::Group => GROUP_INLINE_CHARS_MAX,
+        EntityKind::User => USER_INLINE_CHARS_MAX,
+        EntityKind::Group => GROUP_INLINE_CHARS_MAX,
         _ => POLICIES_CHARS_MAX,
     };
     let quota = format!("InlinePolicySizePer{:?}", call.kind);
@@ -46,7 +46,7 @@ fn inline_name(call: &Call<'_, '_>, permissions: &Permissions<'_>) -> Result<Str
     found.cloned().ok_or_else(missing)
 }
 
-pub(super) fn get_inline(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get_inline(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     let permissions = Permissions::of(&mut target);
     let name = inline_name(call, &permissions)?;
@@ -57,13 +57,13 @@ pub(super) fn get_inline(call: &mut Call<'_, '_>) -> Outcome {
     ])
 }
 
-pub(super) fn list_inline(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list_inline(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     let names = Permissions::of(&mut target).inline.keys();
     call.page("PolicyNames", names.map(|name| (name.clone(), name)), MemberValue::text)
 }
 
-pub(super) fn delete_inline(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete_inline(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     let permissions = Permissions::of(&mut target);
     let name = inline_name(call, &permissions)?;
@@ -84,7 +84,7 @@ pub(super) fn attachable(call: &Call<'_, '_>, arn: &str) -> Result<String, ApiEr
     call.managed_policy(arn).map(|(arn, _)| arn).ok_or_else(|| no_such_policy(arn))
 }
 
-pub(super) fn attach(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn attach(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     let attached = &mut Permissions::of(&mut target).iam.attached;
     attached.insert(attachable(call, call.text("PolicyArn"))?);
@@ -92,7 +92,7 @@ pub(super) fn attach(call: &mut Call<'_, '_>) -> Outcome {
     call.put(target)
 }
 
-pub(super) fn detach(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn detach(call: &mut Call<'_, '_>) -> IamResult {
     let (mut target, arn) = (call.target()?, call.text("PolicyArn"));
     parse_policy_arn(arn)?;
     if Permissions::of(&mut target).iam.attached.remove(&call.policy_arn_as_stored(arn)) {
@@ -102,7 +102,7 @@ pub(super) fn detach(call: &mut Call<'_, '_>) -> Outcome {
     }
 }
 
-pub(super) fn list_attached(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list_attached(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     let items = Permissions::of(&mut target).iam.attached.iter().filter_map(|arn| {
         let parsed = PolicyArn::parse(arn).filter(|parsed| call.matches_path(parsed.path))?;
@@ -112,13 +112,13 @@ pub(super) fn list_attached(call: &mut Call<'_, '_>) -> Outcome {
     call.page("AttachedPolicies", items, MemberValue::Group)
 }
 
-pub(super) fn put_boundary(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn put_boundary(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     replace_boundary(&mut target, Some(attachable(call, call.text("PermissionsBoundary"))?));
     call.put(target)
 }
 
-pub(super) fn delete_boundary(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete_boundary(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     if replace_boundary(&mut target, None) {
         call.put(target)

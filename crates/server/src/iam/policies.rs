@@ -6,9 +6,9 @@ use keyrum_state::{
     BOUNDARY_CHARS_MAX, Identity, IdentityName, ManagedPolicy, POLICY_VERSIONS_MAX, PolicyVersion, aws_policies,
 };
 
-use super::call::{Call, Outcome, encoded_document, first_version, tags_member};
+use super::call::{Call, IamResult, encoded_document, first_version, tags_member};
 use super::entity::Entity;
-use super::{Kind, conflict, no_such_entity, principals};
+use super::{EntityKind, conflict, no_such_entity, principals};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{MemberValue, Members};
 
@@ -79,7 +79,7 @@ pub(super) fn describe_with_versions(arn: &str, policy: &ManagedPolicy, usage: U
     members
 }
 
-pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create(call: &mut Call<'_, '_>) -> IamResult {
     let document = call.policy_document("PolicySize", BOUNDARY_CHARS_MAX)?;
     let path = call.optional("Path").unwrap_or("/");
     let policy = ManagedPolicy {
@@ -93,11 +93,11 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
     Ok(result)
 }
 
-pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get(call: &mut Call<'_, '_>) -> IamResult {
     Ok(describe_fully(call, &target(call)?))
 }
 
-pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list(call: &mut Call<'_, '_>) -> IamResult {
     let (usages, partition) = (usages(call), call.partition());
     let own = call.state.identities_like(IdentityName::Policy(call.account, String::new())).map(Entity::of);
     let own = own.map(|policy| call.arn_for(policy.path, policy.name));
@@ -117,7 +117,7 @@ pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
     call.page("Policies", items, |(arn, policy, usage)| MemberValue::Group(describe(&arn, &policy, usage)))
 }
 
-pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete(call: &mut Call<'_, '_>) -> IamResult {
     let policy = target(call)?;
     call.check_deletable(usages(call).contains_key(&*call.arn), "detach it from all users, groups and roles")?;
     call.check_deletable(policy.versions.len() > 1, "delete all versions except the default one")?;
@@ -148,7 +148,7 @@ fn find_version(call: &Call<'_, '_>) -> Result<(ManagedPolicy, u32), ApiError> {
     }
 }
 
-pub(super) fn create_version(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create_version(call: &mut Call<'_, '_>) -> IamResult {
     let document = call.policy_document("PolicySize", BOUNDARY_CHARS_MAX)?;
     let mut policy = target(call)?;
     call.check_quota("VersionsPerPolicy", policy.versions.len() + 1, POLICY_VERSIONS_MAX)?;
@@ -165,23 +165,23 @@ pub(super) fn create_version(call: &mut Call<'_, '_>) -> Outcome {
     Ok(vec![("PolicyVersion", MemberValue::Group(version))])
 }
 
-pub(super) fn get_version(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get_version(call: &mut Call<'_, '_>) -> IamResult {
     let (policy, number) = find_version(call)?;
     Ok(vec![("PolicyVersion", MemberValue::Group(version_with_document(&policy, number)))])
 }
 
-pub(super) fn list_versions(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list_versions(call: &mut Call<'_, '_>) -> IamResult {
     let policy = target(call)?;
     let newest_first = policy.versions.keys().map(|number| (format!("{:010}", u32::MAX - number), *number));
     call.page("Versions", newest_first, |number| MemberValue::Group(describe_version(&policy, number)))
 }
 
-pub(super) fn set_default_version(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn set_default_version(call: &mut Call<'_, '_>) -> IamResult {
     let (policy, default_version) = find_version(call)?;
     call.put(Identity::Policy(ManagedPolicy { default_version, ..policy }))
 }
 
-pub(super) fn delete_version(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete_version(call: &mut Call<'_, '_>) -> IamResult {
     let (mut policy, number) = find_version(call)?;
     if number == policy.default_version {
         return Err(conflict("DeleteConflict", "Cannot delete the default version of a policy."));
@@ -190,7 +190,7 @@ pub(super) fn delete_version(call: &mut Call<'_, '_>) -> Outcome {
     call.put(Identity::Policy(policy))
 }
 
-pub(super) fn list_entities(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list_entities(call: &mut Call<'_, '_>) -> IamResult {
     target(call)?;
     let items = call.state.iam_settings(call.account).filter_map(|(identity, iam)| {
         let Entity { kind, path, name, .. } = Entity::of(identity);
@@ -201,7 +201,9 @@ pub(super) fn list_entities(call: &mut Call<'_, '_>) -> Outcome {
         is_listed.then(|| (format!("{kind:?} {}", name.to_ascii_lowercase()), (kind, member())))
     });
     let (mut page, mut members) = call.select_page(items)?;
-    for (list, kind) in [("PolicyGroups", Kind::Group), ("PolicyUsers", Kind::User), ("PolicyRoles", Kind::Role)] {
+    for (list, kind) in
+        [("PolicyGroups", EntityKind::Group), ("PolicyUsers", EntityKind::User), ("PolicyRoles", EntityKind::Role)]
+    {
         let entities = page.extract_if(.., |(other, _)| *other == kind);
         members.push((list, MemberValue::List(entities.map(|(_, member)| member).collect())));
     }

@@ -8,7 +8,7 @@ use keyrum_state::{
     policy_length,
 };
 
-use super::call::{Call, Outcome, describe_tag, encoded_document, malformed, tags_member};
+use super::call::{Call, IamResult, describe_tag, encoded_document, malformed, tags_member};
 use super::entity::{Entity, Permissions};
 use super::{conflict, instance_profiles, parameters, permissions};
 use crate::protocol::error::ApiError;
@@ -18,7 +18,7 @@ use crate::protocol::query::{MemberValue, Members};
 const TRUST_CHARS_MAX: usize = 2_048;
 const TAGS_MAX: usize = 50;
 
-pub(super) fn create_user(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create_user(call: &mut Call<'_, '_>) -> IamResult {
     let user = User {
         id: call.claim_name("AIDA")?,
         account: call.account,
@@ -34,7 +34,7 @@ pub(super) fn create_user(call: &mut Call<'_, '_>) -> Outcome {
     put_and_describe(call, Identity::User(user))
 }
 
-pub(super) fn create_role(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create_role(call: &mut Call<'_, '_>) -> IamResult {
     let role = Role {
         trust: trust_policy(call, "AssumeRolePolicyDocument")?,
         id: call.claim_name("AROA")?,
@@ -71,18 +71,18 @@ fn trust_policy(call: &Call<'_, '_>, parameter: &str) -> Result<StoredPolicy, Ap
     Ok(stored)
 }
 
-pub(super) fn put_and_describe(call: &mut Call<'_, '_>, identity: Identity) -> Outcome {
+pub(super) fn put_and_describe(call: &mut Call<'_, '_>, identity: Identity) -> IamResult {
     let result = describe_fully(call, &identity);
     call.put(identity)?;
     result
 }
 
-pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get(call: &mut Call<'_, '_>) -> IamResult {
     describe_fully(call, &call.target()?)
 }
 
 /// Returns an entity with the members that lists omit.
-fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
+fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> IamResult {
     let mut members = describe(call, identity);
     members.extend(tags_member(Entity::of(identity).tags));
     if call.request.name() == "GetRole" {
@@ -138,7 +138,7 @@ pub(super) fn name_and_id(identity: &Identity) -> [(&'static str, MemberValue<'s
     [(members.name, MemberValue::text(name)), (members.id, MemberValue::text(id))]
 }
 
-pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list(call: &mut Call<'_, '_>) -> IamResult {
     let all = call.state.identities_like(call.kind.identity_name(call.account, ""));
     let listed = all.filter(|identity| call.matches_path(Entity::of(identity).path));
     page_of(call, call.kind.members().list, listed)
@@ -149,12 +149,12 @@ pub(super) fn page_of<'i>(
     call: &Call<'_, '_>,
     list: &'static str,
     identities: impl Iterator<Item = &'i Identity>,
-) -> Outcome {
+) -> IamResult {
     let items = identities.map(|identity| (Entity::of(identity).name.to_ascii_lowercase(), identity));
     call.page(list, items, |identity| MemberValue::Group(describe(call, identity)))
 }
 
-pub(super) fn update_user(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn update_user(call: &mut Call<'_, '_>) -> IamResult {
     let Identity::User(mut user) = call.target()? else { unreachable!("the operation requires a user name") };
     call.rename("NewUserName", &mut user.path, &mut user.name)?;
     call.put(Identity::User(user))
@@ -165,7 +165,7 @@ pub(super) fn target_role(call: &Call<'_, '_>) -> Result<Role, ApiError> {
     Ok(role)
 }
 
-pub(super) fn update_role(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn update_role(call: &mut Call<'_, '_>) -> IamResult {
     let mut role = target_role(call)?;
     if call.optional("Description").is_some() {
         role.iam.description = description(call);
@@ -174,19 +174,19 @@ pub(super) fn update_role(call: &mut Call<'_, '_>) -> Outcome {
     call.put(Identity::Role(role))
 }
 
-pub(super) fn update_role_description(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn update_role_description(call: &mut Call<'_, '_>) -> IamResult {
     let mut role = target_role(call)?;
     role.iam.description = description(call);
     put_and_describe(call, Identity::Role(role))
 }
 
-pub(super) fn update_trust_policy(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn update_trust_policy(call: &mut Call<'_, '_>) -> IamResult {
     let role = Role { trust: trust_policy(call, "PolicyDocument")?, ..target_role(call)? };
     call.put(Identity::Role(role))
 }
 
 /// Deletes a user, role or group.
-pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete(call: &mut Call<'_, '_>) -> IamResult {
     let mut target = call.target()?;
     call.check_deletable(!target.access_keys().is_empty(), "delete access keys")?;
     let is_in_profile = instance_profiles::profiles_of(call, &target).next().is_some();
@@ -200,17 +200,17 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     Ok(Vec::new())
 }
 
-pub(super) fn tag(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn tag(call: &mut Call<'_, '_>) -> IamResult {
     let added = call.tags();
     replace_tags(call, added.keys().cloned().collect(), added)
 }
 
-pub(super) fn untag(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn untag(call: &mut Call<'_, '_>) -> IamResult {
     replace_tags(call, parameters::tag_keys(&call.request.form).cloned().collect(), BTreeMap::new())
 }
 
 /// Removes tags from the target, ignoring the case of their keys, and then adds tags.
-fn replace_tags(call: &mut Call<'_, '_>, removed: Vec<String>, added: BTreeMap<String, String>) -> Outcome {
+fn replace_tags(call: &mut Call<'_, '_>, removed: Vec<String>, added: BTreeMap<String, String>) -> IamResult {
     let mut target = call.target()?;
     if let Identity::User(User { tags, .. })
     | Identity::Role(Role { tags, .. })
@@ -226,7 +226,7 @@ fn replace_tags(call: &mut Call<'_, '_>, removed: Vec<String>, added: BTreeMap<S
     call.put(target)
 }
 
-pub(super) fn list_tags(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn list_tags(call: &mut Call<'_, '_>) -> IamResult {
     let target = call.target()?;
     call.page("Tags", Entity::of(&target).tags.iter().map(|tag| (tag.0.clone(), tag)), describe_tag)
 }

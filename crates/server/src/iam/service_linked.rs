@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_state::{IamSettings, Identity, Role, SESSION_SECONDS_MIN};
 use serde_json::json;
 
-use super::call::{Call, Outcome};
+use super::call::{Call, IamResult};
 use super::entity::Entity;
-use super::{Kind, invalid_input, no_such_entity, principals};
+use super::{EntityKind, invalid_input, no_such_entity, principals};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::MemberValue;
 
@@ -93,7 +93,7 @@ pub(super) fn trust_policy(service: &str) -> String {
     json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string()
 }
 
-pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn create(call: &mut Call<'_, '_>) -> IamResult {
     if call.target().is_ok() {
         let name = &call.name;
         return Err(invalid_input(format!(
@@ -124,7 +124,7 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Deletes the role at once. Keyrum has no resources of the service that could still use it.
-pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn delete(call: &mut Call<'_, '_>) -> IamResult {
     let target = call.target()?;
     let role = Entity::of(&target);
     if !is_linked(&role) {
@@ -135,9 +135,9 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     Ok(vec![("DeletionTaskId", MemberValue::text(task))])
 }
 
-pub(super) fn deletion_status(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn deletion_status(call: &mut Call<'_, '_>) -> IamResult {
     let [_, name, id] = parse_task(call)?;
-    let has_existed = call.state.identity_update(&Kind::Role.identity_name(call.account, name)).is_some();
+    let has_existed = call.state.identity_update(&EntityKind::Role.identity_name(call.account, name)).is_some();
     if has_existed && call.state.identity_with_id(id).is_none() {
         Ok(vec![("Status", MemberValue::text("SUCCEEDED"))])
     } else {
@@ -146,7 +146,7 @@ pub(super) fn deletion_status(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 fn is_linked(entity: &Entity<'_>) -> bool {
-    entity.kind == Kind::Role && entity.path.starts_with(PATH_PREFIX) && entity.name.starts_with(NAME_PREFIX)
+    entity.kind == EntityKind::Role && entity.path.starts_with(PATH_PREFIX) && entity.name.starts_with(NAME_PREFIX)
 }
 
 /// Rejects a request that would change what the service defines. Another emulator's decision stands.

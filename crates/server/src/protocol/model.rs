@@ -77,7 +77,7 @@ impl ShapeId {
 /// The type of a value and its constraints. The service model calls this a shape.
 pub struct Shape {
     /// The type, such as a string, list or structure.
-    pub kind: Kind,
+    pub kind: ShapeKind,
     /// Whether error messages must not contain the value.
     pub sensitive: bool,
     /// The minimum value of a number, or the minimum length in characters, blob bytes or list entries.
@@ -90,7 +90,7 @@ pub struct Shape {
 
 /// The type of a shape.
 #[expect(missing_docs, reason = "the variants are the model's types")]
-pub enum Kind {
+pub enum ShapeKind {
     Text,
     Blob,
     Boolean,
@@ -224,7 +224,7 @@ impl Model {
 
     /// Returns the members of a structure in the model's order, or an empty slice for any other shape.
     pub fn members(&self, id: ShapeId) -> &[Member] {
-        if let Kind::Structure(members) = &self.shape(id).kind { members } else { &[] }
+        if let ShapeKind::Structure(members) = &self.shape(id).kind { members } else { &[] }
     }
 
     /// Builds the tables from the model's JSON. Returns `None` if the JSON lacks the expected structure. A shape's ID
@@ -294,13 +294,13 @@ impl Shape {
     /// Parses the shape called `name`. `id` resolves a reference to another shape.
     fn parse(name: &str, shape: &Members<'static>, id: impl Fn(&Value<'static>) -> Option<ShapeId>) -> Option<Self> {
         let kind = match text_member(shape, "type")? {
-            "string" => Kind::Text,
-            "blob" => Kind::Blob,
-            "boolean" => Kind::Boolean,
-            "integer" => Kind::Integer,
-            "timestamp" => Kind::Timestamp,
-            "list" => Kind::List(id(json::find(shape, "member")?)?),
-            "map" => Kind::Map(id(json::find(shape, "value")?)?),
+            "string" => ShapeKind::Text,
+            "blob" => ShapeKind::Blob,
+            "boolean" => ShapeKind::Boolean,
+            "integer" => ShapeKind::Integer,
+            "timestamp" => ShapeKind::Timestamp,
+            "list" => ShapeKind::List(id(json::find(shape, "member")?)?),
+            "map" => ShapeKind::Map(id(json::find(shape, "value")?)?),
             "structure" => {
                 let required = text_list_member(shape, "required");
                 let mut members = Vec::new();
@@ -308,7 +308,7 @@ impl Shape {
                     let name = into_static(name)?;
                     members.push(Member { name, shape: id(member)?, required: required.contains(&name) });
                 }
-                Kind::Structure(members)
+                ShapeKind::Structure(members)
             }
             _ => return None,
         };
@@ -437,7 +437,7 @@ mod tests {
         assert_eq!(model.operations().len(), 56);
         assert_eq!(Operation::ALL.len(), 56);
         let encrypt = model.operation("Encrypt").unwrap();
-        let Kind::Structure(members) = &model.shape(encrypt.input).kind else {
+        let ShapeKind::Structure(members) = &model.shape(encrypt.input).kind else {
             panic!("the input of Encrypt is not a structure")
         };
         let names: Vec<_> = members.iter().map(|member| (member.name, member.required)).collect();

@@ -18,7 +18,7 @@ use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
 use crate::protocol::json;
 use crate::protocol::json::{Blob, Members, Value};
-use crate::protocol::model::{Kind, Model, OperationModel, Shape, ShapeId};
+use crate::protocol::model::{Model, OperationModel, Shape, ShapeId, ShapeKind};
 
 /// The maximum number of violations in one error message.
 ///
@@ -166,15 +166,15 @@ impl Validator {
     fn check_value(&mut self, id: ShapeId, value: &mut Value<'_>, path: &Path<'_>) -> Result<(), WrongType> {
         let shape = self.model.shape(id);
         match (&shape.kind, &mut *value) {
-            (Kind::Text, Value::Text(text)) => self.check_text(shape, text, path),
-            (Kind::Blob, Value::Text(text)) => {
+            (ShapeKind::Text, Value::Text(text)) => self.check_text(shape, text, path),
+            (ShapeKind::Blob, Value::Text(text)) => {
                 let decoded = BASE64.decode(text.as_bytes());
                 let blob = Blob::new(decoded.map_err(|_| WrongType("Invalid Base64 value".to_owned()))?);
                 self.check_length(shape, blob.len(), path, |out| out.push_str("Value"));
                 *value = Value::Blob(blob);
             }
-            (Kind::Boolean, Value::Bool(_)) | (Kind::Timestamp, Value::Number(_)) => {}
-            (Kind::Integer, Value::Number(number)) => {
+            (ShapeKind::Boolean, Value::Bool(_)) | (ShapeKind::Timestamp, Value::Number(_)) => {}
+            (ShapeKind::Integer, Value::Number(number)) => {
                 let Some(integer) = number.as_integer() else {
                     return Err(cannot_convert(value, "an Integer"));
                 };
@@ -183,15 +183,15 @@ impl Validator {
                     let _ = write!(out, "Value '{shown}'");
                 });
             }
-            (Kind::List(entry), Value::List(values)) => {
+            (ShapeKind::List(entry), Value::List(values)) => {
                 self.check_list(shape, *entry, values, path)?;
             }
-            (Kind::Map(entry), Value::Object(members)) => {
+            (ShapeKind::Map(entry), Value::Object(members)) => {
                 for (key, value) in members {
                     self.check_entry(*entry, value, &Path { parent: Some(path), step: Step::Key(key) })?;
                 }
             }
-            (Kind::Structure(_), Value::Object(members)) => {
+            (ShapeKind::Structure(_), Value::Object(members)) => {
                 self.check_structure(id, members, Some(path))?;
             }
             (kind, actual) => return Err(wrong_type(kind, actual)),
@@ -216,7 +216,7 @@ impl Validator {
         }
 
         let entry = self.model.shape(entry);
-        if self.violations.len() > before && !matches!(entry.kind, Kind::Structure(_)) {
+        if self.violations.len() > before && !matches!(entry.kind, ShapeKind::Structure(_)) {
             // For a list of scalars, AWS KMS reports one violation that shows the whole list and all
             // constraints on its entries.
             self.violations.truncate(before);
@@ -367,15 +367,15 @@ fn push_as_ascii(text: &str, out: &mut String) {
 
 /// Returns the error for a value of the wrong JSON type, worded as by AWS services that use the same protocol.
 #[cold]
-fn wrong_type(kind: &Kind, value: &Value<'_>) -> WrongType {
+fn wrong_type(kind: &ShapeKind, value: &Value<'_>) -> WrongType {
     let target = match kind {
-        Kind::List(_) => return WrongType("Expected list or null".to_owned()),
-        Kind::Map(_) | Kind::Structure(_) => return WrongType("Expected map or null".to_owned()),
-        Kind::Text => "a String",
-        Kind::Blob => "a Blob",
-        Kind::Boolean => "a Boolean",
-        Kind::Integer => "an Integer",
-        Kind::Timestamp => "milliseconds since epoch",
+        ShapeKind::List(_) => return WrongType("Expected list or null".to_owned()),
+        ShapeKind::Map(_) | ShapeKind::Structure(_) => return WrongType("Expected map or null".to_owned()),
+        ShapeKind::Text => "a String",
+        ShapeKind::Blob => "a Blob",
+        ShapeKind::Boolean => "a Boolean",
+        ShapeKind::Integer => "an Integer",
+        ShapeKind::Timestamp => "milliseconds since epoch",
     };
     cannot_convert(value, target)
 }

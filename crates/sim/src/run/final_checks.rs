@@ -28,7 +28,7 @@ use crate::cluster::{NodeLocation, account};
 use crate::node::NodeHandle;
 use crate::{Verdict, cluster};
 
-type History = BTreeMap<LogIndex, HistoryEntry>;
+type MergedHistory = BTreeMap<LogIndex, HistoryEntry>;
 
 impl Run {
     /// Checks every Region's final state and event history, and the nodes' audit records. The checks that need every
@@ -113,7 +113,7 @@ impl Run {
 
     /// Compares the digests and histories of a Region's nodes. Returns the merged history and whether it is complete.
     /// It is incomplete if all nodes that held some part of it have been replaced.
-    pub(super) fn merged_history(&mut self, region: usize) -> (History, bool) {
+    pub(super) fn merged_history(&mut self, region: usize) -> (MergedHistory, bool) {
         // Start with the histories that `archive_history` saved for removed nodes.
         let mut histories = self.archived_histories[region].clone();
         let mut findings = Vec::new();
@@ -311,7 +311,7 @@ fn read_history(node: NodeId, running: &NodeHandle) -> Result<NodeHistory, Strin
 }
 
 /// Adds the multi-Region events in a Region's history to the metrics, starting at the index `first`.
-fn count_multi_region_events(history: &History, first: LogIndex, metrics: &mut RunMetrics) {
+fn count_multi_region_events(history: &MergedHistory, first: LogIndex, metrics: &mut RunMetrics) {
     let mut replicated_keys = BTreeSet::new();
     for event in history.range(first..).flat_map(|(_, entry)| &entry.events) {
         match event {

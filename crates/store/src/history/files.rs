@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::{History, RECORD_BYTES};
+use super::{RECORD_BYTES, RecentHistory};
 use crate::StoreError;
 use crate::disk::background::BackgroundSync;
 use crate::disk::{DiskFile, StoreDir};
@@ -43,7 +43,11 @@ impl HistoryFiles {
     }
 
     /// Writes the rows that `history` has buffered, without syncing. Does not hold its lock during I/O.
-    pub(crate) fn write_pending(&mut self, dir: &dyn StoreDir, history: &Mutex<History>) -> Result<(), StoreError> {
+    pub(crate) fn write_pending(
+        &mut self,
+        dir: &dyn StoreDir,
+        history: &Mutex<RecentHistory>,
+    ) -> Result<(), StoreError> {
         let rows = lock(history).claim_pending();
 
         // Reading one row reads its whole record, so split a backlog into records of the usual size. The last record

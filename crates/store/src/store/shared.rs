@@ -13,7 +13,7 @@ use keyrum_types::LogIndex;
 use crate::StoreError;
 use crate::budget::Budget;
 use crate::disk::StoreDir;
-use crate::history::History;
+use crate::history::RecentHistory;
 use crate::history::reclaim::reclaim;
 use crate::index::Index;
 use crate::journal::locator::RowLocator;
@@ -34,7 +34,7 @@ pub(crate) struct Shared {
     pub(crate) log: Arc<RowLocator>,
     pub(crate) open_files: Mutex<OpenFiles>,
     /// Async threads take this lock, so it must not be held during I/O.
-    pub(crate) history: Mutex<History>,
+    pub(crate) history: Mutex<RecentHistory>,
     /// The log indexes that the history covers.
     pub(crate) history_ranges: Arc<Mutex<Ranges>>,
     /// The damaged or missing files that recovery found in the history.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
-use keyrum_lab::comparison::{Comparison, Outcome};
+use keyrum_lab::comparison::{Comparison, ComparisonOutcome};
 use keyrum_lab::experiment::Experiment;
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::mechanisms::profile;
@@ -132,7 +132,11 @@ impl Runs {
     }
 
     /// Returns the outcome of each seed, or `None` if a signal interrupted the runs.
-    async fn judge_seeds(&self, first: u64, count: NonZeroU32) -> Result<Option<Vec<(u64, Outcome)>>, Failure> {
+    async fn judge_seeds(
+        &self,
+        first: u64,
+        count: NonZeroU32,
+    ) -> Result<Option<Vec<(u64, ComparisonOutcome)>>, Failure> {
         let seeds = (0..count.get()).map(|nth| first.wrapping_add(nth.into()));
         let jobs = seeds.clone().flat_map(|seed| {
             [0, 1].map(|side| ((seed, side), LabSim { seed: Some(seed), ..self.sides[side].clone() }))
@@ -148,7 +152,7 @@ impl Runs {
         .await?;
         let judge = |seed| {
             let ((with, _), (without, skips)) = (results[&(seed, 0)], results[&(seed, 1)]);
-            (seed, Outcome::of(with, without, skips))
+            (seed, ComparisonOutcome::of(with, without, skips))
         };
         Ok((!interrupted).then(|| seeds.map(judge).collect()))
     }
