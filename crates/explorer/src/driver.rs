@@ -393,6 +393,8 @@ impl<'o> Explorer<'o> {
         let number = candidate.number;
         self.origins.push(origin);
         self.result.findings.push(candidate);
+        assert_eq!(self.origins.len(), self.result.findings.len(), "each finding has one origin");
+        assert_eq!(number, self.result.findings.len(), "reports look a finding up by its number");
         number
     }
 

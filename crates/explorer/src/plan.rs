@@ -133,6 +133,8 @@ impl<'r> Planner<'r> {
 
     /// Plans the first level: returns the rows of the baseline's calls that the options select.
     pub(crate) fn baseline_calls(&mut self) -> Vec<Arc<PlannedCall>> {
+        assert!(self.ids.is_empty(), "the first level is planned once, and before the second");
+
         let mut planned = Vec::new();
         for call in distinct_calls(self.baselines, &self.stable_values, self.options.repeats) {
             self.ids.insert(call.id.clone());

@@ -328,6 +328,8 @@ impl ExploreSession {
     /// Saves the cluster's current state as the initial state of every later run. `setup` is the run that produced this
     /// state.
     pub(crate) async fn save(&mut self, setup: Option<CommandRun>) -> Result<(), Failure> {
+        assert!(self.initial_state.saved_as.is_none(), "all runs of a session start from the same state");
+
         let controller = self.cluster.controller();
         // Wait until every write has reached every node and Region.
         controller.settle().await?;
@@ -349,6 +351,8 @@ impl ExploreSession {
 
     /// Makes later commands run as a role of the saved state.
     pub(crate) async fn act_as(&mut self, role: &SessionRequest) -> Result<(), Failure> {
+        assert!(self.initial_state.saved_as.is_some(), "the role's session must be valid in the saved state");
+
         let session = role.send(&self.cluster.url.to_string()).await?;
         let account = account_of(&session.arn).unwrap_or_default();
         self.accounts.insert(session.access_key.clone(), account.to_owned());

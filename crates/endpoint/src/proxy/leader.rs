@@ -186,6 +186,7 @@ impl PreferredLeader<'_> {
 
 impl Drop for PreferredLeader<'_> {
     fn drop(&mut self) {
-        self.preference.requests.fetch_sub(1, Ordering::SeqCst);
+        let requests = self.preference.requests.fetch_sub(1, Ordering::SeqCst);
+        assert!(requests > 0, "`LeaderPreference::choose` has counted this request");
     }
 }

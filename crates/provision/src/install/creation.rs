@@ -95,6 +95,8 @@ impl Creation<'_> {
             self.keys.iter().zip(&moved_to).filter_map(|(key, moved_to)| Some((moved_to.as_ref()?, key))),
         );
         let groups: Vec<_> = in_own_region.iter().chain(&in_new_primary).collect();
+        let handled: usize = groups.iter().map(|group| group.keys.len()).sum();
+        assert!(handled >= self.keys.len(), "each key is handled in its own Region, in its new primary's, or in both");
 
         // Step 2: check for conflicts, and report the one with the lowest line number.
         let aliased = group_by_region(self.replicas_with_aliases());
