@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use keyrum_lab::mechanisms::profile;
+use keyrum_lab::names::default_regions;
 use keyrum_lab::outputs::{self, Outputs};
 use keyrum_lab::report;
 use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
@@ -49,7 +50,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     options.minutes = args.minutes.unwrap_or(options.minutes);
     options.faults = args.faults.clone();
     if let Some(disaster) = args.disaster {
-        let first_region = options.deployment.regions.first().cloned().unwrap_or_else(|| keyrum_lab::names::region(0));
+        let first_region = options.deployment.regions.first().cloned().unwrap_or_else(|| default_regions().remove(0));
         disaster.check(options.regions, &first_region).map_err(|problem| format!("--disaster {problem}"))?;
     }
     options.disaster = args.disaster;
