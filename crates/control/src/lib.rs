@@ -12,6 +12,7 @@ pub mod api_client;
 pub mod clock;
 pub mod command_lock;
 pub mod controller;
+pub mod date_time;
 mod diagnosis;
 pub mod discovery;
 mod error;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
+use keyrum_control::date_time::parse_date_time;
 use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed, RegionalSettings, RotationSeed};
 use keyrum_state::KeyRef;
-use keyrum_types::{AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays, UnixMillis};
+use keyrum_types::{AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
@@ -195,7 +195,7 @@ impl KeyValidator<'_> {
 
         let date = |text: String| {
             let problem = format!("contains the invalid date {text} (expected a date such as 2027-01-31T12:00:00Z)");
-            parse_date(&text).ok_or_else(|| self.field_error("rotation", &problem))
+            parse_date_time(&text).ok_or_else(|| self.field_error("rotation", &problem))
         };
         let next = next.map(date).transpose()?;
         Ok(RotationSeed { period, next })
@@ -247,32 +247,6 @@ impl KeyValidator<'_> {
         }
         Ok(replicas)
     }
-}
-
-/// Parses an RFC 3339 time with any offset. A date without a time means midnight UTC.
-fn parse_date(text: &str) -> Option<UnixMillis> {
-    let text = text.trim();
-    if !text.contains(['T', 't', ' ']) {
-        return parse_date(&format!("{text}T00:00:00Z"));
-    }
-
-    // Search for the offset's sign only in the time, because the date contains hyphens.
-    let time_at = "YYYY-MM-DDT".len();
-    let (local, offset_ms) = match text.get(time_at..)?.rfind(['+', '-']) {
-        None => (text.trim_end_matches(['Z', 'z']), 0),
-        Some(at) => {
-            let (local, offset) = text.split_at(time_at + at);
-            let (hours, minutes) = offset[1..].split_once(':')?;
-            let minutes = 60 * hours.parse::<i64>().ok()? + minutes.parse::<i64>().ok()?;
-            let sign = if offset.starts_with('-') { -1 } else { 1 };
-            (local, sign * minutes * 60_000)
-        }
-    };
-
-    let time = humantime::parse_rfc3339_weak(local).ok()?;
-    let since = time.duration_since(UNIX_EPOCH).ok()?.as_millis();
-    let ms = i64::try_from(since).ok()?.checked_sub(offset_ms)?;
-    Some(UnixMillis(ms.try_into().ok()?))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use keyrum_types::{AliasName, KeyId, LogIndex, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
 
 use crate::ControlError;
+use crate::date_time::parse_date_time;
 
 /// The maximum number of entries in a page.
 pub const LIMIT_MAX: usize = 1000;
@@ -273,31 +274,13 @@ impl FromStr for TimeBound {
             .ok()
             .filter(|number| *number >= UNIX_SECONDS_MIN)
             .map(unix_time_to_ms)
-            .or_else(|| parse_date_time(text).and_then(to_ms));
+            .or_else(|| parse_date_time(text).map(|time| time.0));
         at.map(Self::At).or_else(|| ago().map(Self::Ago)).ok_or_else(|| {
             "expected a duration before now (15m, 2d), a UTC date or time (2026-03-01, 2026-03-01T14:30:00Z), a time \
              with an offset, or a Unix time"
                 .to_owned()
         })
     }
-}
-
-/// Parses an RFC 3339 time, and returns it as the time since 1970. The seconds, the time of day and the offset are
-/// optional.
-fn parse_date_time(text: &str) -> Option<Duration> {
-    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
-    let (time, zone) = time.split_at(time.find(['+', '-', 'Z']).unwrap_or(time.len()));
-    let seconds = if time.len() == "00:00".len() { ":00" } else { "" };
-    let local = humantime::parse_rfc3339(&format!("{date}T{time}{seconds}Z")).ok()?;
-    let local = local.duration_since(UNIX_EPOCH).ok()?;
-    if zone.is_empty() || zone == "Z" {
-        return Some(local);
-    }
-    let digits = zone[1..].replacen(':', "", 1);
-    let hhmm: u64 = digits.parse().ok().filter(|_| digits.len() == 4)?;
-    let (hours, minutes) = (hhmm / 100, hhmm % 100);
-    let offset = Duration::from_secs(hours * 3600 + minutes * 60);
-    if zone.starts_with('-') { local.checked_add(offset) } else { local.checked_sub(offset) }
 }
 
 impl fmt::Display for TimeBound {

@@ -1,5 +1,7 @@
 //! Tests the parsing and validation of seed files in the formats of Keyrum and local-kms, without a cluster.
 
+use keyrum_types::UnixMillis;
+
 use super::*;
 use crate::first_use::FirstUsePolicy;
 use crate::sources::first_rejected;
@@ -332,9 +334,9 @@ fn dates_are_parsed_with_offsets() {
         ("2027-01-31 12:00:00", 1_801_396_800),
         ("2027-01-31", 1_801_353_600),
     ] {
-        assert_eq!(parse_date(text), Some(UnixMillis(seconds * 1000)), "{text}");
+        assert_eq!(parse_date_time(text), Some(UnixMillis(seconds * 1000)), "{text}");
     }
     for text in ["", "soon", "2027-13-01", "2027-01-31T12:00:00+x", "1969-01-01"] {
-        assert_eq!(parse_date(text), None, "{text}");
+        assert_eq!(parse_date_time(text), None, "{text}");
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -256,21 +257,9 @@ pub(super) struct Document(pub(super) String);
 impl From<Value> for Document {
     fn from(value: Value) -> Self {
         Self(match value {
-            Value::String(text) if text.starts_with('%') => percent_decode(&text),
+            Value::String(text) if text.starts_with('%') => percent_decode_str(&text).decode_utf8_lossy().into_owned(),
             Value::String(text) => text,
             object => object.to_string(),
         })
     }
-}
-
-fn percent_decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        match part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => bytes.extend([byte].into_iter().chain(part[2..].bytes())),
-            None => bytes.extend([b'%'].into_iter().chain(part.bytes())),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
