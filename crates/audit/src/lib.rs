@@ -155,8 +155,9 @@ impl Audit {
         let resumed = trail.resume().await.map_err(open_error)?;
         let mut timeline = Timeline { cluster: cluster.to_owned(), start: start.number, rewound_at: None };
         let resumed = resumed.filter(|(checkpoint, _)| checkpoint.timeline.cluster == cluster);
+        let log_end = group.status().last_log.unwrap_or(0).max(start.history_end);
         let (last_recorded_index, written_ids) = match resumed {
-            Some((checkpoint, _)) if checkpoint.timeline.is_rewound_by(start) => {
+            Some((checkpoint, _)) if checkpoint.is_rewound_by(start, log_end) => {
                 timeline.rewound_at = Some(start.number);
                 trail.save_checkpoint(&timeline, start.history_end).await;
                 (start.history_end, BTreeSet::new())

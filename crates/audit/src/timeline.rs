@@ -4,11 +4,14 @@
 //! longer applies, and event IDs need more than the index to be unique.
 //!
 //! Each start of a node has a higher *start number* than the one before. Both the store and the checkpoint record it, so
-//! a store whose number is below the checkpoint's has been rewound.
+//! a store whose number is below the checkpoint's has been rewound. If the node has since run without its audit trail,
+//! the store's number is higher again, and a log that ends before the checkpoint shows the rewind.
 
 use keyrum_consensus::HistoryEntry;
 use keyrum_types::LogIndex;
 use serde::{Deserialize, Serialize};
+
+use crate::file::Checkpoint;
 
 /// What a node's store shows about the node's current start.
 #[derive(Debug, Clone, Copy)]
@@ -34,12 +37,16 @@ pub(crate) struct Timeline {
     pub(crate) rewound_at: Option<u64>,
 }
 
-impl Timeline {
-    /// Returns whether the history was rewound between this timeline's latest start and `start`.
-    pub(crate) fn is_rewound_by(&self, start: NodeStart) -> bool {
-        start.previous_number == 0 || start.previous_number < self.start
+impl Checkpoint {
+    /// Returns whether the history was rewound between this checkpoint and `start`, whose log ends at `log_end`.
+    pub(crate) fn is_rewound_by(&self, start: NodeStart, log_end: LogIndex) -> bool {
+        let has_older_store = start.previous_number == 0 || start.previous_number < self.timeline.start;
+        let has_run_without_trail = start.previous_number > self.timeline.start;
+        has_older_store || has_run_without_trail && log_end < self.through
     }
+}
 
+impl Timeline {
     /// Returns whether this node proposed an entry before the latest rewind. A restored node can apply such an entry
     /// again, although the trail already has its records.
     pub(crate) fn predates_rewind(&self, entry: &HistoryEntry) -> bool {
@@ -51,22 +58,23 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file::Checkpoint;
 
     /// Catches a restart that is taken for a rewind, and so loses records, and a rewind that is missed. Also catches a
     /// released checkpoint that is no longer read.
     #[test]
-    fn only_an_older_store_is_a_rewind() {
+    fn an_older_store_or_a_shorter_log_is_a_rewind() {
         let released: Checkpoint =
             serde_json::from_str(r#"{"cluster":"c","through":7,"place":{"file":1,"bytes":2}}"#).unwrap();
-        let current = Timeline { start: 20, ..released.timeline.clone() };
-        let rewinds = |timeline: &Timeline| {
+        let current = Checkpoint { timeline: Timeline { start: 20, ..released.timeline.clone() }, ..released.clone() };
+        let rewinds = |checkpoint: &Checkpoint, log_end| {
             [0, 10, 20, 25].map(|previous_number| {
-                timeline.is_rewound_by(NodeStart { number: 30, previous_number, history_end: 0 })
+                checkpoint.is_rewound_by(NodeStart { number: 30, previous_number, history_end: 0 }, log_end)
             })
         };
 
-        assert_eq!(rewinds(&current), [true, true, false, false]);
-        assert_eq!(rewinds(&released.timeline), [true, false, false, false]);
+        assert_eq!(rewinds(&current, 7), [true, true, false, false]);
+        assert_eq!(rewinds(&current, 6), [true, true, false, true]);
+        assert_eq!(rewinds(&released, 7), [true, false, false, false]);
+        assert_eq!(rewinds(&released, 6), [true; 4]);
     }
 }
