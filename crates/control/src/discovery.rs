@@ -46,8 +46,8 @@ enum ConnectError {
          consists of standalone nodes (`keyrum node`); stop and start each node on its own host"
     )]
     NoSupervisor,
-    #[error("the cluster on {} does not respond ({cause}), because it exited without a graceful shutdown; start it \
-             again with `keyrum cluster up` or `keyrum dev`. If you moved the directory while it ran, first stop it with \
+    #[error("the cluster on {} does not respond ({cause}), because it has exited; start it again \
+             with `keyrum cluster up` or `keyrum dev`. If you moved the directory while it ran, first stop it with \
              Ctrl-C in its terminal", directory.display())]
     SupervisorGone { directory: PathBuf, cause: std::io::Error },
     #[error(
