@@ -38,6 +38,7 @@ use keyrum_endpoint::hook_response;
 use keyrum_lab::experiment::{Call, Experiment, OutputLine};
 use keyrum_lab::history_checks;
 use keyrum_lab::left_behind;
+use keyrum_lab::names::default_account;
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runner::recording_endpoint::RecordingEndpoint;
@@ -518,7 +519,7 @@ impl ExploreSession {
 
     /// Lists the keys and grants that calls with an unknown outcome may have created, and records these reads.
     async fn record_possible_orphans(&self, recorder: &Recorder) -> Result<(), Failure> {
-        let cluster_map = ClusterMap::new(self.cluster.regions()?.iter().map(ToString::to_string).collect());
+        let cluster_map = ClusterMap::new(&self.cluster.regions()?, default_account());
         processes::update_cluster_map(&cluster_map, &self.cluster.data_dir);
         left_behind::inspect(&self.world, &Rc::new(cluster_map), recorder, &self.initial_state.keys).await;
         Ok(())

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::experiment::Outcome;
 use crate::workload::api::RecordingClient;
-use crate::workload::cluster_map::{ClusterMap, NodeLocation};
+use crate::workload::cluster_map::ClusterMap;
 use crate::workload::recorder::Recorder;
 use crate::workload::{ClientHost, ClientProgress, ClientTask, Phase, WorkloadContext};
 
@@ -40,7 +40,7 @@ pub async fn inspect(world: &World, cluster_map: &Rc<ClusterMap>, recorder: &Rec
             "CreateGrant" => call.input["KeyId"].as_str().map(str::to_owned),
             _ => continue,
         };
-        let region = cluster_map.regions.iter().position(|name| *name == call.region);
+        let region = cluster_map.region_index(&call.region);
         targets.extend(region.map(|region| (region, call.account().to_owned(), key)));
     }
     if targets.is_empty() {
@@ -95,7 +95,7 @@ impl Inspector {
             if nth > 0 {
                 sleep(RETRY_INTERVAL).await;
             }
-            let location = NodeLocation { region: self.region, node };
+            let location = self.client.cluster().location(self.region, node);
             let request = self.client.call_node(location, operation, input, ReadMode::Linearizable);
             match request.await {
                 Outcome::Done(response) => return Some(response),

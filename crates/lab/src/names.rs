@@ -1,38 +1,17 @@
-//! The Region names and the account of the run on this thread.
-//!
-//! The lab identifies a Region by its index. Trade-off: these names belong to the thread, which drives one run at a time,
-//! so that a node's location stays two numbers and can still be displayed.
+//! The names of a run's Regions and accounts.
 
-use std::cell::RefCell;
+use std::fmt;
 
-use keyrum_node::deployment::{Deployment, default_account};
-use keyrum_types::{AccountId, Region};
+use keyrum_types::{REGION_NAME_CHARS_MAX, Region};
+
+pub use keyrum_node::deployment::default_account;
 
 /// The names of the Regions of a scenario that specifies only their number.
 pub const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "us-west-2"];
 
-thread_local! {
-    static NAMES: RefCell<(Vec<Region>, AccountId)> = RefCell::new((default_regions(), default_account()));
-}
-
 /// Returns [`REGIONS`] as Regions.
 pub fn default_regions() -> Vec<Region> {
     REGIONS.into_iter().filter_map(Region::from_aws_name).collect()
-}
-
-/// Makes this thread's run use a deployment's Regions and account.
-pub fn adopt(deployment: &Deployment) {
-    NAMES.set((deployment.regions.clone(), deployment.account()));
-}
-
-/// Names the Region with the next index, which joins the cluster during the run.
-pub fn add_region(region: Region) {
-    NAMES.with_borrow_mut(|(regions, _)| regions.push(region));
-}
-
-/// Returns the Regions, by index.
-pub fn regions() -> Vec<Region> {
-    NAMES.with_borrow(|(regions, _)| regions.clone())
 }
 
 /// Fails if the Regions are in several AWS partitions, between which neither keys nor ARNs can pass.
@@ -46,30 +25,45 @@ pub fn require_one_partition(regions: &[Region]) -> Result<(), String> {
     }
 }
 
-/// Returns the Region with this index.
-pub fn region(index: usize) -> Region {
-    NAMES.with_borrow(|(regions, _)| regions[index].clone())
+/// A Region's name. Unlike a [`Region`], it is `Copy`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RegionName {
+    bytes: [u8; REGION_NAME_CHARS_MAX],
+    length: usize,
 }
 
-/// Returns the index of a Region.
-pub fn region_index(name: &str) -> Option<usize> {
-    NAMES.with_borrow(|(regions, _)| regions.iter().position(|region| region.as_str() == name))
-}
+impl RegionName {
+    /// Copies the name of a valid Region.
+    pub fn new(name: &str) -> Self {
+        let mut bytes = [0; REGION_NAME_CHARS_MAX];
+        bytes[..name.len()].copy_from_slice(name.as_bytes());
+        Self { bytes, length: name.len() }
+    }
 
-/// Returns the account of callers that name none. It owns the workloads' keys.
-pub fn account() -> AccountId {
-    NAMES.with_borrow(|(_, account)| *account)
-}
+    /// Returns the name.
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(&self.bytes[..self.length]).expect("the bytes are those of a whole string")
+    }
 
-/// Returns a second account, which needs permission to use the workloads' keys.
-pub(crate) fn guest_account() -> &'static str {
-    match &*account().to_string() {
-        "111122223333" => "444455556666",
-        _ => "111122223333",
+    /// Returns the Region of this name.
+    pub fn to_region(self) -> Region {
+        self.as_str().parse().expect("the name is that of a valid Region")
     }
 }
 
-/// Returns the ARN of an account's IAM resource, such as `root`, in the partition of the first Region.
-pub(crate) fn iam_arn(account: &str, resource: &str) -> String {
-    format!("arn:{}:iam::{account}:{resource}", region(0).partition())
+impl fmt::Display for RegionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl fmt::Debug for RegionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self.as_str(), f)
+    }
+}
+
+/// Returns the ARN of an account's IAM resource, such as `root`.
+pub(crate) fn iam_arn(partition: &str, account: impl fmt::Display, resource: &str) -> String {
+    format!("arn:{partition}:iam::{account}:{resource}")
 }

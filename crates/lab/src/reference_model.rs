@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::World;
-use keyrum_types::{Clock, Entropy, UnixMillis};
+use keyrum_types::{Clock, Entropy, Region, UnixMillis};
 use tokio::sync::mpsc;
 
 use crate::seeded_rng::SeededRng;
@@ -280,6 +280,14 @@ impl Model {
 
     fn has_followers(&self) -> bool {
         (0..self.region_count()).any(|region| self.host.cluster.nodes_of(region).len() > 1)
+    }
+
+    fn region_name(&self, region: indexes::RegionIndex) -> Region {
+        self.host.cluster.region(region.0)
+    }
+
+    fn partition(&self) -> &'static str {
+        self.host.cluster.partition()
     }
 
     fn region_count(&self) -> usize {

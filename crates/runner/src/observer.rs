@@ -15,7 +15,6 @@ use keyrum_lab::experiment::{LeaderObservation, MemberObservation, Outcome};
 use keyrum_lab::state_checks::healed;
 use keyrum_lab::state_checks::healed::{MemberStatus, Recovery};
 use keyrum_lab::workload::api::RecordingClient;
-use keyrum_lab::workload::cluster_map::NodeLocation;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_peers::NodeName;
 use keyrum_types::NodeId;
@@ -304,7 +303,7 @@ async fn poll_keys(
             let Some(node) = observations.leader(name) else {
                 continue;
             };
-            let location = NodeLocation { region, node };
+            let location = api.cluster().location(region, node);
             let input = json!({ "KeyId": key });
             let request = api.call_node(location, "DescribeKey", &input, ReadMode::Local);
             let described = timeout(REQUEST_TIMEOUT, request).await;

@@ -14,8 +14,9 @@ use keyrum_control::faults::FaultInjector;
 use keyrum_control::host::proxy::routes;
 use keyrum_control::supervisor::protocol::{Reply, Request};
 use keyrum_endpoint::ProxyTarget;
-use keyrum_lab::workload::cluster_map::{ClusterMap, NodeLocation};
+use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_node::data::DataDir;
+use keyrum_node::deployment::Deployment;
 use keyrum_server::admin::identities::IdentityList;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
@@ -76,11 +77,11 @@ pub fn update_cluster_map(cluster_map: &ClusterMap, data_path: &Path) {
     };
     let mut nodes = BTreeMap::new();
     for record in &data_dir.record().regions {
-        let Some(region) = cluster_map.regions.iter().position(|name| name == record.name.as_str()) else {
+        let Some(region) = cluster_map.region_index(record.name.as_str()) else {
             continue;
         };
         for node in &record.nodes {
-            nodes.insert(NodeLocation { region, node: node.id }, node.api_address());
+            nodes.insert(cluster_map.location(region, node.id), node.api_address());
         }
     }
     cluster_map.set(nodes);
@@ -156,11 +157,11 @@ impl Cluster {
         Ok(Self { child, data_dir })
     }
 
-    /// Returns a map of the nodes' API addresses, with the Regions in the given order.
-    pub(crate) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
+    /// Returns a map of the nodes' API addresses, with the Regions in the order of `deployment`.
+    pub(crate) fn cluster_map(&self, deployment: &Deployment) -> Rc<ClusterMap> {
         let path = self.data_dir.clone();
-        let cluster_map =
-            ClusterMap::new(regions.to_vec()).with_trusted_routes(move |addr| trusted_route(&path, &addr));
+        let cluster_map = ClusterMap::new(&deployment.regions, deployment.account())
+            .with_trusted_routes(move |addr| trusted_route(&path, &addr));
         update_cluster_map(&cluster_map, &self.data_dir);
         Rc::new(cluster_map)
     }

@@ -107,7 +107,6 @@ impl<'a> Testbed<'a> {
         let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
 
         let deployment = scenario.topology.deployment();
-        keyrum_lab::names::adopt(&deployment);
         let seeded_keys = match deployment.seed_files[..] {
             [] => BTreeSet::new(),
             _ => initial_state::key_ids(&cluster.data_dir).await?,
@@ -116,7 +115,7 @@ impl<'a> Testbed<'a> {
         let started_at = Instant::now();
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*world.entropy);
-        let cluster_map = cluster.cluster_map(&scenario.topology.regions());
+        let cluster_map = cluster.cluster_map(&deployment);
         cluster_map.adopt(&deployment);
         Ok(Self {
             scenario,

@@ -37,9 +37,10 @@ use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::PEER_PORT;
 use crate::clock_and_entropy::SimTime;
+use crate::cluster::Inventory;
 use crate::fault_effects::EffectCounts;
-use crate::{PEER_PORT, cluster};
 use inbound::{Due, Inbound, InboundFaults};
 use message_recorder::MessageRecorder;
 use tcp::{ListenSocket, Stream, Tcp};
@@ -50,6 +51,8 @@ const SEGMENT_BYTES: usize = 16 << 10;
 /// The network state that all hosts of a run share: the simulated TCP, the active faults and the traffic counters.
 pub(crate) struct SharedNetwork {
     pub(crate) tcp: Tcp,
+    /// Tells which hosts are nodes, and of which Region.
+    inventory: Inventory,
     counts: Mutex<TrafficCounts>,
     link_effects: Mutex<LinkEffects>,
     limits: Mutex<Limits>,
@@ -137,16 +140,17 @@ pub(crate) struct ActiveLinkEffect {
 }
 
 impl SharedNetwork {
-    pub(crate) fn new(seed: u64, time: SimTime, effect_counts: EffectCounts) -> Self {
+    pub(crate) fn new(seed: u64, time: SimTime, effect_counts: EffectCounts, inventory: &Inventory) -> Self {
         Self {
             tcp: Tcp::new(seed, time),
+            inventory: inventory.clone(),
             counts: Mutex::default(),
             link_effects: Mutex::default(),
             limits: Mutex::default(),
             // The label separates these random numbers from others that come from the same seed.
             rng: Mutex::new(SeededRng::new(seed, "wires")),
             effect_counts,
-            message_recorder: MessageRecorder::default(),
+            message_recorder: MessageRecorder::new(inventory.clone()),
             uses_tls: AtomicBool::new(false),
             unseeded_hosts: Mutex::default(),
             half_open: Mutex::default(),
@@ -224,7 +228,8 @@ impl SharedNetwork {
         let has = |effect| link_effects.iter().any(|(_, active)| *active == effect);
         let most_severe = if has(LinkEffect::Dropped) {
             counts.lost += 1;
-            if let (Some(from_region), Some(to_region)) = (cluster::region_of(from), cluster::region_of(to)) {
+            if let (Some(from_region), Some(to_region)) = (self.inventory.region_of(from), self.inventory.region_of(to))
+            {
                 counts.lost_between_regions += u64::from(from_region != to_region);
             }
             LinkEffect::Dropped
@@ -244,7 +249,7 @@ impl SharedNetwork {
 
     /// Returns whether the seed determines the bytes that two hosts exchange. It does not determine those of TLS.
     fn has_seeded_bytes(&self, from: &str, to: &str) -> bool {
-        let is_node = |host| cluster::region_of(host).is_some();
+        let is_node = |host| self.inventory.region_of(host).is_some();
         let is_encrypted = self.uses_tls.load(Ordering::Relaxed) && is_node(from) && is_node(to);
         let has_unseeded_host = lock(&self.unseeded_hosts).iter().any(|host| host == from || host == to);
         !is_encrypted && !has_unseeded_host

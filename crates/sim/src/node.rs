@@ -34,7 +34,6 @@ use keyrum_types::{Clock as _, LogIndex, NodeId};
 use tokio::sync::{mpsc, watch};
 
 use crate::clock_and_entropy::{SeededEntropy, SimClock, SimTime};
-use crate::cluster;
 use crate::cluster::{Inventory, NodeLocation};
 use crate::fault_effects::EffectCounts;
 use crate::key_stores::MockKeyStores;
@@ -182,7 +181,7 @@ pub(crate) enum AdminAction {
 impl Machine {
     /// Creates the machine of one of a Region's initial members.
     pub(crate) fn new(location: NodeLocation, disk: SimDisk, cluster: ClusterContext) -> Rc<Self> {
-        let keyring = first_domain_key(cluster.seed, location.region);
+        let keyring = first_domain_key(&cluster, location.region);
         let keys = MemoryDomainKeyStore::from_keyring(&keyring);
         let is_initial_member = true;
         Self::with_keys(location, disk, cluster, keys, is_initial_member)
@@ -383,7 +382,7 @@ impl Machine {
         // A keyring can neither be empty nor drop its active version. So start with the first version, derived again
         // from the seed, and add the later ones. Destroyed versions leave gaps, so try every number. Which version is
         // active does not matter here, because the service activates the one that the Region's state names.
-        let keyring = first_domain_key(self.cluster.seed, self.location.region);
+        let keyring = first_domain_key(&self.cluster, self.location.region);
         let mut newest_version = FIRST_DOMAIN_KEY_VERSION;
         for version in FIRST_DOMAIN_KEY_VERSION + 1..DOMAIN_KEY_VERSIONS_MAX {
             if let Some(secret) = stored_secret(version) {
@@ -406,15 +405,15 @@ const DOMAIN_KEY_VERSIONS_MAX: u32 = 1_000;
 
 /// Returns the entropy from which one of a Region's secrets is generated. The seed, the secret's name and the Region
 /// determine it. `region` is an index, and only Regions after the first add their name to the entropy's label.
-fn secret_entropy(seed: u64, secret_name: &str, region: usize) -> SeededEntropy {
+fn secret_entropy(seed: u64, secret_name: &str, inventory: &Inventory, region: usize) -> SeededEntropy {
     let purpose = match region {
         0 => secret_name.to_owned(),
-        other => format!("{secret_name} {}", cluster::region(other)),
+        other => format!("{secret_name} {}", inventory.region(other)),
     };
     SeededEntropy::new(seed, &purpose)
 }
 
 /// Returns a keyring with only the first version of a Region's domain key, which the seed determines.
-fn first_domain_key(seed: u64, region: usize) -> DomainKeyring {
-    DomainKeyring::generate(&secret_entropy(seed, "domain key", region))
+fn first_domain_key(cluster: &ClusterContext, region: usize) -> DomainKeyring {
+    DomainKeyring::generate(&secret_entropy(cluster.seed, "domain key", &cluster.inventory, region))
 }

@@ -56,6 +56,7 @@ use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::{ClientProgress, Phase};
 use keyrum_types::NodeId;
 
+use crate::STEP_MS;
 use crate::clock_and_entropy::SimTime;
 use crate::cluster::{Inventory, NodeLocation};
 use crate::fault_effects::EffectCounts;
@@ -69,7 +70,6 @@ use crate::operator::Operator;
 use crate::plant::PlantedBug;
 use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
-use crate::{STEP_MS, cluster};
 use disk_damage::DiskDamage;
 use health::HealthChecks;
 use inject::InjectedFault;
@@ -378,9 +378,4 @@ impl Run {
         let has_new_fault = self.active_faults().any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
         has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS)
     }
-}
-
-/// Adds the name of a Region to a finding.
-pub(crate) fn in_region(region: usize, finding: Finding) -> Finding {
-    finding.in_region(cluster::region(region))
 }

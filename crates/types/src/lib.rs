@@ -54,7 +54,7 @@ pub use key_store::{
 pub use mechanism::{Batch, Mechanism, Switchboard, Switches};
 pub use operation::{AuditFields, Descriptor, Operation, Rate};
 pub use principal_name::{IamName, PrincipalError, PrincipalName};
-pub use region::{InvalidRegion, Region};
+pub use region::{InvalidRegion, REGION_NAME_CHARS_MAX, Region};
 pub use rpc_topic::RpcTopic;
 pub use sealed::{SEALING_FORMAT, SealedMaterial};
 pub use spec::{

@@ -58,7 +58,8 @@ const AWS_REGIONS: &[&str] = &[
     "us-west-2",
 ];
 
-const NAME_CHARS_MAX: usize = 32;
+/// The maximum length of a Region's name.
+pub const REGION_NAME_CHARS_MAX: usize = 32;
 
 /// A Region's name, such as `us-east-1`: lower-case words joined by hyphens, then a number.
 ///
@@ -148,7 +149,7 @@ impl FromStr for Region {
             && words
                 .split('-')
                 .all(|w| !w.is_empty() && w.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()));
-        if text.len() > NAME_CHARS_MAX || !number_ok || !words_ok {
+        if text.len() > REGION_NAME_CHARS_MAX || !number_ok || !words_ok {
             return Err(invalid());
         }
         Ok(Self(text.into()))

@@ -308,7 +308,7 @@ impl Model {
     pub(super) fn key_name(&mut self, caller: &Caller, access: &Access<'_>) -> String {
         let key = &self.keys[access.key.expect("the access is to a key")];
         match (&access.alias, matches!(caller, Caller::Guest) || self.rng.percent(40)) {
-            (Some(alias), true) => format!("{}:{alias}", arn_prefix(key.region)),
+            (Some(alias), true) => format!("{}:{alias}", arn_prefix(&key.region_name)),
             (Some(alias), false) => alias.clone(),
             (None, true) => key.arn(),
             (None, false) => key.id.clone(),
@@ -427,7 +427,7 @@ impl Model {
         let (arn, id) = if entity.kind == Kind::User {
             (entity.arn(), entity.id.clone())
         } else {
-            let arn = crate::names::iam_arn(ACCOUNT, &format!("assumed-role/{}/{SESSION_NAME}", entity.name));
+            let arn = self.host.cluster.iam_arn(ACCOUNT, &format!("assumed-role/{}/{SESSION_NAME}", entity.name));
             (arn.replace(":iam:", ":sts:"), format!("{}:{SESSION_NAME}", entity.id))
         };
         json!({ "Account": ACCOUNT, "Arn": arn, "UserId": id })

@@ -120,7 +120,7 @@ impl Model {
         let expected = Vec::from_iter(aliases.map(|((_, name), alias)| {
             json!({
                 "AliasName": name,
-                "AliasArn": format!("{}:{name}", arn_prefix(region)),
+                "AliasArn": format!("{}:{name}", arn_prefix(&self.region_name(region))),
                 "TargetKeyId": self.keys[alias.target].id,
                 "CreationDate": date(alias.created),
                 "LastUpdatedDate": date(alias.updated),

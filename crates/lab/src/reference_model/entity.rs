@@ -63,6 +63,7 @@ impl fmt::Display for Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entity {
     pub(super) kind: Kind,
+    pub(super) partition: &'static str,
     pub(super) name: String,
     pub(super) path: &'static str,
     pub(super) id: String,
@@ -103,7 +104,7 @@ impl IndexMut<EntityIndex> for Vec<Entity> {
 impl Entity {
     pub(super) fn arn(&self) -> String {
         let resource_type = self.kind.resource_type();
-        iam_arn(ACCOUNT, &format!("{resource_type}{}{}", self.path, self.name))
+        iam_arn(self.partition, ACCOUNT, &format!("{resource_type}{}{}", self.path, self.name))
     }
 
     /// Returns the parameter that names the entity in a request.

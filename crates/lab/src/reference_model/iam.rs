@@ -201,6 +201,7 @@ impl Model {
 
         let mut entity = Entity {
             kind,
+            partition: self.partition(),
             name: name.to_owned(),
             path: path.unwrap_or("/"),
             id: String::new(),

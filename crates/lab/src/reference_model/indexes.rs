@@ -1,9 +1,5 @@
 //! The references between the model's objects. Deleted keys and entities keep their places, so an index stays valid.
 
-use keyrum_types::Region;
-
-use crate::names;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct KeyIndex(pub(super) usize);
 
@@ -15,8 +11,4 @@ pub(super) struct RegionIndex(pub(super) usize);
 
 impl RegionIndex {
     pub(super) const FIRST: Self = Self(0);
-
-    pub(super) fn name(self) -> Region {
-        names::region(self.0)
-    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
 use keyrum_types::KeyState::{self, *};
+use keyrum_types::Region;
 use serde_json::{Value, json};
 
 use super::expectation::{Errors, date};
@@ -88,6 +89,7 @@ pub(super) struct Schedule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) region: RegionIndex,
+    pub(super) region_name: Region,
     pub(super) id: String,
     pub(super) key_type: KeyType,
     pub(super) is_imported: bool,
@@ -128,7 +130,7 @@ impl IndexMut<KeyIndex> for Vec<Key> {
 
 impl Key {
     pub(super) fn arn(&self) -> String {
-        format!("{}:key/{}", arn_prefix(self.region), self.id)
+        format!("{}:key/{}", arn_prefix(&self.region_name), self.id)
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -210,7 +212,7 @@ impl Key {
     }
 
     fn family_configuration(&self, family: &[&Self]) -> Value {
-        let related = |key: &&Self| json!({ "Arn": key.arn(), "Region": key.region.name().as_str() });
+        let related = |key: &&Self| json!({ "Arn": key.arn(), "Region": key.region_name.as_str() });
         let mut replicas = Vec::from_iter(family.iter().copied().filter(|key| key.is_replica));
         replicas.sort_by_key(|key| key.arn());
         json!({
@@ -260,8 +262,7 @@ impl Key {
 }
 
 /// Returns how the ARNs of the account's keys and aliases in a Region begin.
-pub(super) fn arn_prefix(region: RegionIndex) -> String {
-    let region = region.name();
+pub(super) fn arn_prefix(region: &Region) -> String {
     format!("arn:{}:kms:{region}:{ACCOUNT}", region.partition())
 }
 

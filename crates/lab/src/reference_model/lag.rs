@@ -118,7 +118,8 @@ impl Model {
     }
 
     pub(super) fn nodes_of(&self, region: RegionIndex) -> Vec<NodeLocation> {
-        self.host.cluster.nodes_of(region.0).into_iter().map(|node| NodeLocation { region: region.0, node }).collect()
+        let cluster = &self.host.cluster;
+        cluster.nodes_of(region.0).into_iter().map(|node| cluster.location(region.0, node)).collect()
     }
 
     /// Returns a read mode that promises current data.

@@ -124,6 +124,7 @@ impl Model {
         let first_version = Version { id: text(&metadata["CurrentKeyMaterialId"]), ..Version::default() };
         self.keys.push(Key {
             region,
+            region_name: self.region_name(region),
             id: text(&metadata["KeyId"]),
             key_type,
             is_imported,

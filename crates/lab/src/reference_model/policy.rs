@@ -4,10 +4,8 @@ use serde_json::{Value, json};
 
 use super::access::{Access, Caller};
 use super::entity::Kind;
-use super::indexes::RegionIndex;
 use super::statement::{Condition, Principal, Statement};
 use super::{ACCOUNT, GUEST_ACCOUNT, Model, aliases};
-use crate::names::iam_arn;
 
 /// The actions that statements about keys choose from.
 const KMS_ACTIONS: [&str; 12] = [
@@ -44,8 +42,8 @@ impl Model {
     /// Returns a principal's current ARN. A deleted one is shown by its unique ID, which no namesake shares.
     pub(super) fn principal_name(&self, principal: Principal) -> String {
         match principal {
-            Principal::Root => iam_arn(ACCOUNT, "root"),
-            Principal::Guest => iam_arn(GUEST_ACCOUNT, "root"),
+            Principal::Root => self.host.cluster.iam_arn(ACCOUNT, "root"),
+            Principal::Guest => self.host.cluster.iam_arn(GUEST_ACCOUNT, "root"),
             Principal::Entity(entity) if self.is_known(principal) => self.entities[entity].arn(),
             Principal::Entity(entity) => self.entities[entity].id.clone(),
         }
@@ -111,7 +109,7 @@ impl Model {
     }
 
     fn document(&self, policy: &[Statement], default_resource: Option<&str>) -> Value {
-        let partition = RegionIndex::FIRST.name().partition().to_owned();
+        let partition = self.partition();
         let statements = policy.iter().map(|statement| {
             let key_arn = statement.key_id.as_ref().map(|id| format!("arn:{partition}:kms:*:{ACCOUNT}:key/{id}"));
             let mut members = json!({

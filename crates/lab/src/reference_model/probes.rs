@@ -237,7 +237,7 @@ impl Model {
             alias = self.rng.pick_recent(&Vec::from_iter(aliases.map(|((_, name), _)| name))).cloned();
         }
         input["KeyId"] = json!(match &alias {
-            Some(alias) => format!("{}:{alias}", arn_prefix(lag.region())),
+            Some(alias) => format!("{}:{alias}", arn_prefix(&self.region_name(lag.region()))),
             None => self.keys[key].arn(),
         });
         Some((Subject::Key { operation, key, alias, context }, input))

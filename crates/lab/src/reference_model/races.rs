@@ -49,8 +49,8 @@ impl Call {
     }
 
     /// Returns the request that creates a user, a group, or a role that trusts its account.
-    pub(super) fn create(kind: Kind, name: &str) -> Self {
-        let trust = (kind == Kind::Role).then(|| trust_document("Allow"));
+    pub(super) fn create(partition: &str, kind: Kind, name: &str) -> Self {
+        let trust = (kind == Kind::Role).then(|| trust_document(partition, "Allow"));
         Self::iam(format!("Create{kind}"), json!({ format!("{kind}Name"): name, "AssumeRolePolicyDocument": trust }))
     }
 
@@ -65,8 +65,8 @@ pub(super) fn document(statement: &Value) -> String {
 }
 
 /// Returns a trust policy that has this effect on the role's own account.
-pub(super) fn trust_document(effect: &str) -> String {
-    let root = iam_arn(ACCOUNT, "root");
+pub(super) fn trust_document(partition: &str, effect: &str) -> String {
+    let root = iam_arn(partition, ACCOUNT, "root");
     document(&json!({ "Effect": effect, "Action": "sts:AssumeRole", "Principal": { "AWS": root } }))
 }
 
@@ -78,7 +78,7 @@ impl Model {
         let owner = json!({ format!("{kind}Name"): name });
         let policy = document(&json!({ "Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*" }));
 
-        let create = Call::create(kind, &name);
+        let create = Call::create(self.partition(), kind, &name);
         let created = self.race(&[create.clone(), create], &["EntityAlreadyExists"]).await?;
         if created.iter().flatten().count() != 1 {
             return Err(Finding::new(CHECK, format_args!("not exactly one of two Create{kind} of {name} succeeded")));

@@ -44,7 +44,7 @@ impl Model {
 
     /// Returns the new replica, if there is one.
     async fn replicate(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Changed {
-        let mut input = json!({ "ReplicaRegion": region.name().as_str() });
+        let mut input = json!({ "ReplicaRegion": self.region_name(region).as_str() });
         let Settings { description, tags, policy } = self.draw_settings(&mut input);
         let mut request = self.root_request(key, ReplicateKey, input);
         let primary = self.keys[key].clone();
@@ -58,6 +58,7 @@ impl Model {
 
         let mut replica = Key {
             region,
+            region_name: self.region_name(region),
             is_replica: true,
             created: self.now(),
             description,
@@ -98,7 +99,7 @@ impl Model {
 
     /// Returns the old and the new primary, if they differ.
     async fn move_primary(&mut self, key: KeyIndex, region: RegionIndex, existing: Option<KeyIndex>) -> Changed {
-        let input = json!({ "PrimaryRegion": region.name().as_str() });
+        let input = json!({ "PrimaryRegion": self.region_name(region).as_str() });
         let mut request = self.root_request(key, UpdatePrimaryRegion, input);
         let primary = &self.keys[key];
         request

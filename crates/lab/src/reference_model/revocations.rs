@@ -82,6 +82,7 @@ const BASIS_WEIGHTS: &[(Basis, u64)] = &[
 
 /// The caller of one race, and the key that it may use. Its policy and its group have the caller's name.
 struct Parties {
+    partition: &'static str,
     kind: Kind,
     name: String,
     key: String,
@@ -89,11 +90,11 @@ struct Parties {
 
 impl Parties {
     fn arn(&self) -> String {
-        iam_arn(ACCOUNT, &format!("{}/{}", self.kind.name().to_lowercase(), self.name))
+        iam_arn(self.partition, ACCOUNT, &format!("{}/{}", self.kind.name().to_lowercase(), self.name))
     }
 
     fn policy_arn(&self) -> String {
-        iam_arn(ACCOUNT, &format!("policy/{}", self.name))
+        iam_arn(self.partition, ACCOUNT, &format!("policy/{}", self.name))
     }
 
     /// Returns a request about the caller. `<Kind>` in the action stands for its kind.
@@ -178,10 +179,13 @@ impl Parties {
                 [set_status("Active"), self.about_caller("DeleteAccessKey", json!({ "AccessKeyId": access_key }))]
             }
             Basis::TrustPolicy => ["Allow", "Deny"].map(|effect| {
-                self.about_caller("UpdateAssumeRolePolicy", json!({ "PolicyDocument": trust_document(effect) }))
+                self.about_caller(
+                    "UpdateAssumeRolePolicy",
+                    json!({ "PolicyDocument": trust_document(self.partition, effect) }),
+                )
             }),
             Basis::KeyPolicy => {
-                let root = iam_arn(ACCOUNT, "root");
+                let root = iam_arn(self.partition, ACCOUNT, "root");
                 [json!([root, self.arn()]), json!(root)].map(|named| {
                     let statement =
                         json!({ "Effect": "Allow", "Principal": { "AWS": named }, "Action": "kms:*", "Resource": "*" });
@@ -223,7 +227,7 @@ impl Model {
         let use_key = Call::kms(DescribeKey, json!({ "KeyId": parties.key })).by(&session);
         self.complete(&use_key).await?;
 
-        let guest = iam_arn(GUEST_ACCOUNT, "root");
+        let guest = iam_arn(parties.partition, GUEST_ACCOUNT, "root");
         let restores = self.rng.percent(RESTORE_PERCENT);
         let write = if restores { permit } else { parties.create_grant(&guest) }.by(&session);
         let list = Call::kms(ListGrants, json!({ "KeyId": parties.key, "GranteePrincipal": guest }));
@@ -250,9 +254,9 @@ impl Model {
             _ => self.rng.pick(&[Kind::User, Kind::Role]),
         };
         let key = text(&self.complete(&Call::kms(CreateKey, json!({}))).await?["KeyMetadata"]["KeyId"]);
-        let parties = Parties { kind, name: format!("revoked-{}", self.rounds), key };
+        let parties = Parties { partition: self.partition(), kind, name: format!("revoked-{}", self.rounds), key };
 
-        self.complete(&Call::create(kind, &parties.name)).await?;
+        self.complete(&Call::create(parties.partition, kind, &parties.name)).await?;
         for call in parties.preparation(basis) {
             self.complete(&call).await?;
         }

@@ -73,8 +73,8 @@ impl Model {
         let (home, silent) = (RegionIndex::FIRST, RegionIndex(1));
         let created = self.call_as_guest(home, CreateKey, json!({ "MultiRegion": true }), Errors::default()).await?;
         let id = &created["KeyMetadata"]["KeyId"];
-        let replicate = json!({ "KeyId": id, "ReplicaRegion": silent.name().as_str() });
-        let move_primary = json!({ "KeyId": id, "PrimaryRegion": silent.name().as_str() });
+        let replicate = json!({ "KeyId": id, "ReplicaRegion": self.region_name(silent).as_str() });
+        let move_primary = json!({ "KeyId": id, "PrimaryRegion": self.region_name(silent).as_str() });
 
         // A seed tries only one of the two, because each wait costs as much as many steps.
         let is_move = self.rng.percent(50);

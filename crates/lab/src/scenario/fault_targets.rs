@@ -14,6 +14,7 @@ use keyrum_types::{NodeId, Region};
 
 use super::fault_plan::Word;
 use super::{FaultKind, FaultPlan, NodeChoice, Origin};
+use crate::names::REGIONS;
 use crate::node_choice::next_node;
 
 /// The error for a fault of `keyrum fault` whose two ends are the same.
@@ -53,9 +54,10 @@ pub(super) enum End {
 }
 
 impl Targets {
-    /// Returns the Region of the near end, which is the first Region as long as none is known.
+    /// Returns the Region of the near end, or a placeholder as long as none is known. Every fault has its Region by the
+    /// time it is injected.
     pub fn region(&self) -> Region {
-        self.region.as_deref().map_or_else(|| crate::names::region(0), parse_region)
+        parse_region(self.region.as_deref().unwrap_or(REGIONS[0]))
     }
 
     /// Returns the Region of the near end, or `None` if the fault affects all Regions.

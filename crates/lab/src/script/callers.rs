@@ -4,7 +4,6 @@ use keyrum_state::Stacks;
 use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName};
 
 use super::{Action, Statement};
-use crate::names::account as default_account;
 use crate::workload::api::Caller;
 
 /// The ARNs of a cluster's users and roles, and their logical IDs.
@@ -42,23 +41,23 @@ impl NamedCaller {
     }
 
     /// Returns the existing role that is meant, or `None` for a root user and in a cluster without users and roles.
-    fn look_up(&self, known: &Principals) -> Option<Result<IamName, PrincipalError>> {
+    fn look_up(&self, known: &Principals, default_account: AccountId) -> Option<Result<IamName, PrincipalError>> {
         let role = match self {
             Self::DefaultRoot | Self::Root(_) => return None,
             Self::Bare(role) => role.clone(),
-            Self::Role(role) => IamName { account: role.account.or(Some(default_account())), ..role.clone() },
+            Self::Role(role) => IamName { account: role.account.or(Some(default_account)), ..role.clone() },
         };
         let Principals { arns, stacks } = known;
-        (!arns.is_empty()).then(|| stacks.expand_role(&role, arns)?.resolve_role(default_account(), arns))
+        (!arns.is_empty()).then(|| stacks.expand_role(&role, arns)?.resolve_role(default_account, arns))
     }
 
     /// Returns the identity to call as.
-    pub(super) fn resolve(&self, known: &Principals) -> Caller {
+    pub(super) fn resolve(&self, known: &Principals, default_account: AccountId) -> Caller {
         let (account, role) = match self {
             Self::DefaultRoot => (None, None),
             Self::Root(account) => (Some(*account), None),
             Self::Role(written) | Self::Bare(written) => {
-                let found = self.look_up(known).and_then(Result::ok);
+                let found = self.look_up(known, default_account).and_then(Result::ok);
                 // A wrong path stays, so that STS rejects it.
                 let role = found.as_ref().filter(|_| written.path.is_empty()).unwrap_or(written);
                 (role.account, Some(format!("{}{}", role.path, role.name)))
@@ -69,13 +68,17 @@ impl NamedCaller {
 }
 
 /// Returns a warning for each line that acts as an unknown role. Fails if a name alone does not select one role.
-pub(super) fn check(statements: &[Statement], known: &Principals) -> Result<Vec<String>, String> {
+pub(super) fn check(
+    statements: &[Statement],
+    known: &Principals,
+    default_account: AccountId,
+) -> Result<Vec<String>, String> {
     let mut warnings = Vec::new();
     for Statement { line, action, .. } in statements {
         if let Action::Repeat(_, block) | Action::Clients(_, block) = action {
-            warnings.extend(check(block, known)?);
+            warnings.extend(check(block, known, default_account)?);
         } else if let Action::Call(call) = action
-            && let Some(Err(error)) = call.caller.look_up(known)
+            && let Some(Err(error)) = call.caller.look_up(known, default_account)
         {
             let is_ambiguous = matches!(error, PrincipalError::Ambiguous(..));
             let problem = match error {

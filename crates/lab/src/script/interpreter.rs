@@ -138,7 +138,8 @@ impl ScriptRun {
     /// Sets the cluster's users and roles, checks the script's callers against them, and returns warnings.
     pub fn set_principals(&self, identities: &IdentityList) -> Result<Vec<String>, String> {
         self.principals.replace(Principals { arns: identities.principal_arns(), stacks: identities.stacks.clone() });
-        super::callers::check(&self.script.statements, &self.principals.borrow())
+        let default_account = self.context.hosts[0].cluster.account;
+        super::callers::check(&self.script.statements, &self.principals.borrow(), default_account)
     }
 
     /// Executes the script until it ends or a line fails.

@@ -23,7 +23,6 @@ use super::recorder::{CallStart, Recorder};
 use super::session::Session;
 use super::transport::{ClientHost, Connection, RESPONSE_TIMEOUT};
 use crate::experiment::{Cause, DEFAULT_ACCOUNT, Outcome};
-use crate::names;
 use crate::seeded_rng::SeededRng;
 
 /// The number of attempts that an AWS SDK makes for one call. Source: AWS SDKs and Tools Reference Guide, "Retry
@@ -70,12 +69,6 @@ pub struct Caller {
     pub account: Option<String>,
     /// A role of the account, which the client assumes before each request.
     pub role: Option<String>,
-}
-
-impl Caller {
-    fn account(&self) -> String {
-        self.account.clone().unwrap_or_else(|| names::account().to_string())
-    }
 }
 
 /// A KMS client that makes one call at a time, and records each attempt in the history.
@@ -134,6 +127,11 @@ impl RecordingClient {
     /// Returns the cluster's Regions and nodes.
     pub fn cluster(&self) -> &ClusterMap {
         &self.host.cluster
+    }
+
+    /// Returns the caller's account.
+    fn account(&self) -> String {
+        self.caller.account.clone().unwrap_or_else(|| self.cluster().account.to_string())
     }
 
     /// Makes a call with up to `attempts` attempts, and retries only after a transient error. The outcome stays unknown
@@ -205,7 +203,7 @@ impl RecordingClient {
             reads: ReadMode::Linearizable,
         };
         let mut http = self
-            .request_builder(request, &self.caller.account(), service)
+            .request_builder(request, &self.account(), service)
             .header("content-type", "application/x-www-form-urlencoded");
         let mut form = format!("Action={action}&Version={version}");
         form.extend(parameters.iter().map(|(name, value)| format!("&{name}={}", percent_encode(value))));
@@ -236,7 +234,7 @@ impl RecordingClient {
             region: &self.host.cluster.regions[request.region],
             node: request.node,
             operation: request.operation,
-            caller: Some(&*self.caller.account()).filter(|account| *account != DEFAULT_ACCOUNT),
+            caller: Some(&*self.account()).filter(|account| *account != DEFAULT_ACCOUNT),
             role: self.caller.role.as_deref(),
             reads: Some(request.reads.name().into()),
             input: request.input,
@@ -326,7 +324,7 @@ impl RecordingClient {
     /// Sends the request, after assuming the caller's role if there is one. Returns `Err` with the outcome if the call
     /// got no usable response. `flag` is the name of a header to set.
     async fn execute(&mut self, request: Request<'_>, flag: Option<HeaderName>) -> Result<Outcome, Outcome> {
-        let account = self.caller.account();
+        let account = self.account();
         // Without a role, the account ID serves as the access key ID.
         let http = self
             .request_builder(request, &account, "kms")
@@ -387,7 +385,7 @@ impl RecordingClient {
             }
         };
         let path = Vec::from_iter(role.split('/').map(percent_encode)).join("/");
-        let arn = names::iam_arn(account, &format!("role/{path}"));
+        let arn = self.cluster().iam_arn(account, &format!("role/{path}"));
         let form = |action: &str, parameter: &str| {
             format!("Action={action}&Version=2011-06-15&RoleSessionName=lab&{parameter}={arn}")
         };
@@ -420,7 +418,7 @@ impl RecordingClient {
                 .map_err(|_| Outcome::Unknown(Cause::other("no response in time"))),
             Some(node) => {
                 self.connection
-                    .send(&self.host, NodeLocation { region: request.region, node }, http, self.timeout)
+                    .send(&self.host, self.host.cluster.location(request.region, node), http, self.timeout)
                     .await
             }
         }

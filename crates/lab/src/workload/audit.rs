@@ -30,7 +30,7 @@ use super::ClientHost;
 use super::cluster_map::ClusterMap;
 use super::recorder::Recorder;
 use crate::experiment::Call;
-use crate::names;
+use crate::names::RegionName;
 use crate::seeded_rng::SeededRng;
 use crate::state_checks::Finding;
 pub use deadlines::Deadlines;
@@ -47,7 +47,14 @@ const PAGE_MAX: usize = 1000;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Scope {
     region: usize,
+    region_name: RegionName,
     account: String,
+}
+
+impl Scope {
+    fn new(cluster: &ClusterMap, region: usize, account: &str) -> Self {
+        Self { region, region_name: RegionName::new(&cluster.regions[region]), account: account.to_owned() }
+    }
 }
 
 /// A key in one Region.
@@ -65,12 +72,13 @@ impl KeyName {
     }
 
     fn finding(&self, message: impl fmt::Display) -> Finding {
-        Finding::new(CHECK, format_args!("key {} {message}", self.id)).in_region(names::region(self.scope.region))
+        Finding::new(CHECK, format_args!("key {} {message}", self.id)).in_region(self.scope.region_name)
     }
 }
 
 /// What the audit has learned from a run's calls, and the clients with which it asks.
 pub struct Auditor {
+    cluster: Rc<ClusterMap>,
     /// Every Region, with each account that has tried to create a key.
     scopes: Vec<Scope>,
     /// For each key ID, the reads that show the properties which a call has tried to change.
@@ -98,9 +106,9 @@ impl Auditor {
         recorder: &Recorder,
         final_reads_from_us: u64,
     ) -> Option<Self> {
-        let region_count = cluster.regions.len();
-        let host = ClientHost::new(world, cluster);
+        let host = ClientHost::new(world, cluster.clone());
         let mut auditor = Self {
+            cluster: cluster.clone(),
             scopes: Vec::new(),
             reads_by_key: BTreeMap::new(),
             has_key_stores: false,
@@ -112,7 +120,7 @@ impl Auditor {
             described: BTreeMap::new(),
         };
 
-        let mut accounts = BTreeSet::from([names::account().to_string()]);
+        let mut accounts = BTreeSet::from([cluster.account.to_string()]);
         recorder.with_calls(|calls| {
             for call in calls {
                 accounts.extend(call.is(Operation::CreateKey).then(|| call.account().to_owned()));
@@ -120,8 +128,8 @@ impl Auditor {
             }
         })?;
 
-        for region in 0..region_count {
-            auditor.scopes.extend(accounts.iter().map(|account| Scope { region, account: account.clone() }));
+        for region in 0..cluster.regions.len() {
+            auditor.scopes.extend(accounts.iter().map(|account| Scope::new(&cluster, region, account)));
         }
         Some(auditor)
     }

@@ -9,21 +9,23 @@ use std::time::Duration;
 use keyrum_endpoint::ProxyTarget;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_node::deployment::Deployment;
-use keyrum_types::NodeId;
+use keyrum_types::{AccountId, NodeId, Region};
 use tokio::sync::Notify;
 
-use crate::names;
+use crate::names::{self, RegionName};
 
 /// Clients that are woken up together call within this time. It is about as long as a write takes in a simulation.
 pub const WAKE_UP_SPREAD_MS: u64 = 16;
 
 /// Identifies a node within the cluster, by its Region and its node ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeLocation {
     /// The Region's index, counted from 0.
     pub region: usize,
     /// The node's ID within its Region.
     pub node: NodeId,
+    /// The name of the Region with that index.
+    pub region_name: RegionName,
 }
 
 impl NodeLocation {
@@ -31,25 +33,34 @@ impl NodeLocation {
     pub fn host(self) -> String {
         match self.region {
             0 => format!("node-{}", self.node),
-            other => format!("{}-{}", names::region(other), self.node),
+            _ => format!("{}-{}", self.region_name, self.node),
         }
     }
 }
 
 impl fmt::Display for NodeLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", names::region(self.region), self.node)
+        write!(f, "{}/{}", self.region_name, self.node)
+    }
+}
+
+/// Shows only the numbers that identify the node, as a simulation's trace does.
+impl fmt::Debug for NodeLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { region, node, .. } = self;
+        f.debug_struct("NodeLocation").field("region", region).field("node", node).finish()
     }
 }
 
 /// Returns the route on which the node at an address trusts a proxy, if its credentials are known.
 type TrustedRoutes = Box<dyn Fn(String) -> Option<ProxyTarget>>;
 
-/// The Regions of a cluster and the addresses of their current nodes.
-#[derive(Default)]
+/// The Regions and the default account of a cluster, and the addresses of its current nodes.
 pub struct ClusterMap {
     /// The Regions' names, by index.
     pub regions: Vec<String>,
+    /// The account of callers that name none. It owns the workloads' keys.
+    pub account: AccountId,
     /// The injected API faults, which apply to every client of this cluster.
     pub api_faults: Arc<ApiFaults>,
     /// Whether the nodes enforce request quotas. Each does so separately, so the endpoint routes to only one of them.
@@ -67,8 +78,52 @@ pub struct ClusterMap {
 
 impl ClusterMap {
     /// Creates the map of a cluster with these Regions, without any nodes.
-    pub fn new(regions: Vec<String>) -> Self {
-        Self { regions, ..Self::default() }
+    pub fn new(regions: &[Region], account: AccountId) -> Self {
+        Self {
+            regions: regions.iter().map(ToString::to_string).collect(),
+            account,
+            api_faults: Arc::default(),
+            has_quotas: Cell::default(),
+            hold_allowance: Cell::default(),
+            seeded_keys: RefCell::default(),
+            wake_up: Notify::new(),
+            nodes: RefCell::default(),
+            version: Cell::default(),
+            trusted_routes: None,
+        }
+    }
+
+    /// Returns the Region with this index.
+    pub fn region(&self, index: usize) -> Region {
+        self.regions[index].parse().expect("the map was created from valid Regions")
+    }
+
+    /// Returns the index of a Region.
+    pub fn region_index(&self, name: &str) -> Option<usize> {
+        self.regions.iter().position(|region| region == name)
+    }
+
+    /// Returns the location of a node of the Region with this index.
+    pub fn location(&self, region: usize, node: NodeId) -> NodeLocation {
+        NodeLocation { region, node, region_name: RegionName::new(&self.regions[region]) }
+    }
+
+    /// Returns a second account, which needs permission to use the workloads' keys.
+    pub(crate) fn guest_account(&self) -> &'static str {
+        match &*self.account.to_string() {
+            "111122223333" => "444455556666",
+            _ => "111122223333",
+        }
+    }
+
+    /// Returns the AWS partition of the first Region, which manages the identities.
+    pub(crate) fn partition(&self) -> &'static str {
+        self.region(0).partition()
+    }
+
+    /// Returns the ARN of an account's IAM resource, such as `root`.
+    pub(crate) fn iam_arn(&self, account: impl fmt::Display, resource: &str) -> String {
+        names::iam_arn(self.partition(), account, resource)
     }
 
     /// Tells the clients which of AWS's behavior the cluster emulates.

@@ -67,7 +67,7 @@ impl ClientHost {
         // Update the router's targets if the cluster's nodes have changed.
         if router.version.replace(cluster.version()) != cluster.version() {
             let region_targets = |(region, name): (usize, &String)| {
-                let locations = cluster.nodes_of(region).into_iter().map(|node| NodeLocation { region, node });
+                let locations = cluster.nodes_of(region).into_iter().map(|node| cluster.location(region, node));
                 let nodes = locations.filter_map(|location| {
                     let addr = cluster.address(location)?;
                     // A node would execute a request for names from an untrusted client, so it must get none.

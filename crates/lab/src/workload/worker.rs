@@ -115,7 +115,7 @@ impl Worker {
             context.recorder.exclude_from_metrics(number);
         }
         let mut api = RecordingClient::new(self.host.clone(), context.recorder.clone(), number);
-        api.caller.account = self.is_guest().then(|| crate::names::guest_account().to_owned());
+        api.caller.account = self.is_guest().then(|| self.host.cluster.guest_account().to_owned());
         if !self.is_setup {
             api.timeout = workload.timeout;
         }

@@ -9,17 +9,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_lab::names::default_regions;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_peers::{CallError, Links, NodeName, PeerClient, Purpose, RpcHandler, RpcKind, codec, serve};
 use keyrum_runtime::{Blocking, BoxFuture, BoxStream, Listener, Network, World, lock, spawn};
-use keyrum_types::{NodeId, Switches};
+use keyrum_types::{NodeId, Region, Switches};
 use serde::{Deserialize, Serialize};
 use tokio::io::{copy_bidirectional, duplex};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock_and_entropy::{SeededEntropy, SimClock, SimTime};
-use crate::cluster::{self, CLUSTER};
+use crate::cluster::CLUSTER;
 use crate::hosts::Hosts;
 
 const CALLS_PER_CLIENT: u64 = 180;
@@ -32,6 +33,11 @@ const BUFFER_BYTES: usize = 4_096;
 
 const CLIENT_NODE: NodeId = 1;
 const SERVER_NODE: NodeId = 2;
+
+/// Returns the Region of both nodes.
+fn region() -> Region {
+    default_regions().remove(0)
+}
 
 #[derive(Clone, Copy)]
 enum LinkFault {
@@ -150,9 +156,7 @@ impl Network for EchoServer {
 
         let handler = Arc::new(self.clone());
         spawn(async move {
-            if let Ok((stream, ..)) =
-                Links::simulated(CLUSTER, &cluster::region(0), SERVER_NODE).accept(Box::new(server)).await
-            {
+            if let Ok((stream, ..)) = Links::simulated(CLUSTER, &region(), SERVER_NODE).accept(Box::new(server)).await {
                 serve(stream, handler.in_order, handler, std::future::pending()).await;
             }
         });
@@ -221,8 +225,8 @@ async fn test_client(seed: u64, callers: u64, purpose: Purpose) -> Result<(), St
     let blocking = Blocking::Slowed(Box::leak(Box::default()));
     let world =
         World::simulated(Arc::new(clock), Arc::new(entropy), Arc::new(server.clone()), blocking, Switches::NONE);
-    let links = Links::simulated(CLUSTER, &cluster::region(0), CLIENT_NODE);
-    let target = NodeName { region: cluster::region(0), id: SERVER_NODE };
+    let links = Links::simulated(CLUSTER, &region(), CLIENT_NODE);
+    let target = NodeName { region: region(), id: SERVER_NODE };
     let client = PeerClient::new(target, || Some("peer:1".to_owned()), purpose, links, world);
 
     let caller = async |first_id: u64| {

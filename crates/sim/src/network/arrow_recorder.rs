@@ -14,7 +14,8 @@ use keyrum_peers::RpcKind;
 use keyrum_types::RpcTopic;
 
 use super::message_recorder::Direction;
-use crate::{API_PORT, cluster};
+use crate::API_PORT;
+use crate::cluster::Inventory;
 
 /// The maximum number of arrows. Later messages are not recorded, so a diagram of a later moment has no arrows.
 const ARROWS_MAX: usize = 300_000;
@@ -38,6 +39,7 @@ pub(super) struct Frame {
 /// `Direction`.
 pub(super) struct ArrowRecorder {
     topics: Vec<RpcTopic>,
+    inventory: Inventory,
     arrows: Vec<Arrow>,
     /// The recorded RPCs that wait for a response, by the direction of that response and the RPC's number.
     open_rpcs: HashMap<(Direction, u64), RpcTopic>,
@@ -46,8 +48,14 @@ pub(super) struct ArrowRecorder {
 }
 
 impl ArrowRecorder {
-    pub(super) fn new(topics: &[RpcTopic]) -> Self {
-        Self { topics: topics.to_vec(), arrows: Vec::new(), open_rpcs: HashMap::new(), open_calls: HashSet::new() }
+    pub(super) fn new(topics: &[RpcTopic], inventory: Inventory) -> Self {
+        Self {
+            topics: topics.to_vec(),
+            inventory,
+            arrows: Vec::new(),
+            open_rpcs: HashMap::new(),
+            open_calls: HashSet::new(),
+        }
     }
 
     /// Records the frames that a node has sent to another.
@@ -67,13 +75,13 @@ impl ArrowRecorder {
                     && self.topics.contains(&topic)
                 {
                     self.open_rpcs.insert(((to, from), *number), topic);
-                    self.add_unless_full(Arrow { topic: Some(topic), label, ..plain_arrow(at_ms, hosts) });
+                    self.add_unless_full(Arrow { topic: Some(topic), label, ..self.plain_arrow(at_ms, hosts) });
                 }
             } else if let Some(topic) = self.open_rpcs.remove(&((from, to), *number)) {
                 // This is the response to a recorded request. An error, or a body without a description, is "refused".
                 let description = if *kind == SUCCESS_RESPONSE { describe_response(topic, body) } else { None };
                 let label = description.unwrap_or_else(|| "refused".to_owned());
-                let arrow = Arrow { topic: Some(topic), label, is_response: true, ..plain_arrow(at_ms, hosts) };
+                let arrow = Arrow { topic: Some(topic), label, is_response: true, ..self.plain_arrow(at_ms, hosts) };
                 self.add_unless_full(arrow);
             }
         }
@@ -92,9 +100,9 @@ impl ArrowRecorder {
         if to.port() == API_PORT && bytes.starts_with(b"POST ") {
             // Only the first write in the opposite direction counts as the response, however many writes that takes.
             self.open_calls.insert((to, from));
-            self.add_unless_full(plain_arrow(at_ms, hosts));
+            self.add_unless_full(self.plain_arrow(at_ms, hosts));
         } else if self.open_calls.remove(&(from, to)) {
-            self.add_unless_full(Arrow { is_response: true, ..plain_arrow(at_ms, hosts) });
+            self.add_unless_full(Arrow { is_response: true, ..self.plain_arrow(at_ms, hosts) });
         }
         first_new..self.arrows.len()
     }
@@ -110,16 +118,17 @@ impl ArrowRecorder {
         self.arrows
     }
 
+    /// Returns the arrow of a request from the first host to the second, without a label. An end that is not a node has
+    /// no name.
+    fn plain_arrow(&self, sent_ms: u64, hosts: [&str; 2]) -> Arrow {
+        let inventory = &self.inventory;
+        let [from, to] = hosts.map(|host| inventory.region_of(host).is_some().then(|| inventory.display_name(host)));
+        Arrow { sent_ms, arrived_ms: None, from, to, topic: None, is_response: false, label: String::new() }
+    }
+
     fn add_unless_full(&mut self, arrow: Arrow) {
         if self.arrows.len() < ARROWS_MAX {
             self.arrows.push(arrow);
         }
     }
-}
-
-/// Returns the arrow of a request from the first host to the second, without a label. An end that is not a node has no
-/// name.
-fn plain_arrow(sent_ms: u64, hosts: [&str; 2]) -> Arrow {
-    let [from, to] = hosts.map(|host| cluster::region_of(host).is_some().then(|| cluster::display_name(host)));
-    Arrow { sent_ms, arrived_ms: None, from, to, topic: None, is_response: false, label: String::new() }
 }

@@ -19,7 +19,6 @@ use keyrum_types::Clock;
 use tempfile::TempDir;
 
 use crate::clock_and_entropy::EPOCH_MS;
-use crate::cluster;
 use crate::cluster::{CLUSTER, Inventory, NodeLocation};
 
 /// A temporary directory with the certificates and keys of all nodes and of their certificate authority.
@@ -48,7 +47,7 @@ impl Certificates {
 
     /// Creates a node's certificate unless it exists. It ends together with those of the Region's other nodes.
     fn ensure(&self, location: NodeLocation) -> Result<(), certs::CertsError> {
-        let region = cluster::region(location.region);
+        let region = location.region_name.to_region();
         if !certs::has_node(self.dir.path(), &region, location.node) {
             // This also creates the certificate authority, which `issue` needs to sign a certificate that expires.
             certs::ensure(self.dir.path(), CLUSTER, &[(region, location.node)])?;
@@ -65,7 +64,7 @@ impl Certificates {
         // `Validity` counts seconds since 1970, and the run begins at `EPOCH_MS`.
         let validity = later_expiries.next().map(|(_, at_ms)| Validity { from: 0, until: (EPOCH_MS + at_ms) / 1000 });
 
-        let region = cluster::region(location.region);
+        let region = location.region_name.to_region();
         CertRotation::begin(self.dir.path(), CLUSTER)
             .and_then(|rotation| rotation.renew(&region, location.node, validity))
             .expect("certificates can be written to the temporary directory");
@@ -74,7 +73,7 @@ impl Certificates {
     /// Returns a node's mutual TLS configuration. Creates a certificate first if the node joined during the run.
     pub(crate) fn links(&self, location: NodeLocation, clock: Arc<dyn Clock>) -> Result<Links, String> {
         self.ensure(location).map_err(|error| error.to_string())?;
-        let region = cluster::region(location.region);
+        let region = location.region_name.to_region();
         Links::mutual_tls(self.dir.path(), CLUSTER, &region, location.node, clock).map_err(|error| error.to_string())
     }
 

@@ -23,8 +23,7 @@ use keyrum_runtime::lock;
 use keyrum_types::RpcTopic;
 
 use super::arrow_recorder::{ArrowRecorder, Frame};
-use crate::cluster;
-use crate::cluster::NodeLocation;
+use crate::cluster::{Inventory, NodeLocation};
 use crate::node::NodeProcess;
 
 /// The maximum number of recorded messages. Each adds about 10 bytes to the report. At the limit, every second message
@@ -47,8 +46,10 @@ const NEVER_READ: i64 = -1;
 pub(super) type Direction = (SocketAddr, SocketAddr);
 
 /// Records the messages and roles of a run. It does nothing until it is enabled.
-#[derive(Default)]
-pub(crate) struct MessageRecorder(Mutex<Option<RecordedTraffic>>);
+pub(crate) struct MessageRecorder {
+    inventory: Inventory,
+    traffic: Mutex<Option<RecordedTraffic>>,
+}
 
 /// The recording so far.
 #[derive(Default)]
@@ -103,22 +104,26 @@ struct UnreadMessage {
 }
 
 impl MessageRecorder {
+    pub(super) fn new(inventory: Inventory) -> Self {
+        Self { inventory, traffic: Mutex::default() }
+    }
+
     /// Starts the recording. With `topics`, also records a space-time diagram of the clients' requests and of the RPCs
     /// that serve one of these topics. A *topic* is the purpose of an RPC.
     ///
     /// Call this before any connection opens, and only in a run without TLS, because `FrameParser` must see each
     /// stream in plaintext from its first byte.
     pub(crate) fn enable(&self, topics: Option<&[RpcTopic]>) {
-        *lock(&self.0) = Some(RecordedTraffic {
+        *lock(&self.traffic) = Some(RecordedTraffic {
             sample_every: 1,
-            arrows: topics.map(ArrowRecorder::new),
+            arrows: topics.map(|topics| ArrowRecorder::new(topics, self.inventory.clone())),
             ..RecordedTraffic::default()
         });
     }
 
     /// Calls `update` if recording is enabled.
     fn if_enabled(&self, update: impl FnOnce(&mut RecordedTraffic)) {
-        if let Some(traffic) = &mut *lock(&self.0) {
+        if let Some(traffic) = &mut *lock(&self.traffic) {
             update(traffic);
         }
     }
@@ -136,8 +141,8 @@ impl MessageRecorder {
         self.if_enabled(|traffic| {
             // Choose the message's category. Only nodes have a Region, so any other host counts as a client.
             let stream = traffic.connections.entry(direction).or_default();
-            let is_from_node = cluster::region_of(from).is_some();
-            let is_to_node = cluster::region_of(to).is_some();
+            let is_from_node = self.inventory.region_of(from).is_some();
+            let is_to_node = self.inventory.region_of(to).is_some();
             let between_nodes = is_from_node && is_to_node;
             let (category, frames) = if between_nodes {
                 stream.parser.parse_write(bytes)
@@ -211,7 +216,7 @@ impl MessageRecorder {
     /// Ends the recording and returns its data in the report's compact form. A send time is relative to the previous
     /// message.
     pub(crate) fn take(&self) -> (Animation, Vec<Arrow>) {
-        let Some(traffic) = lock(&self.0).take() else {
+        let Some(traffic) = lock(&self.traffic).take() else {
             return Default::default();
         };
 
@@ -228,7 +233,7 @@ impl MessageRecorder {
         }
 
         let animation = Animation {
-            hosts: traffic.hosts.iter().map(|host| cluster::display_name(host)).collect(),
+            hosts: traffic.hosts.iter().map(|host| self.inventory.display_name(host)).collect(),
             roles: traffic.roles,
             logs: traffic.logs,
             sampling_interval: traffic.sample_every,
@@ -387,6 +392,8 @@ fn classify_kind(kind: u8) -> MessageKind {
 
 #[cfg(test)]
 mod tests {
+    use keyrum_lab::names::default_regions;
+
     use super::*;
 
     /// Returns a frame of this kind with a payload of zeros. Its length includes 9 bytes for the RPC number and kind.
@@ -399,7 +406,7 @@ mod tests {
     /// misclassified, or are discarded below the limit.
     #[test]
     fn messages_are_tracked_until_they_are_read() {
-        let recorder = MessageRecorder::default();
+        let recorder = MessageRecorder::new(Inventory::new(&default_regions(), 3));
         let [sender, receiver] = ["10.0.0.1:9", "10.0.0.2:4600"].map(|addr| addr.parse().unwrap());
         let send = |at_ms, bytes: &[u8]| {
             recorder.record_write(at_ms, ["node-1", "eu-west-1-2"], (sender, receiver), bytes);
@@ -442,7 +449,7 @@ mod tests {
     /// Catches a long run whose report grows without bound, or keeps only the messages from the start of the run.
     #[test]
     fn a_long_run_is_sampled_evenly() {
-        let recorder = MessageRecorder::default();
+        let recorder = MessageRecorder::new(Inventory::new(&default_regions(), 3));
         recorder.enable(None);
         let direction = ("10.0.0.1:9".parse().unwrap(), "10.0.0.2:80".parse().unwrap());
         let count = 2 * MESSAGES_MAX as u64 + 10;

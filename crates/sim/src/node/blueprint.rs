@@ -25,7 +25,7 @@ use keyrum_types::{NodeId, Region};
 
 use super::{Machine, secret_entropy};
 use crate::clock_and_entropy::SeededEntropy;
-use crate::cluster::{ADMIN_TOKEN, CLUSTER, Inventory, NodeLocation, account};
+use crate::cluster::{ADMIN_TOKEN, CLUSTER, Inventory};
 use crate::key_stores::MockKeyStores;
 use crate::network::SimNetwork;
 use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
@@ -60,7 +60,7 @@ impl Machine {
     /// different random numbers. Fails if the node's certificates or the attestation root cannot be loaded.
     pub(super) fn blueprint(&self, boot: u64) -> Result<Blueprint, String> {
         let host = self.location.host();
-        let region = cluster::region(self.location.region);
+        let region = self.location.region_name.to_region();
         let world = self.world(boot);
         let group = self.group_config();
         let links = self.links(&world)?;
@@ -90,7 +90,7 @@ impl Machine {
             remote_regions,
             service: self.service_settings()?,
             audit: Some(AuditTarget::Memory(self.audit.borrow().clone())),
-            endpoint: Self::endpoint_settings(),
+            endpoint: self.endpoint_settings(),
             console: None,
             // The API trusts the client information that a proxy forwards with this token.
             api: (
@@ -112,14 +112,14 @@ impl Machine {
         let key_stores = self.cluster.key_stores.as_ref();
         let roots = attestation_roots(deployment.attestation_root.as_deref()).map_err(|error| error.to_string())?;
         // The deployment's `request_quotas` is a factor that scales the quotas.
-        let quotas = |factor| Arc::new(RequestQuotas::new(&cluster::region(self.location.region), factor));
+        let quotas = |factor| Arc::new(RequestQuotas::new(&self.location.region_name.to_region(), factor));
         Ok(Settings {
             test_clock: true,
             faults: self.cluster.service_faults.get(self.location.region).cloned(),
             domain_keys: Some(self.domain_keys.clone()),
             key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
             // The first Region manages the users and roles of all Regions.
-            identity_home: Some(cluster::region(0)),
+            identity_home: Some(self.cluster.inventory.region(0)),
             is_added_region: self.location.region >= deployment.regions.len(),
             enforcement: if deployment.enforce_iam { Enforcement::AllAccounts } else { Enforcement::DeclaredAccounts },
             hold_transient: deployment.hold_transient.unwrap_or_default(),
@@ -131,9 +131,9 @@ impl Machine {
     }
 
     /// Returns the settings of the node's KMS API. Reads are linearizable unless a request selects a weaker mode.
-    fn endpoint_settings() -> EndpointSettings {
+    fn endpoint_settings(&self) -> EndpointSettings {
         EndpointSettings {
-            default_account: account(),
+            default_account: self.cluster.deployment.account(),
             consistency: ReadMode::Linearizable,
             weakest_read_mode: ReadMode::Eventual,
             is_test_cluster: true,
@@ -171,11 +171,11 @@ impl Machine {
         let own_region = self.location.region;
         GroupConfig {
             cluster_id: CLUSTER.to_owned(),
-            region: cluster::region(own_region),
+            region: inventory.region(own_region),
             node: self.location.node,
             listen: format!("0.0.0.0:{PEER_PORT}"),
             peers: if self.is_initial_member {
-                initial_peers(own_region, self.cluster.initial_nodes)
+                initial_peers(inventory, own_region, self.cluster.initial_nodes)
             } else {
                 inventory.peer_addresses(own_region)
             },
@@ -189,7 +189,7 @@ impl Machine {
     /// Returns the links to other nodes. They use TLS only if the run has certificates, and add the scenario's
     /// latencies between Regions.
     fn links(&self, world: &World) -> Result<Links, String> {
-        let region = cluster::region(self.location.region);
+        let region = self.location.region_name.to_region();
         let links = match &self.cluster.certificates {
             None => Links::simulated(CLUSTER, &region, self.location.node),
             Some(certificates) => certificates.links(self.location, world.clock.clone())?,
@@ -205,7 +205,7 @@ impl Machine {
         let inventory = self.cluster.inventory.clone();
 
         RemoteRegionConfig {
-            region_key: region_key(seed, own_region),
+            region_key: region_key(seed, &inventory, own_region),
             pinned_keys: pinned_keys(seed, &inventory),
             // The node calls this closure again later, to see new Regions and the other Regions' membership changes.
             lookup: Box::new(move || {
@@ -220,24 +220,26 @@ impl Machine {
 
 /// Returns the key pair for which other Regions wrap key material. The seed determines it, so every node can derive every
 /// Region's public key.
-fn region_key(seed: u64, region: usize) -> RegionKey {
-    RegionKey::generate(&secret_entropy(seed, "region key", region))
+fn region_key(seed: u64, inventory: &Inventory, region: usize) -> RegionKey {
+    RegionKey::generate(&secret_entropy(seed, "region key", inventory, region))
 }
 
 /// Returns the public key that a node trusts for each Region.
 fn pinned_keys(seed: u64, inventory: &Inventory) -> BTreeMap<Region, RegionPublicKey> {
-    (0..inventory.region_count()).map(|region| (cluster::region(region), region_key(seed, region).public())).collect()
+    (0..inventory.region_count())
+        .map(|region| (inventory.region(region), region_key(seed, inventory, region).public()))
+        .collect()
 }
 
 /// Returns the peer addresses of the current nodes of all Regions except `own_region`.
 fn remote_addresses(inventory: &Inventory, own_region: usize) -> RegionAddresses {
     (0..inventory.region_count())
         .filter(|index| *index != own_region)
-        .map(|index| (cluster::region(index), inventory.peer_addresses(index)))
+        .map(|index| (inventory.region(index), inventory.peer_addresses(index)))
         .collect()
 }
 
 /// Returns the peer addresses of a Region's initial members.
-fn initial_peers(region: usize, nodes: NodeId) -> BTreeMap<NodeId, String> {
-    (1..=nodes).map(|node| (node, cluster::peer_addr(NodeLocation { region, node }))).collect()
+fn initial_peers(inventory: &Inventory, region: usize, nodes: NodeId) -> BTreeMap<NodeId, String> {
+    (1..=nodes).map(|node| (node, cluster::peer_addr(inventory.location(region, node)))).collect()
 }

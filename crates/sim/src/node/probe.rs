@@ -21,7 +21,7 @@ pub(crate) struct Probe {
 impl Probe {
     /// Makes both requests at once. The write names a key that does not exist, so it is committed but changes nothing.
     pub(super) async fn perform(self, group: Group, now: UnixMillis) {
-        let Self { node: NodeLocation { region, node }, sent_ms, write_bytes, report } = self;
+        let Self { node: NodeLocation { region, node, .. }, sent_ms, write_bytes, report } = self;
         // The send fails only if the phase has ended.
         let report = |is_write, error| drop(report.send((region, ProbeResult { node, is_write, sent_ms, error })));
 

@@ -5,7 +5,7 @@ use keyrum_lab::state_checks::Finding;
 use keyrum_types::{LogIndex, UnixMillis};
 use tokio::sync::mpsc;
 
-use crate::cluster::{NodeLocation, region};
+use crate::cluster::NodeLocation;
 
 const CHECK: &str = "fresh-reads";
 
@@ -37,7 +37,7 @@ impl TestRead {
                 node.node
             );
             // The send fails only if the run has ended.
-            drop(report.send(Finding::new(CHECK, message).in_region(region(node.region))));
+            drop(report.send(Finding::new(CHECK, message).in_region(node.region_name)));
         }
     }
 }

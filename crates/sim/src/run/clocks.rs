@@ -18,7 +18,7 @@ use keyrum_lab::seeded_rng::SeededRng;
 
 use super::inject::InjectedFault;
 use super::{Run, STEP_MS};
-use crate::cluster::{NodeLocation, location_of};
+use crate::cluster::NodeLocation;
 use crate::node::{AdminAction, Machine};
 
 /// How long before the end of an `away` fault the Regions' clocks are advanced. That fault partitions one Region from
@@ -135,9 +135,11 @@ impl Run {
 
     /// Returns each change that an active fault makes to a node's clock, with that fault and its number.
     fn clock_changes(&self) -> impl Iterator<Item = (usize, &InjectedFault, NodeLocation, ClockChange)> {
-        self.active_faults().flat_map(|(fault_number, injected)| {
+        self.active_faults().flat_map(move |(fault_number, injected)| {
             injected.effects.iter().filter_map(move |effect| match effect {
-                Effect::Clock(node, change) => Some((fault_number, injected, location_of(node), *change)),
+                Effect::Clock(node, change) => {
+                    Some((fault_number, injected, self.inventory.location_of(node), *change))
+                }
                 _ => None,
             })
         })

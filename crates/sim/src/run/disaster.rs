@@ -37,7 +37,7 @@ use tokio::sync::oneshot;
 
 use super::membership::ChangeKind;
 use super::{Run, STEP_MS};
-use crate::{Disaster, cluster};
+use crate::Disaster;
 use load::Load;
 
 /// The name of the check in findings, and of this phase's random number stream.
@@ -80,13 +80,11 @@ impl Run {
             victim = 0;
         }
         let states_at_start = self.wait_for(STAGE_LIMIT_MS, Self::leader_states)?;
-        if disaster == Disaster::RegionAddition {
-            regions::name_new_region();
-        }
 
         // Start the clients (the *load*) on the operator's machine, and let the disaster strike one or two seconds
         // later. `drop` discards only the channel of the task's result, so the clients keep running.
-        let load = Load::new(seed, self.inventory.clone(), self.operator.world.clone(), disaster, victim);
+        let world = self.operator.world.clone();
+        let load = Load::new(seed, self.inventory.clone(), self.cluster_map.account, world, disaster, victim);
         if self.stress.is_some() {
             self.run_as_operator(load.clone().create_first_users())?.map_err(finding)?;
         }
@@ -201,7 +199,7 @@ impl Run {
             let process = self.machine(leader).process.borrow();
             process.running.as_ref().map(|running| running.group.state())
         });
-        state.ok_or_else(|| finding(format_args!("{} has no leader", cluster::region(region))))
+        state.ok_or_else(|| finding(format_args!("{} has no leader", self.inventory.region(region))))
     }
 
     /// Runs a task on the operator's machine, and returns its output. Returns a finding if it exceeds `STAGE_LIMIT_MS`.

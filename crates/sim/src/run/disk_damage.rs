@@ -201,7 +201,7 @@ impl Run {
         let is_reachable = |leader: NodeLocation| !self.is_partitioned(leader, location);
         let has_lost_data = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_swapped);
         if has_lost_data && !self.leader_of(location.region).is_some_and(is_reachable) {
-            self.recording.regions_beyond_fault_model.insert(crate::cluster::region(location.region).to_string());
+            self.recording.regions_beyond_fault_model.insert(location.region_name.to_string());
             self.recording.beyond_fault_model = Some(format!(
                 "node {location} restarted with lost data while it could not reach a leader, so its vote may have \
                  undone acknowledged writes; Raft does not tolerate this combination of faults"

@@ -10,7 +10,7 @@ use keyrum_lab::formatting::list;
 use keyrum_lab::state_checks::Finding;
 use keyrum_state::{DomainKeyStage, State};
 
-use super::{Run, in_region};
+use super::Run;
 use crate::node::Machine;
 
 const CHECK: &str = "domain-key";
@@ -62,7 +62,7 @@ impl Run {
                 continue;
             };
             check_node(machine, &running.group.state())
-                .map_err(|message| in_region(machine.location.region, Finding::new(CHECK, message)))?;
+                .map_err(|message| Finding::new(CHECK, message).in_region(machine.location.region_name))?;
         }
         Ok(())
     }

@@ -76,9 +76,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         return (verdict, Experiment::default());
     }
 
-    // `adopt` makes this thread use the deployment's Regions and account.
     let deployment = seeding::deployment_of(&options);
-    keyrum_lab::names::adopt(&deployment);
     let setup = RunSetup {
         deployment: &deployment,
         provision: options.provision.as_ref(),

@@ -16,11 +16,11 @@ use keyrum_lab::workload::audit::{Auditor, CHECK, Deadlines};
 use keyrum_state::{IdentityName, State};
 use keyrum_store::CrashMode;
 
+use super::Run;
 use super::recording::AuditStart;
-use super::{Run, in_region};
 use crate::cluster::NodeLocation;
 use crate::node::AdminAction;
-use crate::{cluster, operator};
+use crate::operator;
 
 /// How long a node may take for a snapshot, and a Region for the work that its clock has made due.
 const WORK_MS_MAX: u64 = 30_000;
@@ -52,7 +52,7 @@ impl Run {
         for region in 0..self.monitors.len() {
             self.check_membership(region)
                 .and(self.check_identities(region))
-                .map_err(|finding| in_region(region, finding))?;
+                .map_err(|finding| finding.in_region(self.inventory.region(region)))?;
         }
 
         self.replace_leaders()?;
@@ -78,7 +78,7 @@ impl Run {
         // Most keys of a run are deleted only in the audit.
         if histories.iter().all(|(_, is_complete)| *is_complete) {
             let by_region =
-                (0..).zip(&histories).map(|(region, (merged, _))| (cluster::region(region), merged.values()));
+                (0..).zip(&histories).map(|(region, (merged, _))| (self.inventory.region(region), merged.values()));
             self.findings.extend(deletion_waits::check(by_region.collect()));
         }
         Ok(())

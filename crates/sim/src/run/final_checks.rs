@@ -23,10 +23,10 @@ use keyrum_lab::state_checks::{Finding, channels, deletion_waits, exercised, int
 use keyrum_state::{Event, FamilyChange, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
 
-use super::{RUN, Run, describe, in_region};
-use crate::cluster::{NodeLocation, account};
+use super::{RUN, Run, describe};
+use crate::Verdict;
+use crate::cluster::NodeLocation;
 use crate::node::NodeHandle;
-use crate::{Verdict, cluster};
 
 type MergedHistory = BTreeMap<LogIndex, HistoryEntry>;
 
@@ -40,7 +40,7 @@ impl Run {
             let (merged, is_complete) = self.merged_history(region);
             let trace_source = match region {
                 0 => "run".to_owned(),
-                other => cluster::region(other).to_string(),
+                other => self.inventory.region(other).to_string(),
             };
             let entry_count = merged.len();
             let Some(state) = self.state_of(region) else {
@@ -67,7 +67,7 @@ impl Run {
             if self.has_families() {
                 count_multi_region_events(&merged, self.seeded.first_client_index(region), &mut self.metrics);
             }
-            let keys = state.keys(account(), None).count();
+            let keys = state.keys(self.cluster_map.account, None).count();
             self.trace.line(&trace_source, format_args!("{keys} keys, {entry_count} history entries"));
             histories.push((state, merged));
         }
@@ -107,7 +107,7 @@ impl Run {
     }
 
     fn add_findings(&mut self, region: usize, findings: Vec<Finding>) {
-        let findings = findings.into_iter().map(|finding| in_region(region, finding));
+        let findings = findings.into_iter().map(|finding| finding.in_region(self.inventory.region(region)));
         self.findings.extend(findings);
     }
 

@@ -7,7 +7,7 @@
 use keyrum_lab::state_checks::healed::MemberStatus;
 use keyrum_lab::state_checks::{Finding, healed};
 
-use super::{CHECK_EVERY_MS, Run, in_region};
+use super::{CHECK_EVERY_MS, Run};
 use crate::node::{ExitReason, Machine};
 
 /// How long the Raft groups may take to heal once all faults are cleared. A client's request in flight ends within 9 s,
@@ -47,7 +47,7 @@ impl Run {
             healed::check(members)
                 // Uniform means that no node is still in a joint configuration.
                 .and_then(|()| self.check_ready_and_uniform(region))
-                .map_err(|finding| in_region(region, finding))?;
+                .map_err(|finding| finding.in_region(self.inventory.region(region)))?;
         }
 
         self.check_domain_keys_settled()?;

@@ -29,8 +29,8 @@ use keyrum_lab::state_checks::identity_order::IdentityOrderCheck;
 use keyrum_lab::state_checks::readiness::{self, ReadinessCheck, Situation};
 use keyrum_types::{Clock as _, NodeId};
 
-use super::{CHECK_EVERY_MS, Run, in_region};
-use crate::cluster::{NodeLocation, location_of};
+use super::{CHECK_EVERY_MS, Run};
+use crate::cluster::NodeLocation;
 use crate::network::link_faults::LinkFault;
 
 /// The statuses of a Region's running nodes.
@@ -72,7 +72,7 @@ impl Run {
         let checked = self
             .check_elections_and_readiness(&mut checks, region, statuses)
             .and_then(|()| self.check_due_work(&mut checks, region))
-            .map_err(|finding| in_region(region, finding))
+            .map_err(|finding| finding.in_region(self.inventory.region(region)))
             .and_then(|()| self.check_deliveries(&mut checks, region));
         self.health = Some(checks);
         checked
@@ -93,7 +93,7 @@ impl Run {
         let elections = checks.elections.entry(region).or_default();
         let follows =
             |status: &NodeStatus| Some((status.node, Ballot { term: status.term, candidate: status.leader? }));
-        let leader = elections.leader().map(|node| NodeLocation { region, node });
+        let leader = elections.leader().map(|node| self.inventory.location(region, node));
         let observation = Observation {
             size,
             following: statuses.values().filter_map(follows).collect(),
@@ -167,9 +167,10 @@ impl Run {
 
     /// Returns whether a fault changes the rate of a node's monotonic clock.
     pub(super) fn has_clock_rate_fault(&self, node: NodeLocation) -> bool {
+        let is_node = |name| self.inventory.location_of(name) == node;
         self.active_faults()
             .flat_map(|(_, injected)| &injected.effects)
-            .any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if location_of(name) == node))
+            .any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if is_node(name)))
     }
 
     /// Runs the `delivery` check on the messages that the Region `from` sends to each other Region.
@@ -234,7 +235,7 @@ impl Run {
              miss acknowledged writes",
             winner.node, old.node, old.term
         );
-        Err(in_region(winner.region, Finding::new("leases", message)))
+        Err(Finding::new("leases", message).in_region(winner.region_name))
     }
 
     /// Returns whether the `leases` check applies. It does not if faults break the assumptions of leases, or if the

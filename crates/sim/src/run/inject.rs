@@ -43,7 +43,7 @@ use keyrum_types::Region;
 use super::disk_damage::DamageKind;
 use super::membership::ChangeKind;
 use super::{FaultAction, RUN, Run};
-use crate::cluster::{NodeLocation, index_of, location_of};
+use crate::cluster::NodeLocation;
 use crate::network::link_faults::{FaultedLink, LinkFault};
 use crate::node::{AdminAction, Machine};
 use crate::plant::PlantedBug;
@@ -183,7 +183,7 @@ impl Run {
         }
 
         if self.injected[&fault_number].separates_regions() {
-            let other_region = fault.targets.other_region().and_then(cluster::region_index);
+            let other_region = fault.targets.other_region().and_then(|name| self.inventory.region_index(name));
             self.record_interrupted_operations(fault_number, region, other_region);
         }
         Ok(())
@@ -191,10 +191,10 @@ impl Run {
 
     /// Resolves targets such as "leader" to nodes, and translates the fault into `Effect`s. It changes nothing yet.
     fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
-        let region = cluster::region_index(fault.targets.region().as_str()).unwrap_or_default();
+        let region = self.inventory.region_index(fault.targets.region().as_str()).unwrap_or_default();
         // In a Region without a leader, "leader" means the first node.
         let leader_of = |region: &Region| {
-            let index = index_of(region);
+            let index = self.inventory.index_of(region);
             Some(self.leader_of(index).unwrap_or(self.inventory.nodes_in(index)[0]).node)
         };
         let nodes: Vec<NodeName> = self.inventory.all().into_iter().map(cluster::node_name).collect();
@@ -231,36 +231,37 @@ impl Run {
                 Effect::Link(_) => {}
                 // The node's existing connections to its peers stay open, but drop their data.
                 Effect::HalfOpen(node) => {
-                    let node = location_of(&node);
+                    let node = self.inventory.location_of(&node);
                     for other in self.inventory.peers_of(node) {
                         self.network.make_half_open(number, &node.host(), &other.host(), self.time.ms());
                     }
                 }
                 Effect::Stop(nodes, how) => {
                     for node in &nodes {
-                        self.stop(location_of(node), number, how)?;
+                        self.stop(self.inventory.location_of(node), number, how)?;
                     }
                 }
-                Effect::Disk(node, change) => self.change_disk(location_of(&node), number, change)?,
+                Effect::Disk(node, change) => self.change_disk(self.inventory.location_of(&node), number, change)?,
                 Effect::Corrupt(node, Corruption::Flip, file) => {
                     let files = StoreFiles::of_simulated_flip(file.as_deref()).ok_or(UNSUPPORTED)?;
-                    self.crash(location_of(&node), number);
-                    self.flip_bit(location_of(&node), number, files);
+                    let node = self.inventory.location_of(&node);
+                    self.crash(node, number);
+                    self.flip_bit(node, number, files);
                 }
                 Effect::Corrupt(_, Corruption::Tear, _) => {
                     return Err(UNSUPPORTED.to_owned());
                 }
                 Effect::DamageFiles(node, damage, files) => {
-                    self.damage_files(location_of(&node), number, damage, files)
+                    self.damage_files(self.inventory.location_of(&node), number, damage, files)
                 }
                 // Only copy the disk now. `undo` puts the copy back, which loses all writes in between.
                 Effect::RestoreDisk(node) => {
-                    let copy = self.machine(location_of(&node)).disk.borrow().copy();
+                    let copy = self.machine(self.inventory.location_of(&node)).disk.borrow().copy();
                     self.injected_mut(number).disk_copy = Some(copy);
                 }
                 // A node that detects the empty disk must exit with an error that contains "no data".
                 Effect::EraseDisk(node) => {
-                    self.swap_disk(location_of(&node), number, SimDisk::new(), DamageKind::Wiped)
+                    self.swap_disk(self.inventory.location_of(&node), number, SimDisk::new(), DamageKind::Wiped)
                 }
                 Effect::Api(fault) => {
                     let id = self.cluster_map.api_faults.inject(fault).map_err(|error| error.to_string())?;
@@ -273,23 +274,29 @@ impl Run {
                         key_stores.inject(number, &fault, only_store)?;
                     }
                 }
-                Effect::AdvanceClock(region, by_ms) => {
-                    self.send_to_leader(index_of(&region), causing_fault, AdminAction::AdvanceClock { by_ms })
-                }
+                Effect::AdvanceClock(region, by_ms) => self.send_to_leader(
+                    self.inventory.index_of(&region),
+                    causing_fault,
+                    AdminAction::AdvanceClock { by_ms },
+                ),
                 // The script advances the clock itself, so there is nothing to do but to count it.
                 Effect::RecordClockAdvance(..) => self.effect_counts.add(number, 1),
                 Effect::AddMember(region) => {
-                    self.request_membership_change(index_of(&region), causing_fault, ChangeKind::Added)
+                    self.request_membership_change(self.inventory.index_of(&region), causing_fault, ChangeKind::Added)
                 }
                 Effect::RemoveMember(node) => {
-                    let node = location_of(&node);
+                    let node = self.inventory.location_of(&node);
                     self.request_membership_change(node.region, causing_fault, ChangeKind::Removed(node));
                 }
-                Effect::Snapshot(node) => self.send_to_node(location_of(&node), causing_fault, AdminAction::Snapshot),
-                Effect::Purge(node) => self.send_to_node(location_of(&node), causing_fault, AdminAction::ForgetPast),
-                Effect::SecondStart(node) => self.start_second_process(location_of(&node), number),
+                Effect::Snapshot(node) => {
+                    self.send_to_node(self.inventory.location_of(&node), causing_fault, AdminAction::Snapshot)
+                }
+                Effect::Purge(node) => {
+                    self.send_to_node(self.inventory.location_of(&node), causing_fault, AdminAction::ForgetPast)
+                }
+                Effect::SecondStart(node) => self.start_second_process(self.inventory.location_of(&node), number),
                 Effect::RotateDomainKey(region) => {
-                    self.send_to_leader(index_of(&region), causing_fault, AdminAction::TurnDomainKey)
+                    self.send_to_leader(self.inventory.index_of(&region), causing_fault, AdminAction::TurnDomainKey)
                 }
                 // `skew_clocks` applies these at each step of the main loop.
                 Effect::Clock(..) | Effect::AdvanceClocksAtEnd(_) => {}
@@ -392,7 +399,8 @@ impl Run {
     fn undo(&mut self, number: usize, effect: &Effect) -> u64 {
         // A node may have been removed since the fault began.
         let members = self.inventory.all();
-        let if_still_member = |node| Some(location_of(node)).filter(|node| members.contains(node));
+        let inventory = self.inventory.clone();
+        let if_still_member = |node| Some(inventory.location_of(node)).filter(|node| members.contains(node));
 
         match effect {
             // This clears all links of the fault, so its other `Link` effects find nothing left to clear.
@@ -410,7 +418,7 @@ impl Run {
             Effect::Service(..) => self.clear_in_service(number),
             Effect::KeyStore(..) => self.key_stores.as_ref().map_or(0, |stores| stores.clear(number)),
             Effect::ExpireCertificates(region) => {
-                let nodes = self.inventory.nodes_in(index_of(region));
+                let nodes = self.inventory.nodes_in(self.inventory.index_of(region));
                 let since_ms = self.injected[&number].since_ms;
                 self.certificates.as_ref().map_or(0, |certificates| certificates.renew(&nodes, since_ms))
             }

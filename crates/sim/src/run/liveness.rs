@@ -16,8 +16,8 @@ use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
 use keyrum_lab::state_checks::served::NodeProgress;
 use keyrum_types::{LogIndex, NodeId};
 
+use super::Run;
 use super::health::Statuses;
-use super::{Run, in_region};
 use crate::cluster::NodeLocation;
 use crate::network::link_faults::LinkFault;
 use crate::network::tcp::LATENCY_MS_MAX;
@@ -46,9 +46,10 @@ impl Run {
             let progress = if must_serve { self.progress_by_node(region, &statuses) } else { BTreeMap::new() };
 
             // Pass them to the checks, which the Region's monitor keeps between calls.
+            let in_region = |finding: Finding| finding.in_region(self.inventory.region(region));
             let monitor = &mut self.monitors[region];
-            monitor.served.observe(now_ms, &progress).map_err(|finding| in_region(region, finding))?;
-            monitor.log_size.observe(now_ms, &logs).map_err(|finding| in_region(region, finding))?;
+            monitor.served.observe(now_ms, &progress).map_err(in_region)?;
+            monitor.log_size.observe(now_ms, &logs).map_err(in_region)?;
             self.check_health(region, &statuses)?;
         }
         Ok(())

@@ -15,8 +15,8 @@ use keyrum_types::NodeId;
 use tokio::sync::mpsc;
 
 use super::health::Statuses;
-use super::{CHECK_EVERY_MS, Run, in_region};
-use crate::cluster::{NodeLocation, location_of};
+use super::{CHECK_EVERY_MS, Run};
+use crate::cluster::NodeLocation;
 use crate::network::link_faults::LinkFault;
 use crate::network::tcp::LATENCY_MS_MAX;
 use crate::node::{AdminAction, Probe};
@@ -122,12 +122,14 @@ impl Run {
             progress
                 .observe(now_ms, &voters, leader, delays_between)
                 .and_then(|()| logs.observe(now_ms, &self.log_files(&statuses)))
-                .map_err(|finding| in_region(region, finding))?;
+                .map_err(|finding| finding.in_region(self.inventory.region(region)))?;
         }
 
         // The cores are up to date now, so a probe that a new fault has failed is excused.
         while let Ok((region, result)) = checks.results.try_recv() {
-            checks.progress[region].record(now_ms, &result).map_err(|finding| in_region(region, finding))?;
+            checks.progress[region]
+                .record(now_ms, &result)
+                .map_err(|finding| finding.in_region(self.inventory.region(region)))?;
         }
         Ok(())
     }
@@ -141,7 +143,7 @@ impl Run {
 
         let is_sound = |node: &&NodeLocation| {
             let affects_node = |effect: &Effect| match effect {
-                Effect::Clock(name, _) | Effect::HalfOpen(name) => location_of(name) == **node,
+                Effect::Clock(name, _) | Effect::HalfOpen(name) => self.inventory.location_of(name) == **node,
                 _ => false,
             };
             let mut effects = self.active_faults().flat_map(|(_, injected)| &injected.effects);

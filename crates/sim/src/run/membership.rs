@@ -213,7 +213,7 @@ impl Run {
         // The queue knows the IDs of added nodes that are gone again, and the inventory has the initial nodes.
         let queue = &mut self.membership_changes[region];
         queue.highest_node_id = queue.highest_node_id.max(highest_member) + 1;
-        let location = NodeLocation { region, node: queue.highest_node_id };
+        let location = self.inventory.location(region, queue.highest_node_id);
 
         // The new machine copies its configuration and its domain key file from an existing one.
         let machine = self.machine(members[0]).new_peer(location);

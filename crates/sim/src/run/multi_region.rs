@@ -18,6 +18,7 @@
 
 use std::sync::Arc;
 
+use keyrum_lab::names::RegionName;
 use keyrum_lab::scenario::{Event, Origin};
 use keyrum_lab::state_checks::ballots::BallotCheck;
 use keyrum_lab::state_checks::digests::DigestCheck;
@@ -31,8 +32,6 @@ use keyrum_types::{LogIndex, MaterialId, Mechanism, NodeId, Region};
 
 use super::Run;
 use super::triggers::Occurrence;
-use crate::cluster;
-use crate::cluster::account;
 use crate::node::AdminAction;
 use crate::plant::PlantedBug;
 
@@ -150,7 +149,7 @@ impl Run {
     /// Returns the members of every family in the current cut.
     pub(crate) fn family_members(&self) -> Members<'_> {
         // Cover the default account, and any others that were installed before the run.
-        let accounts = self.seeded.other_accounts.iter().copied().chain([account()]);
+        let accounts = self.seeded.other_accounts.iter().copied().chain([self.cluster_map.account]);
         accounts.flat_map(|account| families::members(self.consistent_cut(), account)).collect()
     }
 
@@ -190,7 +189,10 @@ impl Run {
     /// the current cut, not a change, so every call repeats them until the operation progresses.
     fn family_events(&self) -> Vec<Occurrence> {
         let mut occurred = Vec::new();
-        let mut add = |event, region| occurred.push(Occurrence { event, region, node: None });
+        let mut add = |event, region| {
+            let region_name = RegionName::new(self.inventory.region(region).as_str());
+            occurred.push(Occurrence { event, region, region_name, node: None });
+        };
         for PendingOperation { from, to, key, kind } in self.pending_operations() {
             let OperationKind::PrimaryMove(transition) = kind else {
                 add(Event::FamilyRotates, to);
@@ -226,8 +228,8 @@ impl Run {
         for members in self.family_members().into_values() {
             for (state, key) in members {
                 for (other_region, kind) in awaited_regions(state, key.reference()) {
-                    let from = cluster::region_index(state.region().as_str());
-                    let to = cluster::region_index(other_region.as_str());
+                    let from = self.inventory.region_index(state.region().as_str());
+                    let to = self.inventory.region_index(other_region.as_str());
                     if let (Some(from), Some(to)) = (from, to) {
                         operations.push(PendingOperation { from, to, key: key.reference(), kind });
                     }
@@ -306,7 +308,7 @@ impl Run {
         let has_pending = |state: &State, to: &Region| state.outbox(to).next().is_some();
         for state in self.consistent_cut() {
             if let Some(to) = state.peer_regions().find(|to| has_pending(state, to)) {
-                let sender_index = cluster::region_index(state.region().as_str())?;
+                let sender_index = self.inventory.region_index(state.region().as_str())?;
                 let delivered = command::Delivered { to: to.clone(), through: state.channel(to).sent };
                 return Some((sender_index, Command::Delivered(delivered)));
             }

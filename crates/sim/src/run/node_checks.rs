@@ -19,7 +19,7 @@ use keyrum_lab::state_checks::{Finding, no_self_stop};
 use keyrum_types::NodeId;
 
 use super::disk_damage::DiskDamage;
-use super::{RUN, Run, in_region};
+use super::{RUN, Run};
 use crate::cluster::NodeLocation;
 use crate::node::{ExitReason, Machine, NodeHandle};
 
@@ -40,7 +40,7 @@ impl Run {
         for index in 0..self.machines.len() {
             let machine = Rc::clone(&self.machines[index]);
             let checked = self.check_node(&machine, &mut changes);
-            result = result.and(checked.map_err(|finding| in_region(machine.location.region, finding)));
+            result = result.and(checked.map_err(|finding| finding.in_region(machine.location.region_name)));
         }
 
         if changes.has_new_leader {
@@ -188,7 +188,7 @@ impl Run {
             // A Region's first leader is not a change.
             self.metrics.leader_changes += u64::from(last_leader.is_some());
             *last_leader = Some(node);
-            let leader = NodeLocation { region, node };
+            let leader = self.inventory.location(region, node);
             self.trace.line("run", format_args!("node {leader} leads"));
         }
     }

@@ -14,10 +14,10 @@ use keyrum_lab::animation::Role;
 use keyrum_lab::space_time::{Arrow, Change, NodeEvent, RaftState, SpaceTime};
 use keyrum_lab::state_checks::Finding;
 use keyrum_state::{Key, State, StoredPolicy};
-use keyrum_types::{KeyId, LogIndex, MultiRegionRole};
+use keyrum_types::{AccountId, KeyId, LogIndex, MultiRegionRole};
 
 use super::Run;
-use crate::cluster::{self, NodeLocation};
+use crate::cluster::NodeLocation;
 
 /// The names of the keys whose changes are recorded, which are the first keys of the run.
 const KEY_NAMES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
@@ -60,13 +60,14 @@ impl Run {
             observer.add(at_ms, node, Change::Skip(mechanism));
         }
 
+        let account = self.cluster_map.account;
         for machine in &self.machines {
             let node = machine.location;
             let process = machine.process.borrow();
             // A node that has stopped itself keeps its `running` handle, but is drawn as down.
             if let (Some(running), None) = (&process.running, &process.exit) {
                 // This runs outside the simulated hosts, so select the node's own clock for reading its status.
-                self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group));
+                self.hosts.with_clock_of(&node.host(), || observer.observe(at_ms, node, &running.group, account));
             } else {
                 let last_log = 0;
                 observer.observe_raft(at_ms, node, DOWN, last_log);
@@ -87,12 +88,11 @@ impl NodeObserver {
     }
 
     fn add(&mut self, at_ms: u64, node: NodeLocation, change: Change) {
-        let node = cluster::display_name(&node.host());
-        self.recorded.events.push(NodeEvent { at_ms, node, change });
+        self.recorded.events.push(NodeEvent { at_ms, node: node.to_string(), change });
     }
 
     /// Records the changes of a running node.
-    fn observe(&mut self, at_ms: u64, node: NodeLocation, group: &Group) {
+    fn observe(&mut self, at_ms: u64, node: NodeLocation, group: &Group, account: AccountId) {
         let status = group.status();
         let ballot = group.ballot();
         let raft = RaftState {
@@ -112,7 +112,7 @@ impl NodeObserver {
         let observed = self.nodes.entry(node).or_default();
         if observed.applied != status.digest_index {
             observed.applied = status.digest_index;
-            self.observe_keys(at_ms, node, &group.state());
+            self.observe_keys(at_ms, node, &group.state(), account);
         }
     }
 
@@ -132,8 +132,8 @@ impl NodeObserver {
     }
 
     /// Records the facts about the first keys that were not true on this node before.
-    fn observe_keys(&mut self, at_ms: u64, node: NodeLocation, state: &State) {
-        for key in state.keys(cluster::account(), None).take(KEY_NAMES.len()) {
+    fn observe_keys(&mut self, at_ms: u64, node: NodeLocation, state: &State, account: AccountId) {
+        for key in state.keys(account, None).take(KEY_NAMES.len()) {
             // Keys come in ID order, so a later key can be among them after all names have been given out.
             let Some(name) = KEY_NAMES.get(index_or_append(&mut self.keys, &key.id)) else {
                 continue;

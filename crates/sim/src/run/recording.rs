@@ -13,8 +13,7 @@ use keyrum_types::{KeyState, Mechanism, MultiRegionRole, NodeId};
 
 use super::Run;
 use super::multi_region::RegionMonitor;
-use crate::cluster;
-use crate::cluster::NodeLocation;
+use crate::cluster::{Inventory, NodeLocation};
 
 /// The observations of a run so far.
 #[derive(Default)]
@@ -68,7 +67,7 @@ impl Recording {
     pub(crate) fn record_leader(&mut self, location: NodeLocation, term: u64, leader: Option<NodeId>) {
         self.leaders.push(LeaderObservation {
             at_us: self.recorder.now_us(),
-            region: cluster::region(location.region).to_string(),
+            region: location.region_name.to_string(),
             node: location.node,
             term,
             leader,
@@ -77,7 +76,7 @@ impl Recording {
 
     /// Records that a node is down, and so follows no leader.
     pub(crate) fn record_node_down(&mut self, location: NodeLocation) {
-        let region = cluster::region(location.region);
+        let region = location.region_name;
         let is_this_node = |seen: &&LeaderObservation| seen.node == location.node && seen.region == region.as_str();
         // Repeat the node's last term. A node without any observation has never followed a leader, and needs none.
         if let Some(term) = self.leaders.iter().rfind(is_this_node).map(|seen| seen.term) {
@@ -119,7 +118,7 @@ impl Recording {
     }
 
     /// Records the differences between the `current` members of all multi-Region keys and those of the last call.
-    fn record_members(&mut self, current: BTreeMap<(String, usize), MemberState>) {
+    fn record_members(&mut self, current: BTreeMap<(String, usize), MemberState>, inventory: &Inventory) {
         let last = &self.last_member_states;
         let changed = current.iter().filter(|(member, state)| last.get(*member) != Some(*state));
         let deleted = last.keys().filter(|member| !current.contains_key(*member));
@@ -132,7 +131,7 @@ impl Recording {
             self.members.push(MemberObservation {
                 at_us: *at_us.get_or_insert_with(|| self.recorder.now_us()),
                 key: key.clone(),
-                region: cluster::region(*region).to_string(),
+                region: inventory.region(*region).to_string(),
                 state: state.map(|state| state.key_state.name().into()),
                 primary: state.is_some_and(|state| state.is_primary),
             });
@@ -181,13 +180,13 @@ impl Run {
         let mut current = BTreeMap::new();
         for (id, members) in self.family_members() {
             for (state, key) in members {
-                if let Some(region) = cluster::region_index(state.region().as_str()) {
+                if let Some(region) = self.inventory.region_index(state.region().as_str()) {
                     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
                     current.insert((id.to_string(), region), MemberState { key_state: key.state, is_primary });
                 }
             }
         }
-        self.recording.record_members(current);
+        self.recording.record_members(current, &self.inventory);
     }
 
     /// Returns the latest state of each Region that has applied anything.
@@ -227,7 +226,7 @@ impl Run {
         experiment.without = self.switched_off.skip_counts();
         experiment.regions = (0..self.monitors.len())
             .map(|region| RegionMembers {
-                name: cluster::region(region).to_string(),
+                name: self.inventory.region(region).to_string(),
                 nodes: (1..=self.initial_nodes).collect(),
             })
             .collect();

@@ -205,7 +205,7 @@ impl Run {
     /// milliseconds by which to advance each Region's clock.
     fn advance_clocks(&mut self, moves: Vec<(Region, u64)>, reply: ControlReply) {
         let to_move = |(region, by_ms): (Region, u64)| {
-            let client = match cluster::region_index(region.as_str()) {
+            let client = match self.inventory.region_index(region.as_str()) {
                 Some(index) => self.region_client(index),
                 None => RegionClient::new(region, Vec::new()),
             };
@@ -260,7 +260,7 @@ impl Run {
     /// problems. It is `Ok` even if there are some, because the script judges them.
     fn check_fault_tolerance(&mut self, region: Region, reply: ControlReply) {
         let world = self.operator.world.clone();
-        let nodes = self.inventory.nodes_in(cluster::index_of(&region));
+        let nodes = self.inventory.nodes_in(self.inventory.index_of(&region));
         let blocks = |fault: LinkFault| fault.blocks_traffic() || matches!(fault, LinkFault::Lose(1_000_000));
         let is_cut_off = |node: &&NodeLocation| {
             (0..CLIENT_HOSTS).any(|client| self.link_faults.between(&node.host(), &client_host(client)).any(blocks))

@@ -35,7 +35,7 @@ use crate::node::{ClusterContext, Machine};
 use crate::operator::{self, Operator};
 use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
-use crate::{STEP_MS, SimOptions, cluster};
+use crate::{STEP_MS, SimOptions};
 
 /// How long before the run the installation begins, which is also its time limit.
 const LEAD_MS: u32 = 120_000;
@@ -153,7 +153,7 @@ impl Run {
                 }
             }
         }
-        self.seeded.other_accounts.remove(&cluster::account());
+        self.seeded.other_accounts.remove(&self.cluster_map.account);
 
         // Log the result, and pass the identities on. The script checks that they include its callers.
         let count = self.cluster_map.seeded_keys.borrow().len();
@@ -180,16 +180,20 @@ struct Installation {
 impl Installation {
     /// Starts a node on each disk of the run's machines. These nodes have their own time and network, and log nothing.
     fn start(run: &Run) -> Self {
-        // Copy the run's settings, without its faults and its scenario. Of the deployment, keep only `enforce_iam`, so
-        // that emulated delays and quotas do not slow the installation.
+        // Copy the run's settings, without its faults and its scenario. Of the deployment, keep only the account and
+        // `enforce_iam`, so that emulated delays and quotas do not slow the installation.
         let time = SimTime::default();
         let effects = EffectCounts::default();
         let original = &run.machines[0].cluster;
         let cluster = ClusterContext {
-            deployment: Rc::new(Deployment { enforce_iam: original.deployment.enforce_iam, ..Deployment::default() }),
+            deployment: Rc::new(Deployment {
+                account: original.deployment.account,
+                enforce_iam: original.deployment.enforce_iam,
+                ..Deployment::default()
+            }),
             scenario: None,
             timing: Timing::default(),
-            network: Arc::new(SharedNetwork::new(run.seed, time.clone(), effects.clone())),
+            network: Arc::new(SharedNetwork::new(run.seed, time.clone(), effects.clone(), &original.inventory)),
             trace: Trace::new(time.clone(), None),
             switched_off: SwitchedOff::new(BTreeSet::new(), None, time.clone()),
             key_stores: None,
@@ -238,7 +242,7 @@ impl Installation {
         let home_region = 0;
         let home_nodes = self.cluster.inventory.nodes_in(home_region);
         let admins = home_nodes.into_iter().map(|node| operator::admin(&self.operator.world, node));
-        let home = RegionClient::new(crate::cluster::region(home_region), admins.collect());
+        let home = RegionClient::new(self.cluster.inventory.region(home_region), admins.collect());
 
         // Install, and wait until the other Regions have applied the resulting messages, such as those that create
         // replicas. Each wait has a timeout, so it is repeated until `run_until` gives up.

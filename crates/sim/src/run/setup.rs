@@ -198,7 +198,8 @@ impl RunSetup<'_> {
         let Self { seed, scenario, .. } = *self;
         // Counts how often each fault has acted. These counts are unrelated to the type `Effect`.
         let effects = EffectCounts::default();
-        let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
+        let inventory = Inventory::new(&self.deployment.regions, self.nodes);
+        let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone(), &inventory));
         // No seed controls the padding of imported material, nor most signatures. The clients' bytes must then stay out
         // of the checksum that shows whether a run is repeatable.
         if self.workloads.iter().any(|workload| matches!(workload.kind, WorkloadKind::Imports | WorkloadKind::KeyUses))
@@ -212,7 +213,7 @@ impl RunSetup<'_> {
         ClusterContext {
             seed,
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
-            inventory: Inventory::new(self.regions, self.nodes),
+            inventory,
             initial_nodes: self.nodes,
             timing: scenario.map(|scenario| scenario.topology.timing()).unwrap_or_default(),
             tuning: Tuning::choose(rng, scenario, self.workloads, self.measures),
@@ -235,7 +236,7 @@ impl RunSetup<'_> {
             return Vec::new();
         }
         let entropy = || Arc::new(SeededEntropy::new(self.seed, "service faults"));
-        (0..self.regions).map(|region| Faults::new(&cluster::region(region), entropy())).collect()
+        self.deployment.regions.iter().map(|region| Faults::new(region, entropy())).collect()
     }
 
     /// Returns the clock, entropy and network of a host that runs no node.
@@ -318,6 +319,9 @@ impl RunSetup<'_> {
     /// missing. A fault that cannot be previewed yields none. If it is invalid, its injection reports that.
     fn planned_effects(&self, fault: &FaultPlan, inventory: &Inventory) -> Vec<Effect> {
         let nodes = Vec::from_iter(inventory.all().into_iter().map(cluster::node_name));
+        // A fault that will take the Region of its event is previewed in the first Region.
+        let mut fault = fault.clone();
+        fault.targets.region.get_or_insert_with(|| inventory.region(0).to_string());
         fault.effects(&nodes, self.seed).unwrap_or_default()
     }
 
@@ -328,7 +332,7 @@ impl RunSetup<'_> {
         for (_, fault) in self.selected_faults(plan) {
             for effect in self.planned_effects(fault, &cluster.inventory) {
                 if let Effect::ExpireCertificates(region) = effect {
-                    expiries.insert((cluster::index_of(&region), millis(fault.at)));
+                    expiries.insert((cluster.inventory.index_of(&region), millis(fault.at)));
                 }
             }
         }
@@ -388,7 +392,8 @@ impl RunSetup<'_> {
                 mutual_tls: None,
             })
         };
-        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(trusted_route));
+        let cluster_map = ClusterMap::new(&self.deployment.regions, self.deployment.account());
+        let cluster_map = Rc::new(cluster_map.with_trusted_routes(trusted_route));
         // Tell the clients whether the deployment has request quotas, and for how long it prolongs key states.
         cluster_map.adopt(self.deployment);
         cluster_map.set(cluster::api_addresses(cluster.inventory.all()));

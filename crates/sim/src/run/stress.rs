@@ -18,7 +18,7 @@ use keyrum_store::{CrashMode, Store};
 use keyrum_types::LogIndex;
 use tokio::sync::mpsc;
 
-use super::{FaultAction, Run, in_region};
+use super::{FaultAction, Run};
 use crate::STEP_MS;
 use crate::cluster::NodeLocation;
 use crate::node::{AdminAction, TestRead};
@@ -117,7 +117,8 @@ impl Run {
             && nodes.iter().all(|node| self.has_working_disk(*node))
         {
             stress.recoveries += 1;
-            self.check_durable(&mut stress.rng, &nodes, index).map_err(|finding| in_region(region, finding))?;
+            self.check_durable(&mut stress.rng, &nodes, index)
+                .map_err(|finding| finding.in_region(self.inventory.region(region)))?;
         }
         Ok(())
     }

@@ -11,13 +11,13 @@ use std::fmt;
 
 use keyrum_lab::experiment::NOT_EXERCISED;
 use keyrum_lab::formatting::{list, millis};
+use keyrum_lab::names::RegionName;
 use keyrum_lab::scenario::{ANY_REGION, Event, FaultPlan, Origin};
 use keyrum_lab::state_checks::Finding;
 use keyrum_types::NodeId;
 
 use super::Run;
 use super::script::AwaitedEvent;
-use crate::cluster;
 use crate::cluster::NodeLocation;
 
 /// An event and where it happened.
@@ -25,6 +25,7 @@ use crate::cluster::NodeLocation;
 pub(crate) struct Occurrence {
     pub(crate) event: Event,
     pub(crate) region: usize,
+    pub(crate) region_name: RegionName,
     /// `None` for an event of a whole Region. The fault then targets the Region's leader.
     pub(crate) node: Option<NodeId>,
 }
@@ -39,7 +40,7 @@ impl Occurrence {
     /// Region from that one. An event in that other Region does not trigger it, because the fault would partition the Region
     /// from itself.
     fn triggers(&self, fault: &FaultPlan) -> bool {
-        let is_here = |name: &str| name == cluster::region(self.region).as_str();
+        let is_here = |name: &str| name == self.region_name.as_str();
         let own_region = fault.targets.region.as_deref();
         let awaited_region = fault.when_in.as_deref().or(own_region).filter(|name| *name != ANY_REGION);
         fault.when == Some(self.event)
@@ -50,10 +51,10 @@ impl Occurrence {
 
 impl fmt::Display for Occurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { event, region, node } = *self;
+        let Self { event, region, region_name, node } = *self;
         match node {
-            Some(node) => write!(f, "{event} on {}", NodeLocation { region, node }),
-            None => write!(f, "{event} in {}", cluster::region(region)),
+            Some(node) => write!(f, "{event} on {}", NodeLocation { region, node, region_name }),
+            None => write!(f, "{event} in {region_name}"),
         }
     }
 }
@@ -71,21 +72,21 @@ impl Run {
     pub(crate) fn poll_raft_events(&mut self) -> Result<(), Finding> {
         let mut occurred = Vec::new();
         for machine in self.machines.iter().filter(|machine| machine.has_run.get()) {
-            let NodeLocation { region, node } = machine.location;
+            let NodeLocation { region, node, region_name } = machine.location;
             let mut process = machine.process.borrow_mut();
             let Some(running) = &mut process.running else {
                 continue;
             };
             for event in running.events.poll(&running.group, self.is_changing_membership(region)) {
-                let occurrence = Occurrence { event, region, node: Some(node) };
+                let occurrence = Occurrence { event, region, region_name, node: Some(node) };
                 self.trace.line("event", occurrence);
                 occurred.push(occurrence);
             }
         }
 
         let checked = occurred.iter().try_for_each(|occurrence| match *occurrence {
-            Occurrence { event: Event::VoteWon, region, node: Some(node) } => {
-                self.check_leases(NodeLocation { region, node })
+            Occurrence { event: Event::VoteWon, region, region_name, node: Some(node) } => {
+                self.check_leases(NodeLocation { region, node, region_name })
             }
             _ => Ok(()),
         });
@@ -103,9 +104,9 @@ impl Run {
             for awaited in script.awaiting.extract_if(.., |awaited| has_occurred(awaited)) {
                 let _ = awaited.reply.send(Ok(serde_json::Value::Null));
             }
-            for Occurrence { event, region, .. } in occurred {
+            for Occurrence { event, region_name, .. } in occurred {
                 if script.awaiting.iter().any(|awaited| awaited.event == *event) {
-                    script.run.record_event_elsewhere(*event, cluster::region(*region).as_str());
+                    script.run.record_event_elsewhere(*event, region_name.as_str());
                 }
             }
         }
@@ -129,7 +130,7 @@ impl Run {
 
             // Aim the fault at the event's Region and node, and begin it.
             let mut fault = planned.clone();
-            fault.targets.follow_event(&cluster::region(cause.region), cause.node);
+            fault.targets.follow_event(&self.inventory.region(cause.region), cause.node);
 
             self.trace.line("fault", format_args!("#{number} is triggered by {cause}"));
             // `multi_region.rs` arms a partition again if it delayed nothing. Such a fault counts only once.
@@ -150,7 +151,7 @@ impl Run {
     /// Explains how to make a trigger fire that did not.
     fn trigger_advice(&self, number: usize) -> String {
         let ignored = self.ignored_events.get(&number).into_iter().flatten();
-        let regions = Vec::from_iter(ignored.map(|region| cluster::region(*region)));
+        let regions = Vec::from_iter(ignored.map(|region| self.inventory.region(*region)));
         let Some(first) = regions.first() else {
             return "add a fault or workload that causes the trigger's event early enough for the triggered fault to \
                     end within the run"

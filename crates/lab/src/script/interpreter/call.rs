@@ -40,7 +40,7 @@ impl ScriptClient<'_> {
         for (path, template) in &call.parameters {
             set_request_member(&mut input, operation.input, path, self.evaluate(template, region)?);
         }
-        self.api.caller = call.caller.resolve(&run.principals.borrow());
+        self.api.caller = call.caller.resolve(&run.principals.borrow(), self.api.cluster().account);
         self.api.has_default_reads = call.reads.is_none();
         // A script does not know about random faults, so the call is retried until they have passed. A `within` line
         // has its own retries.

@@ -23,7 +23,6 @@ use crate::script::values::{Template, Variables};
 use crate::script::{Action, CLIENTS_MAX, ControlRequest, FaultWord, NodeRef, Operand, RepeatLimit, Statement, Target};
 use crate::seeded_rng::SeededRng;
 use crate::workload::api::RecordingClient;
-use crate::workload::cluster_map::NodeLocation;
 
 /// The timeout of the first read with which `wait for leader` probes the leader. Each further read may take this much
 /// longer, to allow for slow links.
@@ -259,7 +258,7 @@ impl<'s> ScriptClient<'s> {
 
     /// Checks a Region's fault tolerance, and returns the result as text.
     async fn check(&self, region: usize, must_pass: Option<bool>) -> Result<String, LineError> {
-        let name = self.api.cluster().regions[region].parse().expect("the topology's Region names are valid");
+        let name = self.api.cluster().region(region);
         // The check limits its own waits.
         let problems = self.run.request_control_without_limit(ControlRequest::Check(name)).await;
         let problems = problems.map_err(LineError::Untested)?;
@@ -374,8 +373,9 @@ impl<'s> ScriptClient<'s> {
         let confirmed = run
             .retry_until_wait_limit(async || {
                 let node = (run.context.leader_of)(region).ok_or("the Region has no leader")?;
+                let location = api.cluster().location(region, node);
                 let input = json!({ "Limit": 1 });
-                let read = api.call_node(NodeLocation { region, node }, "ListKeys", &input, ReadMode::Linearizable);
+                let read = api.call_node(location, "ListKeys", &input, ReadMode::Linearizable);
                 match timeout(limit, read).await {
                     Ok(outcome) if outcome.is_definite() => Ok(node),
                     _ => {

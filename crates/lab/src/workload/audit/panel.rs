@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{CHECK, Scope};
 use crate::experiment::{Cause, Outcome};
-use crate::names;
+use crate::names::RegionName;
 use crate::state_checks::Finding;
 use crate::workload::ClientHost;
 use crate::workload::api::{Caller, RecordingClient};
@@ -34,6 +34,7 @@ const PAGES_MAX: usize = 1_000;
 #[derive(Clone)]
 pub(super) struct Question {
     region: usize,
+    region_name: RegionName,
     /// The node to ask, or `None` for the next one in turn.
     pub(super) node: Option<NodeId>,
     pub(super) caller: Caller,
@@ -45,7 +46,7 @@ impl Question {
     /// Returns a request by the root user of an account.
     pub(super) fn new(scope: &Scope, operation: Operation, input: Value) -> Self {
         let caller = Caller { account: Some(scope.account.clone()), role: None };
-        Self { region: scope.region, node: None, caller, operation, input }
+        Self { region: scope.region, region_name: scope.region_name, node: None, caller, operation, input }
     }
 }
 
@@ -73,11 +74,11 @@ impl Answer {
 
     /// Returns a finding in which `problem` follows a description of the request.
     pub(super) fn finding(&self, problem: impl fmt::Display) -> Finding {
-        let Question { region, operation, input, caller, .. } = &self.question;
+        let Question { region_name, operation, input, caller, .. } = &self.question;
         let key = input["KeyId"].as_str().map(|key| format!(" of {key}")).unwrap_or_default();
         let role = caller.role.as_ref().map(|role| format!(" as the role {role}")).unwrap_or_default();
         let message = format!("{operation}{key}{role} on node {} {problem}", self.node);
-        Finding::new(CHECK, message).in_region(names::region(*region))
+        Finding::new(CHECK, message).in_region(region_name)
     }
 }
 
@@ -97,7 +98,7 @@ impl Panel {
                     let number = recorder.register_client(&format!("final audit {}", clients.len() + 1));
                     recorder.exclude_from_metrics(number);
                     let client = RecordingClient::new(host.clone(), recorder.clone(), number);
-                    clients.push((NodeLocation { region, node }, client));
+                    clients.push((host.cluster.location(region, node), client));
                 }
             }
         }

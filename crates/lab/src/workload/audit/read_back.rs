@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::panel::{Answer, Question};
 use super::{Auditor, KeyName, PAGE_MAX, Scope, items, listed_aliases, listed_keys, proof};
-use crate::names;
 use crate::state_checks::Finding;
 
 /// The members that hold the items of a listing.
@@ -95,8 +94,10 @@ impl Auditor {
             let family = &metadata["MultiRegionConfiguration"];
             let members = items(family, "ReplicaKeys").iter().chain([&family["PrimaryKey"]]);
             for name in members.filter_map(|member| member["Region"].as_str()) {
-                let member = names::region_index(name)
-                    .map(|region| KeyName { scope: Scope { region, ..key.scope.clone() }, ..key.clone() });
+                let member = self.cluster.region_index(name).map(|region| KeyName {
+                    scope: Scope::new(&self.cluster, region, &key.scope.account),
+                    ..key.clone()
+                });
                 if member.is_none_or(|member| !self.described.contains_key(&member)) {
                     return Err(key.finding(format_args!("names a member in {name}, which does not list it")));
                 }
@@ -119,7 +120,7 @@ impl Auditor {
 
         let has_own_permissions = self.was_changed(key, GetKeyPolicy) || self.was_changed(key, ListGrants);
         if has_own_permissions && metadata["KeySpec"] == "SYMMETRIC_DEFAULT" {
-            let guest = Scope { account: names::guest_account().to_owned(), ..key.scope.clone() };
+            let guest = Scope { account: self.cluster.guest_account().to_owned(), ..key.scope.clone() };
             questions.push(Question::new(&guest, Encrypt, json!({ "KeyId": metadata["Arn"], "Plaintext": "AAAA" })));
         }
         questions
@@ -152,11 +153,11 @@ impl Auditor {
 
     /// Calls every Region as each role. All must decide alike, and as the final reads did before the restart.
     async fn check_roles(&mut self) -> Result<(), Finding> {
-        let region_count = self.scopes.last().map_or(0, |scope| scope.region + 1);
+        let region_count = self.cluster.regions.len();
         let mut questions = Vec::new();
         for (account, role) in self.roles.keys() {
             for region in 0..region_count {
-                let scope = Scope { region, account: account.clone() };
+                let scope = Scope::new(&self.cluster, region, account);
                 let mut question = Question::new(&scope, ListAliases, json!({ "Limit": PAGE_MAX }));
                 question.caller.role = Some(role.clone());
                 questions.push(question);

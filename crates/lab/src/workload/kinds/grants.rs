@@ -4,7 +4,6 @@ use keyrum_types::Operation;
 use serde_json::json;
 
 use crate::experiment::Outcome;
-use crate::names::{guest_account, iam_arn};
 use crate::workload::SharedState;
 use crate::workload::client::WorkloadClient;
 
@@ -36,9 +35,10 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
     let grant_count = shared.artifacts.borrow().len();
     match client.rng.weighted(ACTION_WEIGHTS) {
         Action::Create if grant_count < GRANTS_MAX => {
+            let cluster = client.api.cluster();
             let input = json!({
                 "KeyId": arn, "Operations": ["Encrypt"],
-                "GranteePrincipal": iam_arn(guest_account(), "root"),
+                "GranteePrincipal": cluster.iam_arn(cluster.guest_account(), "root"),
                 "Name": shared.unique_name("grant"),
             });
             if let Outcome::Done(response) = client.call_in(home, Operation::CreateGrant, input).await

@@ -178,7 +178,7 @@ impl IdentityClient<'_> {
         while self.principals.len() < count {
             let name = format!("{}-{}-{}", self.worker.name, self.worker.index, self.drawn);
             let is_user = self.client.rng.percent(USER_PERCENT) && !self.awaits_decision;
-            self.principals.push(Principal::draw(&mut self.client.rng, name, is_user));
+            self.principals.push(Principal::draw(&mut self.client.rng, self.client.api.cluster(), name, is_user));
             self.drawn += 1;
         }
     }

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use super::{alias_moves, key_lifecycle, lists, policy_races};
 use crate::experiment::Outcome;
-use crate::names::{account, guest_account, iam_arn};
 use crate::workload::SharedState;
 use crate::workload::client::WorkloadClient;
 
@@ -56,7 +55,8 @@ const ACTION_WEIGHTS: &[(Action, u64)] = &[
 /// Makes one random call or listing. Replaces a key that turns out to be deleted.
 pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, workload_name: &str) {
     let key = shared.key(client.rng.index(shared.key_count()));
-    let owner = iam_arn(&account().to_string(), "root");
+    let cluster = client.api.cluster();
+    let owner = cluster.iam_arn(cluster.account, "root");
 
     match client.rng.weighted(ACTION_WEIGHTS) {
         Action::Lifecycle => drop(key_lifecycle::step(client, shared, workload_name).await),
@@ -109,10 +109,11 @@ async fn call_on_key(client: &mut WorkloadClient, shared: &SharedState, key: &st
 
 /// Lets the guest encrypt, sometimes only with one encryption context. The grant's follow-up has its ID and its token.
 async fn create_grant(client: &mut WorkloadClient, shared: &SharedState, key: &str, owner: &str) {
+    let cluster = client.api.cluster();
     let mut input = json!({
         "KeyId": key,
         "Operations": ["Encrypt"],
-        "GranteePrincipal": iam_arn(guest_account(), "root"),
+        "GranteePrincipal": cluster.iam_arn(cluster.guest_account(), "root"),
         "RetiringPrincipal": owner,
         "Name": shared.unique_name("grant"),
     });
@@ -154,7 +155,7 @@ async fn encrypt_as_guest(client: &mut WorkloadClient, shared: &SharedState, key
         input["GrantTokens"] = json!([grant["GrantToken"]]);
     }
 
-    client.api.caller.account = Some(guest_account().to_owned());
+    client.api.caller.account = Some(client.api.cluster().guest_account().to_owned());
     client.call(Encrypt, input).await;
     client.api.caller.account = None;
 }

@@ -4,19 +4,19 @@
 use keyrum_types::Operation;
 use serde_json::json;
 
-use crate::names::{account, guest_account, iam_arn};
 use crate::workload::SharedState;
 use crate::workload::client::WorkloadClient;
+use crate::workload::cluster_map::ClusterMap;
 
 /// Returns a policy that allows the owner everything, and allows the guest to encrypt if `allows_guest` is set.
-fn policy(allows_guest: bool) -> String {
-    let root = |account: &str| json!({ "AWS": iam_arn(account, "root") });
+fn policy(cluster: &ClusterMap, allows_guest: bool) -> String {
+    let root = |account: &str| json!({ "AWS": cluster.iam_arn(account, "root") });
     let mut statements = vec![json!({
-        "Effect": "Allow", "Principal": root(&account().to_string()), "Action": "kms:*", "Resource": "*",
+        "Effect": "Allow", "Principal": root(&cluster.account.to_string()), "Action": "kms:*", "Resource": "*",
     })];
     if allows_guest {
         statements.push(json!({
-            "Effect": "Allow", "Principal": root(guest_account()), "Action": "kms:Encrypt", "Resource": "*",
+            "Effect": "Allow", "Principal": root(cluster.guest_account()), "Action": "kms:Encrypt", "Resource": "*",
         }));
     }
     json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
@@ -35,6 +35,6 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
         return;
     }
     let allows_guest = client.rng.percent(50);
-    let input = json!({ "KeyId": arn, "Policy": policy(allows_guest) });
+    let input = json!({ "KeyId": arn, "Policy": policy(client.api.cluster(), allows_guest) });
     client.call(Operation::PutKeyPolicy, input).await;
 }

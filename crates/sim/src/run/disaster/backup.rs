@@ -46,7 +46,7 @@ impl Run {
         let world = &self.operator.world;
         let mut leaders = BTreeMap::new();
         for region in self.inventory.regions_with_nodes() {
-            let name = cluster::region(region);
+            let name = self.inventory.region(region);
             let leader = self.leader_of(region).ok_or_else(|| finding(format_args!("{name} has no leader")))?;
             leaders.insert(name, admin(world, leader));
         }
@@ -80,7 +80,7 @@ impl Run {
         for location in locations {
             let machine = self
                 .machine(location)
-                .restored_from(&backup[&cluster::region(location.region)])
+                .restored_from(&backup[&location.region_name.to_region()])
                 .map_err(|cause| finding(format_args!("node {location} cannot be restored: {cause}")))?;
             self.trace.line(&location.host(), "is restored from the backup");
             membership::start_machine(&mut self.hosts, &machine);

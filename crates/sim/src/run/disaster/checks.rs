@@ -5,17 +5,16 @@ use std::sync::Arc;
 
 use keyrum_lab::state_checks::{Finding, families};
 use keyrum_state::{Key, State};
-use keyrum_types::{KeyId, MaterialId};
+use keyrum_types::{AccountId, KeyId, MaterialId};
 
 use super::{SETTLE_LIMIT_MS, finding};
-use crate::cluster::account;
 use crate::run::Run;
 
 /// Returns the key ID and material ID of each material of every multi-Region key in these Regions' states, including
 /// that of pending rotations.
-fn materials(states: &[Arc<State>]) -> BTreeSet<(KeyId, MaterialId)> {
+fn materials(states: &[Arc<State>], account: AccountId) -> BTreeSet<(KeyId, MaterialId)> {
     let mut all = BTreeSet::new();
-    for (id, members) in families::members(states.iter().map(|state| &**state), account()) {
+    for (id, members) in families::members(states.iter().map(|state| &**state), account) {
         for (state, key) in members {
             let rotation = state.rotation(key.reference());
             let pending = rotation.and_then(|rotation| rotation.pending.as_ref());
@@ -28,9 +27,9 @@ fn materials(states: &[Arc<State>]) -> BTreeSet<(KeyId, MaterialId)> {
 
 /// Checks that no key which still exists has lost material. A key whose deletion waiting period ends during the
 /// recovery is deleted with its material, which is not a loss.
-fn check_materials_kept(before: &[Arc<State>], after: &[Arc<State>]) -> Result<(), Finding> {
-    let surviving = materials(before);
-    let recovered = materials(after);
+fn check_materials_kept(before: &[Arc<State>], after: &[Arc<State>], account: AccountId) -> Result<(), Finding> {
+    let surviving = materials(before, account);
+    let recovered = materials(after, account);
     let exists = |key: &KeyId| recovered.iter().any(|(id, _)| id == key);
     match surviving.difference(&recovered).find(|(key, _)| exists(key)) {
         Some((key, material)) => Err(finding(format_args!("the recovery discarded material {material} of key {key}"))),
@@ -40,8 +39,8 @@ fn check_materials_kept(before: &[Arc<State>], after: &[Arc<State>]) -> Result<(
 
 /// Checks that a Region still has the keys from before the disaster, which every node had and no client has called
 /// since. Only a key that waits for its deletion may be gone, and only a multi-Region key's state may have changed.
-fn check_old_keys_kept(before: &State, after: &State) -> Result<(), Finding> {
-    for old in before.keys(account(), None).filter(|key| key.deletion.is_none()) {
+fn check_old_keys_kept(before: &State, after: &State, account: AccountId) -> Result<(), Finding> {
+    for old in before.keys(account, None).filter(|key| key.deletion.is_none()) {
         let is_same = |new: &Arc<Key>| {
             (new.state == old.state || old.id.is_multi_region())
                 && (&new.description, &new.tags) == (&old.description, &old.tags)
@@ -110,9 +109,10 @@ impl Run {
         at_start: &[Arc<State>],
         before: &[Arc<State>],
     ) -> Result<(), Finding> {
+        let account = self.cluster_map.account;
         let states = self.wait_for(SETTLE_LIMIT_MS, |run| {
             let states = run.leader_states()?;
-            let members = families::members(states.iter().map(|state| &**state), account());
+            let members = families::members(states.iter().map(|state| &**state), account);
             // `check_cut` checks the invariants that always hold, such as at most one primary. `check_quiescent` checks
             // that the members agree, which may take until the last messages between Regions have arrived.
             families::check_cut(&members).and_then(|()| families::check_quiescent(&members))?;
@@ -121,11 +121,11 @@ impl Run {
             Ok(states)
         })?;
 
-        check_materials_kept(before, &states)?;
+        check_materials_kept(before, &states, account)?;
         for state in &states {
             state.check_integrity().map_err(|problem| finding(problem).in_region(state.region()))?;
             if let Some(old) = at_start.iter().find(|old| old.region() == state.region()) {
-                check_old_keys_kept(old, state)?;
+                check_old_keys_kept(old, state, account)?;
             }
         }
         Ok(())
@@ -133,7 +133,7 @@ impl Run {
 
     /// Writes every member of every multi-Region key to the trace.
     pub(super) fn trace_keys(&self, when: &str, states: &[Arc<State>]) {
-        for (id, members) in families::members(states.iter().map(|state| &**state), account()) {
+        for (id, members) in families::members(states.iter().map(|state| &**state), self.cluster_map.account) {
             for (state, key) in members {
                 let region = state.region();
                 let family = state.family(key.reference());

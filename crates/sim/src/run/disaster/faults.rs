@@ -6,7 +6,7 @@ use keyrum_lab::scenario::Direction;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_store::CrashMode;
 
-use crate::cluster::{self, NodeLocation};
+use crate::cluster::NodeLocation;
 use crate::network::link_faults::{FaultedLink, LinkFault};
 use crate::run::Run;
 
@@ -61,7 +61,7 @@ impl Run {
         let mut links = Vec::new();
         for near in self.inventory.nodes_in(region) {
             for &other in others {
-                self.trace.line(&near.host(), format_args!("starts cut off from {}", cluster::region(other)));
+                self.trace.line(&near.host(), format_args!("starts cut off from {}", self.inventory.region(other)));
                 links.extend(self.inventory.nodes_in(other).into_iter().map(|far| cut_link(near, far, direction)));
             }
         }

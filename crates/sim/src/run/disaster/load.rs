@@ -13,14 +13,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::{Cause, Outcome};
-use keyrum_lab::names;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::workload::ClientHost;
 use keyrum_lab::workload::api::RecordingClient;
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::World;
-use keyrum_types::Operation;
+use keyrum_types::{AccountId, Operation};
 use serde_json::{Value, json};
 
 use super::users::User;
@@ -67,8 +66,19 @@ pub(super) struct Load {
 impl Load {
     /// Creates the state of clients that run in `world`. `victim` is the index of the Region that the disaster strikes, if
     /// it strikes one.
-    pub(super) fn new(seed: u64, inventory: Inventory, world: World, disaster: Disaster, victim: usize) -> Rc<Self> {
-        let cluster_map = ClusterMap::new(names::regions().iter().map(ToString::to_string).collect());
+    pub(super) fn new(
+        seed: u64,
+        inventory: Inventory,
+        account: AccountId,
+        world: World,
+        disaster: Disaster,
+        victim: usize,
+    ) -> Rc<Self> {
+        let mut regions = inventory.regions();
+        if disaster == Disaster::RegionAddition {
+            regions.push(inventory.next_region());
+        }
+        let cluster_map = ClusterMap::new(&regions, account);
         cluster_map.set(cluster::api_addresses(inventory.all()));
         let loses_data = |region| region == victim && matches!(disaster, Disaster::LogLoss | Disaster::RegionLoss);
 
@@ -199,8 +209,8 @@ impl Load {
         // be the primary's own Region, for example.
         let described = self.call(api, region, Operation::DescribeKey, json!({ "KeyId": key })).await?;
         let primary_name = described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"].as_str()?;
-        let primary = cluster::region_index(primary_name)?;
-        let target = cluster::region(target);
+        let primary = self.host.cluster.region_index(primary_name)?;
+        let target = self.host.cluster.region(target);
         let (operation, input) = match rng.below(5) {
             0 | 1 => (Operation::ReplicateKey, json!({ "KeyId": key, "ReplicaRegion": target })),
             2 | 3 => (Operation::UpdatePrimaryRegion, json!({ "KeyId": key, "PrimaryRegion": target })),
@@ -230,7 +240,7 @@ impl Load {
     pub(super) async fn write_everywhere(self: Rc<Self>) -> Result<(), String> {
         let mut api = self.new_client();
         for region in self.inventory.regions_with_nodes() {
-            let name = cluster::region(region);
+            let name = self.host.cluster.region(region);
             let created = self.send(&mut api, region, Operation::CreateKey, &json!({})).await;
             let key = created.response().and_then(|response| response["KeyMetadata"]["KeyId"].as_str());
             let key = key.ok_or_else(|| format!("CreateKey in {name} was {created}"))?;
@@ -272,7 +282,7 @@ impl Load {
                 match api.call_node(node, Operation::Decrypt.name(), &input, ReadMode::Linearizable).await {
                     Outcome::Done(_) => total += 1,
                     other => {
-                        let region = cluster::region(*region);
+                        let region = self.host.cluster.region(*region);
                         return Err(format!(
                             "{region} cannot decrypt with material {material} of key {key}: {other:?}"
                         ));

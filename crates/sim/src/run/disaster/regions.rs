@@ -7,7 +7,6 @@ use keyrum_consensus::force_single_member;
 use keyrum_control::Failure;
 use keyrum_control::recovery::reconcile::Reconciler;
 use keyrum_control::region_client::RegionClient;
-use keyrum_lab::names;
 use keyrum_lab::state_checks::Finding;
 use keyrum_operator::recovery::reconcile;
 use keyrum_operator::region_removal;
@@ -18,12 +17,6 @@ use crate::cluster::{self, NodeLocation};
 use crate::node::{AdminAction, Machine};
 use crate::operator::admin;
 use crate::run::{Run, membership};
-
-/// Gives the next index of a Region a name that the cluster does not use.
-pub(super) fn name_new_region() {
-    let unused = names::default_regions().into_iter().find(|region| names::region_index(region.as_str()).is_none());
-    names::add_region(unused.expect("`Disaster::check` has found room for a Region"));
-}
 
 impl Run {
     /// Lets one node of a Region fall behind, destroys the others, and restarts that node as a Raft group of one.
@@ -58,7 +51,7 @@ impl Run {
             |cause: &dyn std::fmt::Display| finding(format_args!("node {survivor} cannot form a quorum: {cause}"));
         let store =
             Store::open(disk, Path::new(&host), StoreConfig::default()).map_err(|error| cannot_force_quorum(&error))?;
-        let regions = (0..self.inventory.region_count()).map(cluster::region).collect();
+        let regions = self.inventory.regions().into_iter().collect();
         force_single_member(&store, survivor.node, &cluster::peer_addr(survivor), regions)
             .map_err(|error| cannot_force_quorum(&error))?;
         drop(store);
@@ -70,12 +63,12 @@ impl Run {
     /// Returns the operator's client for a Region.
     pub(crate) fn region_client(&self, region: usize) -> RegionClient {
         let nodes = self.inventory.nodes_in(region).into_iter().map(|node| admin(&self.operator.world, node));
-        RegionClient::new(cluster::region(region), nodes.collect())
+        RegionClient::new(self.inventory.region(region), nodes.collect())
     }
 
     /// Returns a reconciler with a client for each Region that has nodes.
     fn reconciler(&self) -> Reconciler {
-        let client = |region| (cluster::region(region), self.region_client(region));
+        let client = |region| (self.inventory.region(region), self.region_client(region));
         Reconciler {
             regions: self.inventory.regions_with_nodes().into_iter().map(client).collect(),
             is_quiet: true,
@@ -86,18 +79,19 @@ impl Run {
     /// Returns a future that runs `keyrum cluster reconcile`.
     pub(super) fn reconciliation(&self, victim: usize) -> impl Future<Output = Result<(), Failure>> + use<> {
         let reconciler = self.reconciler();
-        let regions = Vec::from_iter((0..self.inventory.region_count()).map(cluster::region));
+        let regions = self.inventory.regions();
+        let victim = self.inventory.region(victim);
         async move {
             // `reconcile` returns the failures that did not stop it. Any such failure fails the recovery.
-            let mut failures = reconcile::reconcile(reconciler, &cluster::region(victim), &regions).await?;
+            let mut failures = reconcile::reconcile(reconciler, &victim, &regions).await?;
             failures.pop().map_or(Ok(()), Err)
         }
     }
 
     /// Returns a future that runs `keyrum cluster remove-region`, with `--lost` if the victim has no nodes.
     pub(super) fn removal(&self, victim: usize) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let first_remaining = cluster::region(usize::from(victim == 0));
-        let victim = cluster::region(victim);
+        let first_remaining = self.inventory.region(usize::from(victim == 0));
+        let victim = self.inventory.region(victim);
         let mut reconciler = self.reconciler();
         reconciler.removed.insert(victim.clone());
         async move { region_removal::remove(reconciler, &[victim].into(), &first_remaining).await }

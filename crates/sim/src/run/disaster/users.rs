@@ -20,7 +20,6 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::load::Load;
-use crate::cluster;
 
 /// Clients work on this many of the newest users, so that changes to one are close to the disaster.
 const RECENT_USERS: usize = 4;
@@ -151,7 +150,7 @@ impl Load {
         let node = self.inventory.nodes_in(home)[0];
         match self.watch_durability(home, api.call_iam(Some(node), action, parameters)).await {
             (Outcome::Done(response), is_durable) => Ok((response.as_str().unwrap_or_default().to_owned(), is_durable)),
-            (failure, _) => Err(format!("{action} in {} was {failure}", cluster::region(home))),
+            (failure, _) => Err(format!("{action} in {} was {failure}", self.inventory.region(home))),
         }
     }
 
@@ -213,7 +212,7 @@ impl Load {
             {
                 Ok(false)
             }
-            other => Err(format!("{operation} as {} in {} was {other}", user.name, cluster::region(region))),
+            other => Err(format!("{operation} as {} in {} was {other}", user.name, self.inventory.region(region))),
         }
     }
 
@@ -231,7 +230,7 @@ impl Load {
                     (true, true) if self.is_allowed(user, region, Operation::ListKeys).await? => "may do everything",
                     (true, true) | (false, false) => continue,
                 };
-                return Err(format!("in {}, the access key of {} {problem}", cluster::region(region), user.name));
+                return Err(format!("in {}, the access key of {} {problem}", self.inventory.region(region), user.name));
             }
         }
         Ok(users.len())

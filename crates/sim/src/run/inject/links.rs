@@ -57,7 +57,7 @@ impl Run {
         let mut faulted = Vec::new();
         for effect in effects {
             let Effect::Link(link) = effect else { continue };
-            let near = cluster::location_of(&link.node).host();
+            let near = self.inventory.location_of(&link.node).host();
             let fault = link_fault(link, origin);
             for far in self.hosts_in_scope(link) {
                 faulted.push(FaultedLink { near: near.clone(), far, direction: link.direction, fault });
@@ -95,7 +95,7 @@ pub(super) fn change_between_regions(effects: &[Effect], members: &[NodeLocation
 
     // A fault makes the same change to all of its links, so the first one stands for all.
     let change = links.first()?.change;
-    let is_affected = |member: &NodeLocation| links.iter().any(|link| cluster::location_of(&link.node) == *member);
+    let is_affected = |member: &NodeLocation| links.iter().any(|link| link.node == cluster::node_name(*member));
     members.iter().all(is_affected).then_some(change)
 }
 

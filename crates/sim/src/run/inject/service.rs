@@ -18,15 +18,15 @@ use keyrum_peers::faults::{Fault, Faults, NodeFaultRequest};
 use keyrum_service::FaultEffects;
 use keyrum_state::State;
 
-use crate::cluster::{self, index_of};
 use crate::run::Run;
 
 impl Run {
     /// Injects a fault into the Regions of `nodes`, with each Region's latest committed state.
     pub(crate) fn inject_into_service(&self, number: usize, nodes: &[NodeName], fault: &Fault) -> Result<(), String> {
-        for region in BTreeSet::from_iter(nodes.iter().map(|node| index_of(&node.region))) {
+        for region in BTreeSet::from_iter(nodes.iter().map(|node| self.inventory.index_of(&node.region))) {
             // Until a node of the Region has applied an entry, the Region's state is the empty one.
-            let state = self.monitors[region].state().cloned().unwrap_or_else(|| State::new(cluster::region(region)));
+            let state =
+                self.monitors[region].state().cloned().unwrap_or_else(|| State::new(self.inventory.region(region)));
             // The fault has no duration of its own, because the run clears it with `clear_in_service`.
             let request = NodeFaultRequest { number: Some(number as u64), fault: fault.clone(), for_ms: None };
             let faults =

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use keyrum_lab::scenario::effect::{DiskChange, Effect};
 use keyrum_runtime::SimulatedDiskLatency;
 
-use crate::cluster::{NodeLocation, location_of};
+use crate::cluster::NodeLocation;
 use crate::run::Run;
 
 /// An active fault that slows down a disk.
@@ -58,7 +58,7 @@ impl Run {
                     Effect::Disk(name, DiskChange::Hung) => (name, SimulatedDiskLatency::HUNG_MS),
                     _ => continue,
                 };
-                if location_of(name) == node && number != fault_number {
+                if self.inventory.location_of(name) == node && number != fault_number {
                     others.push(Slowdown { fault_number: number, latency_ms });
                 }
             }

@@ -5,8 +5,8 @@
 
 use serde_json::{Value, json};
 
-use crate::names::{account, iam_arn};
 use crate::seeded_rng::SeededRng;
+use crate::workload::cluster_map::ClusterMap;
 use crate::workload::session::Session;
 
 /// The action and the parameters of an IAM write.
@@ -74,11 +74,11 @@ const SOURCE_WEIGHTS: &[(Source, u64)] =
     &[(Source::Inline, 2), (Source::Managed, 1), (Source::Group, 1), (Source::Tag, 1)];
 
 /// Returns the layers that give a user or role its permission.
-fn permission(rng: &mut SeededRng, kind: &str, owner: (&'static str, &str)) -> Vec<Layer> {
+fn permission(rng: &mut SeededRng, cluster: &ClusterMap, kind: &str, owner: (&'static str, &str)) -> Vec<Layer> {
     let (_, name) = owner;
     match rng.weighted(SOURCE_WEIGHTS) {
         Source::Managed => {
-            let arn = iam_arn(&account().to_string(), &format!("policy/{name}"));
+            let arn = cluster.iam_arn(cluster.account, &format!("policy/{name}"));
             let mut managed = layer(["CreatePolicy", "DeletePolicy"], &[("PolicyName", name)], Some(policy("Allow")));
             managed.undo.parameters = vec![("PolicyArn", arn.clone())];
             let actions = [&*format!("Attach{kind}Policy"), &*format!("Detach{kind}Policy")];
@@ -108,22 +108,22 @@ fn permission(rng: &mut SeededRng, kind: &str, owner: (&'static str, &str)) -> V
     }
 }
 
-fn role_layers(rng: &mut SeededRng, name: &str) -> Vec<Layer> {
+fn role_layers(rng: &mut SeededRng, cluster: &ClusterMap, name: &str) -> Vec<Layer> {
     let role = ("RoleName", name);
-    let root = iam_arn(&account().to_string(), "root");
+    let root = cluster.iam_arn(cluster.account, "root");
     let statement = json!({ "Effect": "Allow", "Principal": { "AWS": root }, "Action": "sts:AssumeRole" });
     let trust = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
 
     let mut layers = vec![layer(["CreateRole", "DeleteRole"], &[role], Some(("AssumeRolePolicyDocument", trust)))];
-    layers.extend(permission(rng, "Role", role));
+    layers.extend(permission(rng, cluster, "Role", role));
     layers.push(inline_policy("Role", role, "Deny"));
     layers
 }
 
-fn user_layers(rng: &mut SeededRng, name: &str) -> Vec<Layer> {
+fn user_layers(rng: &mut SeededRng, cluster: &ClusterMap, name: &str) -> Vec<Layer> {
     let user = ("UserName", name);
     let mut layers = vec![layer(["CreateUser", "DeleteUser"], &[user], None)];
-    layers.extend(permission(rng, "User", user));
+    layers.extend(permission(rng, cluster, "User", user));
 
     // An access key above the permission is deleted while its user is still allowed.
     let position = rng.pick(&[1, layers.len()]);
@@ -141,8 +141,8 @@ fn user_layers(rng: &mut SeededRng, name: &str) -> Vec<Layer> {
 
 impl Principal {
     /// Draws the layers of a user or role that does not exist yet.
-    pub(super) fn draw(rng: &mut SeededRng, name: String, is_user: bool) -> Self {
-        let layers = if is_user { user_layers(rng, &name) } else { role_layers(rng, &name) };
+    pub(super) fn draw(rng: &mut SeededRng, cluster: &ClusterMap, name: String, is_user: bool) -> Self {
+        let layers = if is_user { user_layers(rng, cluster, &name) } else { role_layers(rng, cluster, &name) };
         Self { name, is_user, layers, depth: 0, is_rising: true, is_deleted_role: false, credentials: None }
     }
 
