@@ -33,7 +33,7 @@ pub(crate) use self::document::is_template;
 use self::document::position;
 use self::functions::{Evaluator, Scope};
 pub(crate) use self::node::Problem;
-use self::node::{Result, is_listed};
+use self::node::Result;
 use self::overrides::Overrides;
 use self::report::Report;
 use self::resource::Evaluated;
@@ -70,30 +70,59 @@ mod sam;
 mod stacks;
 mod unread;
 
-/// The resource types that Keyrum loads, each with all of its properties, which are separated by spaces.
-const TYPES: [(&str, &str); 12] = [
+/// The resource types that Keyrum loads, each with all of its properties.
+const TYPES: [(&str, &[&str]); 12] = [
     (
         "AWS::KMS::Key",
-        "BypassPolicyLockoutSafetyCheck Description Enabled EnableKeyRotation KeyPolicy KeySpec KeyUsage MultiRegion Origin PendingWindowInDays RotationPeriodInDays Tags",
+        &[
+            "BypassPolicyLockoutSafetyCheck",
+            "Description",
+            "Enabled",
+            "EnableKeyRotation",
+            "KeyPolicy",
+            "KeySpec",
+            "KeyUsage",
+            "MultiRegion",
+            "Origin",
+            "PendingWindowInDays",
+            "RotationPeriodInDays",
+            "Tags",
+        ],
     ),
-    ("AWS::KMS::ReplicaKey", "Description Enabled KeyPolicy PendingWindowInDays PrimaryKeyArn Tags"),
-    ("AWS::KMS::Alias", "AliasName TargetKeyId"),
+    ("AWS::KMS::ReplicaKey", &["Description", "Enabled", "KeyPolicy", "PendingWindowInDays", "PrimaryKeyArn", "Tags"]),
+    ("AWS::KMS::Alias", &["AliasName", "TargetKeyId"]),
     (
         "AWS::IAM::Role",
-        "AssumeRolePolicyDocument Description ManagedPolicyArns MaxSessionDuration Path PermissionsBoundary Policies RoleName Tags",
+        &[
+            "AssumeRolePolicyDocument",
+            "Description",
+            "ManagedPolicyArns",
+            "MaxSessionDuration",
+            "Path",
+            "PermissionsBoundary",
+            "Policies",
+            "RoleName",
+            "Tags",
+        ],
     ),
-    ("AWS::IAM::User", "Groups LoginProfile ManagedPolicyArns Path PermissionsBoundary Policies Tags UserName"),
-    ("AWS::IAM::Group", "GroupName ManagedPolicyArns Path Policies"),
-    ("AWS::IAM::UserToGroupAddition", "GroupName Users"),
-    ("AWS::IAM::ManagedPolicy", "Description Groups ManagedPolicyName Path PolicyDocument Roles Users"),
-    ("AWS::IAM::Policy", "Groups PolicyDocument PolicyName Roles Users"),
-    ("AWS::IAM::RolePolicy", "PolicyDocument PolicyName RoleName"),
-    ("AWS::IAM::UserPolicy", "PolicyDocument PolicyName UserName"),
-    ("AWS::IAM::GroupPolicy", "GroupName PolicyDocument PolicyName"),
+    (
+        "AWS::IAM::User",
+        &["Groups", "LoginProfile", "ManagedPolicyArns", "Path", "PermissionsBoundary", "Policies", "Tags", "UserName"],
+    ),
+    ("AWS::IAM::Group", &["GroupName", "ManagedPolicyArns", "Path", "Policies"]),
+    ("AWS::IAM::UserToGroupAddition", &["GroupName", "Users"]),
+    (
+        "AWS::IAM::ManagedPolicy",
+        &["Description", "Groups", "ManagedPolicyName", "Path", "PolicyDocument", "Roles", "Users"],
+    ),
+    ("AWS::IAM::Policy", &["Groups", "PolicyDocument", "PolicyName", "Roles", "Users"]),
+    ("AWS::IAM::RolePolicy", &["PolicyDocument", "PolicyName", "RoleName"]),
+    ("AWS::IAM::UserPolicy", &["PolicyDocument", "PolicyName", "UserName"]),
+    ("AWS::IAM::GroupPolicy", &["GroupName", "PolicyDocument", "PolicyName"]),
 ];
 
 /// Returns the properties of a resource type, if Keyrum loads it.
-fn properties_of(kind: &str) -> Option<&'static str> {
+fn properties_of(kind: &str) -> Option<&'static [&'static str]> {
     TYPES.iter().find(|(loaded_kind, _)| *loaded_kind == kind).map(|(_, properties)| *properties)
 }
 
@@ -284,13 +313,20 @@ fn list_stacks<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
 }
 
 /// The IAM resource types that neither allow nor deny anything in a test.
-const SKIPPED_IAM_TYPES: &str =
-    "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
+const SKIPPED_IAM_TYPES: &[&str] = &[
+    "AccessKey",
+    "InstanceProfile",
+    "OIDCProvider",
+    "SAMLProvider",
+    "ServerCertificate",
+    "ServiceLinkedRole",
+    "VirtualMFADevice",
+];
 
 /// Returns whether a type that Keyrum does not load belongs to KMS or IAM, and might therefore change a decision.
 /// The prefix is compared in any case, so that a misspelled `AWS::Kms::Key` is rejected rather than skipped.
 fn is_unknown_kms_or_iam_type(kind: &str) -> bool {
-    let is_skipped = kind.strip_prefix("AWS::IAM::").is_some_and(|name| is_listed(SKIPPED_IAM_TYPES, name));
+    let is_skipped = kind.strip_prefix("AWS::IAM::").is_some_and(|name| SKIPPED_IAM_TYPES.contains(&name));
     let kind = kind.to_ascii_uppercase();
     !is_skipped && (kind.starts_with("AWS::KMS::") || kind.starts_with("AWS::IAM::"))
 }

@@ -13,17 +13,23 @@ use keyrum_types::{AccountId, Region};
 
 use super::cycles::{Graph, find_cycles};
 use super::functions::{Evaluator, Scope};
-use super::node::{Result, TemplateNode, is_listed};
+use super::node::{Result, TemplateNode};
 use super::report::Report;
 use super::resource::check_declaration;
 use super::stacks::{Resource, Stack};
 
 /// The properties of a function or state machine that SAM moves to the role that it generates, separated by spaces.
-const ROLE_PROPERTIES: &str = "AssumeRolePolicyDocument PermissionsBoundary Policies RolePath";
+const ROLE_PROPERTIES: &[&str] = &["AssumeRolePolicyDocument", "PermissionsBoundary", "Policies", "RolePath"];
 /// The properties that SAM moves to other generated resources. Keyrum does not model those, so the references in these
 /// properties are not checked.
-const DETACHED_PROPERTIES: &str =
-    "AutoPublishAlias DeploymentPreference EventInvokeConfig Events FunctionUrlConfig ProvisionedConcurrencyConfig";
+const DETACHED_PROPERTIES: &[&str] = &[
+    "AutoPublishAlias",
+    "DeploymentPreference",
+    "EventInvokeConfig",
+    "Events",
+    "FunctionUrlConfig",
+    "ProvisionedConcurrencyConfig",
+];
 
 /// The indexes of the stacks that have an export, by their *place* (account and Region) and the export's name.
 type Exporters<'a> = BTreeMap<((AccountId, &'a Region), String), Vec<usize>>;
@@ -199,12 +205,12 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
 fn keeps_property(resource: &Resource, name: &str) -> bool {
     // Only a generated role has a `sam_owner`. It shares the whole definition of its function or state machine.
     if resource.sam_owner.is_some() {
-        return is_listed(ROLE_PROPERTIES, name);
+        return ROLE_PROPERTIES.contains(&name);
     }
     match resource.kind.strip_prefix("AWS::Serverless::") {
         // SAM does not split these. `None` is a type that is not SAM's.
         None | Some("Application" | "SimpleTable") => true,
-        Some("Function" | "StateMachine") => !is_listed(ROLE_PROPERTIES, name) && !is_listed(DETACHED_PROPERTIES, name),
+        Some("Function" | "StateMachine") => !ROLE_PROPERTIES.contains(&name) && !DETACHED_PROPERTIES.contains(&name),
         // Keyrum does not know how SAM splits its other types. Ignore their properties rather than warn of a false
         // cycle.
         Some(_) => false,

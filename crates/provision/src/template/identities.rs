@@ -214,7 +214,7 @@ impl Translation<'_> {
         // Collect the holder's policies and groups.
         let mut permissions = Permissions::default();
         for policy in properties.items_of("Policies")? {
-            policy.check_fields("PolicyName PolicyDocument")?;
+            policy.check_fields(&["PolicyName", "PolicyDocument"])?;
             let document = self.read_policy(policy.require("PolicyDocument")?, PolicyKind::Identity)?;
             permissions.add_inline(policy.require("PolicyName")?, document)?;
         }

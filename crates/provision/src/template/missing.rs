@@ -14,7 +14,7 @@ use keyrum_state::PolicyArn;
 
 use super::functions::{Evaluator, Scope};
 use super::identities::missing_policy;
-use super::node::{Needs, Problem, TemplateNode, Value, is_listed};
+use super::node::{Needs, Problem, TemplateNode, Value};
 use super::policy::add_needs;
 use super::report::Report;
 use super::resource::Evaluated;
@@ -22,7 +22,7 @@ use super::stacks::Resource;
 use crate::catalog::MANAGED_POLICY;
 
 /// The properties that may stay unknown, because the translation does without their values.
-const OPTIONAL: &str = "BypassPolicyLockoutSafetyCheck Description LoginProfile PendingWindowInDays";
+const OPTIONAL: &[&str] = &["BypassPolicyLockoutSafetyCheck", "Description", "LoginProfile", "PendingWindowInDays"];
 
 /// Extends the error about one missing value to all of them. Any other error is returned unchanged.
 pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Problem {
@@ -72,12 +72,12 @@ fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, defined_policies: &BTr
     };
 
     for (name, value) in properties.map().into_iter().flatten() {
-        if !is_listed(OPTIONAL, name) {
+        if !OPTIONAL.contains(&name.as_str()) {
             add_needs(value, &mut needs);
         }
 
         // The user must also supply the document of each managed policy of this account that no template defines.
-        if !is_listed("ManagedPolicyArns PermissionsBoundary", name) {
+        if !["ManagedPolicyArns", "PermissionsBoundary"].contains(&name.as_str()) {
             continue;
         }
         for node in value.one_or_many() {

@@ -256,17 +256,17 @@ impl TemplateNode {
         path.iter().try_fold(self, |node, name| node.get(name).ok()?)
     }
 
-    /// Rejects a mapping that has other fields than `known`, which are separated by spaces.
-    pub(super) fn check_fields(&self, known: &str) -> Result<()> {
-        match self.map()?.iter().find(|(name, _)| !is_listed(known, name)) {
+    /// Rejects a mapping that has other fields than `known`.
+    pub(super) fn check_fields(&self, known: &[&str]) -> Result<()> {
+        match self.map()?.iter().find(|(name, _)| !known.contains(&name.as_str())) {
             None => Ok(()),
             Some((name, field)) => Err(field.unknown_field(name, known)),
         }
     }
 
-    /// Returns the error for the unexpected field `name`, whose value is `self`. `known` is as for `check_fields`.
-    pub(super) fn unknown_field(&self, name: &str, known: &str) -> Problem {
-        let known = known.replace(' ', ", ");
+    /// Returns the error for the unexpected field `name`, whose value is `self`.
+    pub(super) fn unknown_field(&self, name: &str, known: &[&str]) -> Problem {
+        let known = known.join(", ");
         self.at.problem(format!("`{name}` is unknown here; expected one of {known}"))
     }
 
@@ -312,9 +312,4 @@ pub(super) fn fail_if_any(problems: impl IntoIterator<Item = Problem>) -> Result
         None => first,
     };
     problems.into_iter().reduce(merge).map_or(Ok(()), Err)
-}
-
-/// Returns whether `name` is one of the words of `list`.
-pub(super) fn is_listed(list: &str, name: &str) -> bool {
-    list.split_whitespace().any(|word| word == name)
 }

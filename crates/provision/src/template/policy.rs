@@ -22,7 +22,7 @@ use keyrum_types::{region_of, service_of};
 use serde_json::Value as Json;
 
 use super::document;
-use super::node::{Needs, Result, TemplateNode, Value, is_listed};
+use super::node::{Needs, Result, TemplateNode, Value};
 use super::report::Report;
 use crate::position::Position;
 
@@ -201,5 +201,5 @@ fn is_other_services_arn(node: &TemplateNode) -> bool {
 
 /// Returns whether a service is certainly not KMS, STS or IAM. A wildcard or a policy variable could be any of them.
 fn is_other_service(service: &str) -> bool {
-    !service.contains(['*', '?', '$']) && !is_listed("kms sts iam", &service.to_ascii_lowercase())
+    !service.contains(['*', '?', '$']) && !matches!(service.to_ascii_lowercase().as_str(), "kms" | "sts" | "iam")
 }

@@ -8,24 +8,34 @@ use std::collections::BTreeMap;
 use keyrum_control::failover::{Gap, GapKind};
 
 use super::functions::Scope;
-use super::node::{Result, TemplateNode, Value, is_listed};
+use super::node::{Result, TemplateNode, Value};
 use super::report::Report;
 use super::stacks::{Resource, SAM_TRANSFORM};
 
-const ATTRIBUTES: &str =
-    "Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata CreationPolicy UpdatePolicy";
+const ATTRIBUTES: &[&str] = &[
+    "Type",
+    "Properties",
+    "Condition",
+    "DependsOn",
+    "DeletionPolicy",
+    "UpdateReplacePolicy",
+    "Metadata",
+    "CreationPolicy",
+    "UpdatePolicy",
+];
 
 /// Rejects an unknown attribute, or only warns if AWS ignores it. CloudFormation ignores `Description` and `Version`,
 /// and SAM ignores all.
 pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Result<()> {
     let is_sam = resource.sam_owner.is_some();
     for (name, field) in resource.node.map()? {
-        let is_known = is_listed(ATTRIBUTES, name) || (is_sam && is_listed("Connectors IgnoreGlobals", name));
+        let is_known =
+            ATTRIBUTES.contains(&name.as_str()) || (is_sam && ["Connectors", "IgnoreGlobals"].contains(&name.as_str()));
         if is_known {
             continue;
         }
 
-        let is_ignored = is_sam || is_listed("Description Version", name);
+        let is_ignored = is_sam || ["Description", "Version"].contains(&name.as_str());
         if !is_ignored {
             return Err(field.unknown_field(name, ATTRIBUTES));
         }
@@ -75,8 +85,8 @@ pub(super) struct Evaluated<'a> {
 }
 
 impl<'a> Evaluated<'a> {
-    /// Evaluates a resource's properties, whose names must be in the space-separated list `known`.
-    pub(super) fn new(scope: Scope<'a>, resource: &'a Resource, known: &str) -> Result<Self> {
+    /// Evaluates a resource's properties, whose names must be in `known`.
+    pub(super) fn new(scope: Scope<'a>, resource: &'a Resource, known: &[&str]) -> Result<Self> {
         let empty = resource.node.at.node(Value::Null);
         let properties = resource.node.get("Properties")?.unwrap_or(&empty);
         properties.check_fields(known)?;
@@ -93,7 +103,7 @@ impl<'a> Evaluated<'a> {
     pub(super) fn tags(&self) -> Result<BTreeMap<String, String>> {
         let mut tags = self.scope.stack.target.tags.clone();
         for tag in self.properties.items_of("Tags")? {
-            tag.check_fields("Key Value")?;
+            tag.check_fields(&["Key", "Value"])?;
             let value = tag.text_of("Value")?.unwrap_or_default();
             tags.insert(tag.require("Key")?.text()?.to_owned(), value.to_owned());
         }

@@ -10,7 +10,7 @@
 use keyrum_state::aws_policies;
 
 use super::functions::Scope;
-use super::node::{Map, Result, TemplateNode, Value, is_listed};
+use super::node::{Map, Result, TemplateNode, Value};
 use super::report::Report;
 use super::resource::{Evaluated, check_attributes};
 use super::stacks::{Resource, SamOwner};
@@ -19,18 +19,78 @@ use super::stacks::{Resource, SamOwner};
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
 
 /// The properties of an `AWS::Serverless::Function`.
-const FUNCTION_PROPERTIES: &str = "Architectures AssumeRolePolicyDocument AutoPublishAlias AutoPublishAliasAllProperties \
-    AutoPublishCodeSha256 CapacityProviderConfig CodeSigningConfigArn CodeUri DeadLetterQueue DeploymentPreference \
-    Description DurableConfig Environment EphemeralStorage EventInvokeConfig Events FileSystemConfigs FunctionName \
-    FunctionScalingConfig FunctionUrlConfig Handler ImageConfig ImageUri InlineCode KmsKeyArn Layers LoggingConfig \
-    MemorySize PackageType PermissionsBoundary Policies PropagateTags ProvisionedConcurrencyConfig \
-    PublishToLatestPublished RecursiveLoop ReservedConcurrentExecutions Role RolePath Runtime RuntimeManagementConfig \
-    SnapStart SourceKMSKeyArn Tags TenancyConfig Timeout Tracing VersionDeletionPolicy VersionDescription VpcConfig";
+const FUNCTION_PROPERTIES: &[&str] = &[
+    "Architectures",
+    "AssumeRolePolicyDocument",
+    "AutoPublishAlias",
+    "AutoPublishAliasAllProperties",
+    "AutoPublishCodeSha256",
+    "CapacityProviderConfig",
+    "CodeSigningConfigArn",
+    "CodeUri",
+    "DeadLetterQueue",
+    "DeploymentPreference",
+    "Description",
+    "DurableConfig",
+    "Environment",
+    "EphemeralStorage",
+    "EventInvokeConfig",
+    "Events",
+    "FileSystemConfigs",
+    "FunctionName",
+    "FunctionScalingConfig",
+    "FunctionUrlConfig",
+    "Handler",
+    "ImageConfig",
+    "ImageUri",
+    "InlineCode",
+    "KmsKeyArn",
+    "Layers",
+    "LoggingConfig",
+    "MemorySize",
+    "PackageType",
+    "PermissionsBoundary",
+    "Policies",
+    "PropagateTags",
+    "ProvisionedConcurrencyConfig",
+    "PublishToLatestPublished",
+    "RecursiveLoop",
+    "ReservedConcurrentExecutions",
+    "Role",
+    "RolePath",
+    "Runtime",
+    "RuntimeManagementConfig",
+    "SnapStart",
+    "SourceKMSKeyArn",
+    "Tags",
+    "TenancyConfig",
+    "Timeout",
+    "Tracing",
+    "VersionDeletionPolicy",
+    "VersionDescription",
+    "VpcConfig",
+];
 
 /// The properties of an `AWS::Serverless::StateMachine`.
-const STATE_MACHINE_PROPERTIES: &str = "AutoPublishAlias Definition DefinitionSubstitutions DefinitionUri \
-    DeploymentPreference Events Logging Name PermissionsBoundary Policies PropagateTags Role RolePath Tags Tracing Type \
-    UseAliasAsEventTarget";
+const STATE_MACHINE_PROPERTIES: &[&str] = &[
+    "AutoPublishAlias",
+    "Definition",
+    "DefinitionSubstitutions",
+    "DefinitionUri",
+    "DeploymentPreference",
+    "Events",
+    "Logging",
+    "Name",
+    "PermissionsBoundary",
+    "Policies",
+    "PropagateTags",
+    "Role",
+    "RolePath",
+    "Tags",
+    "Tracing",
+    "Type",
+    "UseAliasAsEventTarget",
+];
 
 /// The trust policy of a role whose owner sets none. `SERVICE` stands for the owner's service.
 const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
@@ -79,7 +139,7 @@ pub(super) fn role<'a>(
     // Report the unknown properties, because one may be a misspelled `Policies`.
     let globals = scope.stack.template.find(&["Globals", "Function"]).filter(|_| owner == SamOwner::Function);
     for source in [globals, resource.node.get("Properties")?].into_iter().flatten() {
-        for name in source.map()?.keys().filter(|name| !is_listed(known_properties, name)) {
+        for name in source.map()?.keys().filter(|name| !known_properties.contains(&name.as_str())) {
             report.note_skipped(resource, &format!("only the {noun}'s unknown property {name}"));
         }
     }
@@ -153,14 +213,14 @@ fn expand_policy_templates(scope: Scope<'_>, entry: &Map) -> Result<Vec<Template
             "KMSEncryptPolicy_v2" => {
                 "Encrypt GenerateDataKey GenerateDataKeyWithoutPlaintext GenerateDataKeyPair GenerateDataKeyPairWithoutPlaintext"
             }
-            _ if is_listed(OTHER_TEMPLATES, name) => continue,
+            _ if OTHER_TEMPLATES.split_whitespace().any(|other| other == name) => continue,
             _ => {
                 return Err(parameters.at.problem(format!(
                     "{name} is not a policy template that Keyrum knows; correct the name, or write out its statements"
                 )));
             }
         };
-        parameters.check_fields("KeyId")?;
+        parameters.check_fields(&["KeyId"])?;
         documents.push(allow(scope, actions, parameters.require("KeyId")?)?);
     }
     Ok(documents)

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::document::{self, Reader};
-use super::node::{Result, TemplateNode, Value, is_listed};
+use super::node::{Result, TemplateNode, Value};
 use super::overrides::Overrides;
 use crate::catalog::ROLE;
 use crate::position::Position;
@@ -21,7 +21,20 @@ use crate::target::Target;
 /// The maximum number of templates and manifests that one loader reads.
 const FILES_MAX: usize = 500;
 /// The top-level fields that a template may have.
-const SECTIONS: &str = "AWSTemplateFormatVersion Description Metadata Parameters Rules Mappings Conditions Transform Globals Hooks Resources Outputs";
+const SECTIONS: &[&str] = &[
+    "AWSTemplateFormatVersion",
+    "Description",
+    "Metadata",
+    "Parameters",
+    "Rules",
+    "Mappings",
+    "Conditions",
+    "Transform",
+    "Globals",
+    "Hooks",
+    "Resources",
+    "Outputs",
+];
 /// The remedy for a template that only CloudFormation can expand.
 const USE_PROCESSED: &str =
     "load the template that `aws cloudformation get-template --template-stage Processed` returns";
@@ -304,7 +317,7 @@ struct NestedTemplate {
 impl NestedTemplate {
     /// Returns the template of a resource that creates a nested stack, unless only a URL is known.
     fn of(resource: &Resource) -> Option<Self> {
-        if !is_listed("AWS::CloudFormation::Stack AWS::Serverless::Application", &resource.kind) {
+        if !matches!(resource.kind.as_str(), "AWS::CloudFormation::Stack" | "AWS::Serverless::Application") {
             return None;
         }
 
