@@ -23,6 +23,7 @@
 //! timeout, and at most 600 ms. Followers withhold their votes for longer than that: see the `vote_hold` module.
 
 mod eventual;
+mod leadership_check;
 pub(crate) mod recent_views;
 pub(crate) mod rounds;
 
@@ -32,8 +33,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::join_all;
 use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{InlineOrSpawned, deadline_within, lock};
 use keyrum_state::State;
@@ -43,14 +42,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ReadPolicy;
 use openraft::{Instant as _, ServerState};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::membership::probed_node::ProbedNode;
-use crate::membership::voters::Voters;
 use crate::multi_region::wire_types::DeliveryProgress;
 use rounds::ReadRounds;
 
@@ -448,74 +446,6 @@ impl Inner {
         let term = self.reads.lease_term();
         let index = self.highest_visible_index();
         self.confirm_leadership(term).await.then_some(index)
-    }
-
-    /// Returns whether this node leads in `term`, and a quorum confirms that it follows this node.
-    ///
-    /// Any leader that was elected before this call has the votes of a majority, which overlaps the quorum queried
-    /// here. A node reports its new vote as soon as it starts to save it, which is before any candidate can count it.
-    pub(crate) async fn confirm_leadership(&self, term: u64) -> bool {
-        let me = self.config.node;
-        let voter_sets = {
-            let metrics = self.metrics.borrow_watched();
-            if metrics.state != ServerState::Leader || metrics.current_term != term {
-                return false;
-            }
-            Voters::of(metrics.membership_config.membership())
-        };
-        if self.leadership.votes().current_vote() != Some((term, me)) {
-            return false;
-        }
-
-        // Query every other voter, except those that already have too many checks in flight.
-        let voters = voter_sets.all();
-        let (sender, mut confirmations) = mpsc::channel(voters.len().max(1));
-        let limit = self.round_timeout();
-        let mut calls = Vec::new();
-        for node in voters.into_iter().filter(|node| *node != me) {
-            let Some(end_check) = self.reads.begin_check(node) else {
-                continue;
-            };
-            let peer = self.directory.request_client(node);
-            let sender = sender.clone();
-            calls.push(async move {
-                let request = ReadRequest::Follows(term, me);
-                let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, limit).await;
-                end_check();
-                let follows = match response {
-                    Ok(response) => response == ReadResponse::Follows(true),
-                    // An older version does not support this request.
-                    Err(CallError::Failed { .. }) => false,
-                    Err(CallError::Unreachable { .. } | CallError::NoResponse { .. }) => return,
-                };
-                CodeProbe::LeadershipCheckDenied.hit_if(|| !follows);
-                let _ = sender.send((node, follows)).await;
-            });
-        }
-        drop(sender);
-
-        // The RPCs continue after this function returns, so that their timeouts still detect broken connections.
-        let mut calls = self.world.tasks.run_inline_or_spawn(join_all(calls).map(|_| ()));
-        let mut all_calls_done = false;
-
-        // Collect confirmations until they form a quorum.
-        let mut following = BTreeSet::from([me]);
-        while !voter_sets.is_quorum(|node| following.contains(&node)) {
-            let response = tokio::select! {
-                biased;
-                () = &mut calls, if !all_calls_done => {
-                    all_calls_done = true;
-                    continue;
-                }
-                response = confirmations.recv() => response,
-            };
-            match response {
-                Some((node, true)) => following.insert(node),
-                // Give up at the first denial, because the remaining voters may never respond.
-                Some((_, false)) | None => return false,
-            };
-        }
-        true
     }
 
     /// Confirms this node's leadership with a quorum and returns a read index. Tries Keyrum's check first, and then

@@ -15,6 +15,8 @@ use keyrum_runtime::lock;
 use keyrum_types::{LogIndex, NodeId};
 use tokio::sync::oneshot;
 
+use super::leadership_check::FastestQuorum;
+
 /// The most leadership checks that may be in flight to one follower. It exceeds what the reads of all nodes need at
 /// once, and bounds the backlog for a paused follower.
 const PENDING_CHECKS_MAX: u32 = 16;
@@ -27,6 +29,7 @@ pub(crate) struct Reads {
     lease_term: AtomicU64,
     /// How many leadership checks to each peer are still waiting for a response.
     pending_checks: Arc<Mutex<BTreeMap<NodeId, u32>>>,
+    pub(super) fastest_quorum: Mutex<FastestQuorum>,
 }
 
 impl Reads {

@@ -237,3 +237,41 @@ async fn a_probe_adds_up_a_slow_link_and_a_slow_disk() {
     let reason = probed_reason().await.unwrap();
     assert!(reason.contains("a round trip to its leader took 0.6 s"), "{reason}");
 }
+
+/// Catches reads that wait for a follower that has turned slow or silent, or that keep asking it first.
+#[tokio::test(start_paused = true)]
+async fn a_slow_follower_delays_one_read_by_at_most_10_ms() {
+    let cut = Fault::Cut { with: FaultScope::Nodes, direction: Direction::Both };
+    for (nodes, fault) in [(3, delay(100)), (3, cut.clone()), (5, cut)] {
+        let cluster = Cluster::with_nodes(nodes);
+        let (leading, followers) = start(&cluster).await;
+        let time_read = async || {
+            let began = Instant::now();
+            leading.read(ReadMode::Linearizable).await.unwrap();
+            began.elapsed()
+        };
+
+        let mut delayed_reads = 0;
+        for follower in &followers {
+            // Make this follower one of the fastest.
+            for other in followers.iter().filter(|other| other.node() != follower.node()) {
+                cluster.inject(other.node(), delay(1));
+            }
+            sleep(Duration::from_millis(200)).await;
+            time_read().await;
+            let healthy = time_read().await;
+
+            cluster.inject(follower.node(), fault.clone());
+            let (first, second) = (time_read().await, time_read().await);
+            assert!(first <= healthy + Duration::from_millis(10), "{fault:?}: {first:?} after {healthy:?}");
+            assert!(second < Duration::from_millis(5), "{fault:?}: {second:?}");
+            delayed_reads += usize::from(first >= Duration::from_millis(5));
+
+            for group in &followers {
+                cluster.hosts[&group.node()].faults.clear(None);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(delayed_reads, followers.len(), "{fault:?}: a check queried more than a quorum at once");
+    }
+}
