@@ -25,7 +25,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs. Without one, each seed draws its own.
 SCENARIO ?=
 
-.PHONY: run dist rehearse test test-all test-long test-forward model-drift verify verify-model fix bench hot-functions lab lab-night pages docs reference browser tools
+.PHONY: run dist rehearse test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night pages docs reference browser tools
 .PHONY: long-lane-processes long-lane-packages long-lane-simulations
 .PHONY: long-parity long-faults long-first-starts long-full-disks long-procedures long-clients long-releases
 .PHONY: long-simulations long-packages
@@ -142,11 +142,6 @@ fix: tools
 bench: tools
 	$(CARGO) build --profile dist --package keyrum-benches
 	$(TARGET)/dist/keyrum-benches $(BENCH_ARGS)
-
-# Regenerates the list of functions that the `release` profile links next to each other. Needs Valgrind.
-hot-functions: tools
-	$(CARGO) build --release --package keyrum
-	python3 xtask/hot_functions.py $(TARGET)/release/keyrum
 
 # Runs SEEDS simulations, starting at seed SEED, and writes an HTML report of the first one.
 lab: tools

@@ -80,7 +80,7 @@ lint_python() {
     PATH=$PWD/.venv/bin:$PATH
     for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py" \
       "$tests/released" "$tests/plans" "$benches/explore_pytest.py" "$examples/secret-failover" \
-      "$xtask/site" "$xtask/hot_functions.py"; do
+      "$xtask/site"; do
       ruff format --config pyproject.toml --check --quiet "$linted"
       ruff check --config pyproject.toml --quiet "$linted"
     done
@@ -89,7 +89,7 @@ lint_python() {
       "$xtask/managed_policies.py" "$tests/released/clients.py" "$tests/plans/record.py" \
       "$benches/explore_pytest.py" "$examples/secret-failover"
     # One run cannot check two modules named `record`.
-    mypy "$xtask/site" "$xtask/hot_functions.py" "$tests/released/record.py"
+    mypy "$xtask/site" "$tests/released/record.py"
   )
 }
 
