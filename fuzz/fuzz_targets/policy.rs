@@ -28,8 +28,15 @@ impl ConditionContext for UniformContext<'_> {
     }
 }
 
-const KINDS: [PolicyKind; 5] =
-    [PolicyKind::Key, PolicyKind::Identity, PolicyKind::Boundary, PolicyKind::Session, PolicyKind::Trust];
+const KINDS: [PolicyKind; 7] = [
+    PolicyKind::Key,
+    PolicyKind::Identity,
+    PolicyKind::Boundary,
+    PolicyKind::Session,
+    PolicyKind::Trust,
+    PolicyKind::ServiceControl,
+    PolicyKind::ResourceControl,
+];
 
 fuzz_target!(|input: &str| {
     let (value, text) = input.split_once('\n').unwrap_or(("", input));

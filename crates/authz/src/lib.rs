@@ -30,6 +30,7 @@
 
 #[cfg(test)]
 mod arn_tests;
+mod control;
 pub mod decide;
 mod decision;
 mod evidence;
@@ -42,6 +43,7 @@ mod request;
 mod request_view;
 mod wording;
 
+pub use control::ControlKind;
 pub use decide::{GrantMatch, IdentitySide, KeyPolicy, ResourceSide, decide, locks_out};
 pub use decision::{Denied, DeniedReason, DeniedResource, Permit, Principal, authorize};
 pub use evidence::{EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence, gather_evidence};

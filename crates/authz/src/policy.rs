@@ -39,6 +39,18 @@ pub enum PolicyKind {
     Session,
     /// A role's trust policy, which controls who may assume the role. It has only STS actions, and no resources.
     Trust,
+    /// A service control policy, which limits the principals of an organization's accounts. It names no principals.
+    ServiceControl,
+    /// A resource control policy, which limits the access to those accounts' resources. It only denies, and to
+    /// everyone.
+    ResourceControl,
+}
+
+impl PolicyKind {
+    /// Returns whether IAM's rules for `Sid` apply, which AWS KMS and AWS Organizations do not enforce.
+    fn has_strict_sids(self) -> bool {
+        !matches!(self, Self::Key | Self::ServiceControl | Self::ResourceControl)
+    }
 }
 
 /// The rules by which a document is validated.
@@ -125,8 +137,7 @@ impl Policy {
         let statements: Box<[Statement]> =
             statements.iter().map(|value| statement::parse(value, options)).collect::<Result<_, _>>()?;
 
-        // Only a key policy may repeat a `Sid`.
-        if kind != PolicyKind::Key {
+        if kind.has_strict_sids() {
             let mut seen_sids = BTreeSet::new();
             let all_sids = statements.iter().filter_map(|statement| statement.sid.as_ref());
             for sid in all_sids.filter(|sid| !sid.is_empty()) {

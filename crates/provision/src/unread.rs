@@ -1,7 +1,7 @@
 //! Decides whether a resource that Keyrum does not load may have keys or change permissions, and so is a gap in the
 //! failover check. Templates and Terraform share one table, so that a deployment cannot pass in only one of its forms.
 
-use keyrum_authz::{Element, RawPolicy, RawStatement};
+use keyrum_authz::{ControlKind, Element, Policy, RawPolicy, RawStatement};
 use keyrum_types::service_of;
 
 use crate::deployed::repair::policy_concerns_kms;
@@ -155,8 +155,9 @@ impl Rule {
                 value(property).map_or(is_required, |policy| policy.text().is_none_or(policy_concerns_kms))
             }
             Self::Share => values("resource_arn").iter().chain(&values("resource_arns")).any(may_be_key),
-            // An organization also has policies for tags and backups.
-            Self::OrganizationPolicy => text("type").is_none_or(|kind| kind.ends_with("_CONTROL_POLICY")),
+            Self::OrganizationPolicy => {
+                control_kind(text("type").as_deref()).is_some_and(|kind| may_restrict_key_use(kind, value("content")))
+            }
         };
         changes_permissions.then_some(Effect::Permissions)
     }
@@ -168,6 +169,19 @@ fn embeds_permissions(types: &str, properties: &str) -> bool {
     let names_kms = properties.to_ascii_lowercase().contains("kms");
     PERMISSION_TYPES.iter().any(|start| types.contains(start))
         || (names_kms && rules.any(|rule| rule == Rule::Share || properties.contains("Policy")))
+}
+
+/// Returns the kind of an organization's policy with this type, or `None` for one about tags, backups or the like.
+pub(crate) fn control_kind(type_name: Option<&str>) -> Option<ControlKind> {
+    type_name.map_or(Some(ControlKind::Service), ControlKind::from_type_name)
+}
+
+/// Returns whether a control policy can stop the use of a key. An unknown or malformed one can.
+fn may_restrict_key_use(kind: ControlKind, content: Option<PropertyValue>) -> bool {
+    let Some(PropertyValue::Known(text)) = content else {
+        return true;
+    };
+    Policy::parse(&text, kind.policy_kind()).ok().is_none_or(|policy| policy.restricts_key_use())
 }
 
 /// Returns whether a VPC endpoint's policy may deny a KMS request. The default policy allows everything to everyone.

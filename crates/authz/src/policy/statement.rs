@@ -26,7 +26,7 @@ use crate::request_view::RequestView;
 pub struct Statement {
     pub(crate) deny: bool,
     pub(crate) sid: Option<Box<str>>,
-    /// `None` in an identity policy, which applies to the identity that it is attached to.
+    /// `None` in an identity policy or a control policy, which applies to every request that it is evaluated for.
     principals: Option<Principals>,
     actions: PatternSet,
     resources: PatternSet,
@@ -240,14 +240,17 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
         _ => return Err(MalformedPolicy::InvalidEffect),
     };
 
+    if options.kind == PolicyKind::ResourceControl {
+        check_resource_control(&members, deny)?;
+    }
+
     let sid = match members.get("Sid") {
         Some(Json::Text(sid)) => Some(sid.as_str()),
         Some(_) if !options.is_stored => return Err(syntax("Sid is not a text")),
         Some(_) | None => None,
     };
-    let has_strict_sids = !matches!(options.kind, PolicyKind::Key);
     let alphanumeric = |sid: &str| sid.bytes().all(|b| b.is_ascii_alphanumeric());
-    if has_strict_sids && !sid.is_none_or(alphanumeric) {
+    if options.kind.has_strict_sids() && !sid.is_none_or(alphanumeric) {
         return Err(MalformedPolicy::InvalidSid);
     }
 
@@ -280,6 +283,31 @@ pub(crate) fn parse(value: &Json, options: ParseOptions) -> Result<Statement, Ma
     })
 }
 
+/// Checks the rules that only a resource control policy has. Source: AWS Organizations User Guide, "RCP syntax".
+fn check_resource_control(members: &Members<'_>, deny: bool) -> Result<(), MalformedPolicy> {
+    let is_wildcard = |value: &Json| value.text() == Some("*");
+    let names_everyone = match members.element_or_negation("Principal")? {
+        Some((false, Json::Object(kinds))) => {
+            matches!(&kinds[..], [(kind, names)] if kind == "AWS" && string_values(names) == Some(vec!["*"]))
+        }
+        Some((false, value)) => is_wildcard(value),
+        Some((true, _)) | None => false,
+    };
+
+    let rule = if !deny {
+        "must have the Effect Deny"
+    } else if !names_everyone {
+        "must have the Principal \"*\""
+    } else if members.get("NotAction").is_some() {
+        "cannot contain NotAction"
+    } else if members.get("Action").is_some_and(|actions| actions.items().iter().any(is_wildcard)) {
+        "must name the service of each action, as in kms:*"
+    } else {
+        return Ok(());
+    };
+    Err(syntax(format!("a statement of a resource control policy {rule}")))
+}
+
 /// Parses the `Principal` or `NotPrincipal` element. Returns `None` for the kinds of policy that name no principals.
 fn parse_principals(
     members: &Members<'_>,
@@ -289,10 +317,13 @@ fn parse_principals(
     let allows_session_id = is_stored || kind == PolicyKind::Trust;
     let element = members.element_or_negation("Principal")?;
     match kind {
-        PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session => match element {
+        PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session | PolicyKind::ServiceControl => match element
+        {
             None => return Ok(None),
             Some(_) => return Err(MalformedPolicy::PrincipalProhibited),
         },
+        // It can only name everyone.
+        PolicyKind::ResourceControl => return Ok(None),
         // Source: IAM User Guide, "NotPrincipal". A role's trust policy cannot contain this element.
         PolicyKind::Trust if element.is_some_and(|(negated, _)| negated) => {
             return Err(syntax("a trust policy has no element NotPrincipal"));
@@ -357,9 +388,7 @@ fn parse_actions(members: &Members<'_>, options: ParseOptions) -> Result<Pattern
         return match options.kind {
             // The statement is valid but has no effect.
             PolicyKind::Key => Ok(PatternSet::Nothing),
-            PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session | PolicyKind::Trust => {
-                Err(MalformedPolicy::NoAction)
-            }
+            _ => Err(MalformedPolicy::NoAction),
         };
     };
 
@@ -375,7 +404,7 @@ fn parse_actions(members: &Members<'_>, options: ParseOptions) -> Result<Pattern
                     return Err(MalformedPolicy::NotAnAssumeRoleAction);
                 }
             }
-            PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session => {
+            _ => {
                 if *text != "*" && !has_valid_vendor {
                     return Err(MalformedPolicy::NoVendor);
                 }
@@ -406,7 +435,7 @@ fn parse_resources(
             // The statement is valid but has no effect.
             PolicyKind::Key => Ok((PatternSet::Nothing, Box::default())),
             PolicyKind::Trust => Ok((PatternSet::Everything, Box::default())),
-            PolicyKind::Identity | PolicyKind::Boundary | PolicyKind::Session => Err(MalformedPolicy::NoResource),
+            _ => Err(MalformedPolicy::NoResource),
         };
     };
     if options.kind == PolicyKind::Trust {

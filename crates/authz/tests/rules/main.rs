@@ -5,6 +5,7 @@ mod fixtures;
 mod generate;
 mod pair;
 mod properties;
+mod table_control;
 mod table_decisions;
 mod table_grants;
 mod table_language;

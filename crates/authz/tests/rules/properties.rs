@@ -10,8 +10,15 @@ use serde_json::{Value, json};
 use crate::pair::{decision, policies};
 use crate::{generate, pair};
 
-const KINDS: [PolicyKind; 5] =
-    [PolicyKind::Key, PolicyKind::Identity, PolicyKind::Boundary, PolicyKind::Session, PolicyKind::Trust];
+const KINDS: [PolicyKind; 7] = [
+    PolicyKind::Key,
+    PolicyKind::Identity,
+    PolicyKind::Boundary,
+    PolicyKind::Session,
+    PolicyKind::Trust,
+    PolicyKind::ServiceControl,
+    PolicyKind::ResourceControl,
+];
 
 /// Parses a text as every kind of policy, and evaluates each result.
 fn parse_and_evaluate(text: &str) {

@@ -159,6 +159,8 @@ fn documents() {
             "boundary" => PolicyKind::Boundary,
             "session" => PolicyKind::Session,
             "trust" => PolicyKind::Trust,
+            "scp" => PolicyKind::ServiceControl,
+            "rcp" => PolicyKind::ResourceControl,
             other => panic!("unknown policy kind {other}"),
         };
         // A cell that starts with a quote holds the members of one statement. Any other cell is a whole document.

@@ -27,6 +27,10 @@ fn trust() -> Value {
     json!({ "Statement": { "Effect": "Allow", "Action": "sts:AssumeRole", "Principal": { "AWS": "111122223333" } } })
 }
 
+fn deny(action: &str) -> String {
+    json!({ "Statement": { "Effect": "Deny", "Action": action, "Resource": "*" } }).to_string()
+}
+
 /// Reads files with these texts, and returns everything that they describe, or else the error.
 fn read(texts: &[String]) -> String {
     read_under(&ANY_REGION, texts)
@@ -219,6 +223,9 @@ fn what_no_file_defines_is_a_gap() {
         (("aws_cloudformation_stack", "s", json!({ "template_body": "AWS::EC2::VPCEndpoint kms Policy" })), "{gap"),
         (("aws_cloudformation_stack", "s", json!({ "template_body": "AWS::EC2::VPCEndpoint s3 Policy" })), "!{gap"),
         (("aws_organizations_policy", "p", json!({ "type": "SERVICE_CONTROL_POLICY" })), "kind:permissions"),
+        (("aws_organizations_policy", "p", json!({ "content": deny("kms:Decrypt") })), "kind:permissions"),
+        (("aws_organizations_policy", "p", json!({ "content": deny("s3:*") })), "!{gap"),
+        (("aws_organizations_policy", "p", json!({ "content": deny("s3") })), "kind:permissions"),
         (("aws_cloudcontrolapi_resource", "r", json!({ "type_name": "AWS::KMS::ReplicaKey" })), "kind:key,"),
         (("aws_cloudcontrolapi_resource", "r", json!({ "type_name": "AWS::S3::Bucket" })), "!{gap"),
         (

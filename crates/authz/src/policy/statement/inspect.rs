@@ -20,6 +20,12 @@ impl Statement {
         self.actions.may_match(&[], action)
     }
 
+    /// Returns whether the statement has no conditions, and covers every resource.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        let is_wildcard = |pattern: &Pattern| pattern.matches_resolved("*");
+        self.conditions.is_empty() && matches!(&self.resources, PatternSet::AnyOf(all) if all.iter().any(is_wildcard))
+    }
+
     /// Returns whether the statement covers a resource for some values of its policy variables.
     pub fn may_cover_resource(&self, arn: &str) -> bool {
         self.resources.may_match(&self.completed_resources, arn)

@@ -21,11 +21,12 @@ use super::policy_document::LateDocument;
 use crate::deployed::inventory::HolderKind;
 
 /// The attributes that Keyrum reads, in order. `grant_token` and `key_material_base64` are not among them.
-const ATTRIBUTES: [&str; 68] = [
+const ATTRIBUTES: [&str; 69] = [
     "arn",
     "assume_role_policy",
     "bucket",
     "constraints",
+    "content",
     "custom_key_store_id",
     "customer_master_key_spec",
     "description",
