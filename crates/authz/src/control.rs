@@ -59,6 +59,19 @@ impl fmt::Display for ControlKind {
     }
 }
 
+/// A control policy that applies to a request.
+#[derive(Debug, Clone, Copy)]
+pub struct AppliedControlPolicy<'a> {
+    /// The kind of policy.
+    pub kind: ControlKind,
+    /// The policy's index in its organization, by which the evidence names it.
+    pub number: usize,
+    /// The ARN for the denial message, or `None` for a requester outside the organization, who must not learn it.
+    pub arn: Option<&'a str>,
+    /// The parsed document.
+    pub policy: &'a Policy,
+}
+
 impl Policy {
     /// Returns whether this control policy has Allow statements, and they do not allow all of KMS unconditionally.
     pub fn is_allow_list(&self) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! The evaluation follows IAM's rules:
 //!
-//! 1. An explicit Deny in any policy denies the request.
+//! 1. An explicit Deny in any policy denies the request. An organization's control policies are tried first.
 //! 2. For a requester in the key's account, an Allow in the key policy or a grant is sufficient. An Allow in an
 //!    identity policy is also sufficient if the key policy delegates to the account.
 //! 3. For a requester in another account, both the key's account and the requester's account must allow the request.
@@ -18,6 +18,7 @@
 
 use keyrum_types::{AccountId, GrantId};
 
+use crate::control::AppliedControlPolicy;
 use crate::decision::{Denied, DeniedReason, DeniedResource, Permit};
 use crate::evidence;
 use crate::policy::{Policy, PolicyEvaluation};
@@ -25,7 +26,7 @@ use crate::principal::{NamedPrincipal, PrincipalMatch};
 use crate::request::{AuthorizationRequest, PrincipalKind, Requester};
 use crate::request_view::RequestView;
 
-/// The policies that are attached to the requester.
+/// The policies that are attached to the requester, and those by which an organization limits its request.
 #[derive(Debug, Clone, Default)]
 pub struct IdentitySide<'a> {
     /// Whether the requester is an account's root user or a session of an undeclared role. Such a requester needs no
@@ -37,6 +38,8 @@ pub struct IdentitySide<'a> {
     pub boundary: Option<&'a Policy>,
     /// The session policies. If there are any, at least one of them must also allow the request.
     pub session_policies: Vec<&'a Policy>,
+    /// The control policies of the requester's account and of the resource's. They bind a root user too.
+    pub control_policies: Vec<AppliedControlPolicy<'a>>,
     /// Whether `NotPrincipal` can exempt this requester from a Deny although it has a boundary. Log entries below
     /// feature level 14 are replayed that way.
     pub is_exempt_despite_boundary: bool,
@@ -96,7 +99,7 @@ pub enum KeyPolicy<'a> {
 
 impl ResourceSide<'_> {
     /// Returns the account that owns the resource, if there is a resource.
-    pub(crate) fn owner(&self) -> Option<AccountId> {
+    pub fn owner(&self) -> Option<AccountId> {
         match *self {
             Self::None => None,
             Self::Key { owner, .. } | Self::Retirement { owner, .. } => Some(owner),
@@ -201,7 +204,7 @@ pub fn decide(
     resource: &ResourceSide<'_>,
 ) -> Result<Permit, Denied> {
     let result = evaluate(request, identity, resource);
-    evidence::record(|| evidence::gather_evidence(request, identity, resource, result));
+    evidence::record(|| evidence::gather_evidence(request, identity, resource, result.clone()));
     match result {
         Ok(()) => Ok(Permit::new(request.action)),
         Err(reason) => Err(Denied {
@@ -217,10 +220,11 @@ pub fn decide(
 /// does not allow the requester to call PutKeyPolicy.
 ///
 /// `request` is the request that sets the policy. Its condition keys are assumed to hold for a later PutKeyPolicy too.
+/// Control policies do not count, because they can change without the key.
 pub fn locks_out(policy: &Policy, request: &AuthorizationRequest<'_>, identity: &IdentitySide<'_>) -> bool {
     let put_key_policy = AuthorizationRequest { action: "PutKeyPolicy", ..*request };
     let key = ResourceSide::Key { owner: request.requester.account, policy: KeyPolicy::Parsed(policy), grant: None };
-    evaluate(&put_key_policy, identity, &key).is_err()
+    evaluate_permissions(&put_key_policy, identity, &key).is_err()
 }
 
 /// Returns how the denial message identifies the resource. The ARN of another account's resource is hidden.
@@ -236,8 +240,23 @@ fn denied_resource(request: &AuthorizationRequest<'_>, resource: &ResourceSide<'
     }
 }
 
-/// Evaluates both sides of a request, and returns the reason if the request is denied.
-fn evaluate(
+/// Returns the reason for which [`decide`] would deny a request. It issues no permit, and records no evidence.
+pub fn evaluate(
+    request: &AuthorizationRequest<'_>,
+    identity: &IdentitySide<'_>,
+    resource: &ResourceSide<'_>,
+) -> Result<(), DeniedReason> {
+    if !identity.control_policies.is_empty() {
+        let view = RequestView::new(request, resource.owner().unwrap_or(request.requester.account));
+        if let Some(denying) = identity.control_policies.iter().find(|control| control.policy.evaluate(&view).denied) {
+            return Err(DeniedReason::DeniedByControlPolicy { kind: denying.kind, arn: denying.arn.map(Box::from) });
+        }
+    }
+    evaluate_permissions(request, identity, resource)
+}
+
+/// Evaluates both sides of a request without the control policies, and returns the reason if the request is denied.
+fn evaluate_permissions(
     request: &AuthorizationRequest<'_>,
     identity: &IdentitySide<'_>,
     resource: &ResourceSide<'_>,
@@ -269,7 +288,7 @@ fn evaluate(
 
     let mut denied = None;
     for requirements in alternatives.into_iter().flatten() {
-        match (identity_verdict.check(requirements), denied) {
+        match (identity_verdict.check(requirements), &denied) {
             (Ok(()), _) => return Ok(()),
             (Err(reason), None) => denied = Some(reason),
             // Prefer the reason of an alternative that needs no identity policy, because that alternative came closer

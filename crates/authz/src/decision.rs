@@ -7,6 +7,8 @@ use std::fmt;
 use keyrum_types::AccountId;
 use serde::{Deserialize, Serialize};
 
+use crate::control::ControlKind;
+
 /// The caller of a request, as the legacy rule [`authorize`] sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Principal<'a> {
@@ -97,7 +99,7 @@ impl fmt::Display for DeniedResource {
 }
 
 /// The layer of authorization that denied a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeniedReason {
     /// `because no identity-based policy allows the kms:<action> action`.
     NoIdentityBasedPolicy,
@@ -121,6 +123,31 @@ pub enum DeniedReason {
     NoSessionPolicy,
     /// `because no permissions boundary allows the kms:<action> action`.
     NoPermissionsBoundary,
+    /// `with an explicit deny in a service control policy: <arn>`, or in a resource control policy.
+    DeniedByControlPolicy {
+        /// The kind of policy.
+        kind: ControlKind,
+        /// The policy's ARN, unless the caller is outside the organization.
+        arn: Option<Box<str>>,
+    },
+}
+
+impl DeniedReason {
+    /// Returns the end of AWS's message for a Deny in a control policy, or `None` for any other reason.
+    pub fn control_policy_text(&self) -> Option<String> {
+        match self {
+            Self::DeniedByControlPolicy { kind, arn: Some(arn) } => {
+                Some(format!("with an explicit deny in a {kind}: {arn}"))
+            }
+            Self::DeniedByControlPolicy { kind, arn: None } => Some(format!("with an explicit deny in a {kind}")),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the resource's own policy and grants do not admit the caller.
+    pub fn is_about_resource_policy(&self) -> bool {
+        matches!(self, Self::NoResourceBasedPolicy | Self::DeniedByResourcePolicy)
+    }
 }
 
 impl fmt::Display for DeniedReason {
@@ -136,6 +163,7 @@ impl fmt::Display for DeniedReason {
             Self::DeniedByPermissionsBoundary => "a permissions boundary denies it",
             Self::NoSessionPolicy => "no session policy allows it",
             Self::NoPermissionsBoundary => "no permissions boundary allows it",
+            Self::DeniedByControlPolicy { kind, .. } => return write!(f, "a {kind} denies it"),
         })
     }
 }

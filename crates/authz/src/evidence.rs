@@ -64,6 +64,8 @@ pub enum PolicySource {
     Session(usize),
     /// The key policy, or the role's trust policy.
     Resource,
+    /// The control policy with this [number](crate::AppliedControlPolicy::number).
+    Control(usize),
 }
 
 /// The reason why a statement does not apply.
@@ -130,7 +132,9 @@ pub fn gather_evidence(
     let mut add_statements = |policy: &Policy, source: PolicySource, view: &RequestView<'_>| {
         let numbered = policy.statements().iter().enumerate();
         let evaluated = numbered.filter_map(|(index, statement)| evaluate_statement(statement, index, source, view));
-        for statement in evaluated {
+        // The Allow statements of a control policy are not evaluated.
+        let is_control = matches!(source, PolicySource::Control(_));
+        for statement in evaluated.filter(|statement| statement.is_deny || !is_control) {
             // The deciding Deny is reported even beyond the limit.
             let is_deciding = statement.denies() && !statements.iter().any(EvaluatedStatement::denies);
             if statements.len() < STATEMENTS_MAX || is_deciding {
@@ -139,6 +143,9 @@ pub fn gather_evidence(
         }
     };
 
+    for control in &identity.control_policies {
+        add_statements(control.policy, PolicySource::Control(control.number), &view);
+    }
     for (index, policy) in identity.policies.iter().enumerate() {
         add_statements(policy, PolicySource::Identity(index), &view);
     }

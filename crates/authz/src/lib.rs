@@ -4,7 +4,8 @@
 //! [`Policy::parse`] parses a document once, including its wildcard patterns, variables, numbers, dates and address
 //! ranges. [`decide()`] then evaluates an [`AuthorizationRequest`] against two inputs:
 //!
-//! - [`IdentitySide`]: the requester's identity policies, permissions boundary and session policies.
+//! - [`IdentitySide`]: the requester's identity policies, permissions boundary and session policies, and the control
+//!   policies of an organization.
 //! - [`ResourceSide`]: a key's policy and grants, or a grant that is to be retired.
 //!
 //! The evaluator looks up a condition key in the [`ConditionContext`] only when a policy needs it. It derives the keys
@@ -43,8 +44,8 @@ mod request;
 mod request_view;
 mod wording;
 
-pub use control::ControlKind;
-pub use decide::{GrantMatch, IdentitySide, KeyPolicy, ResourceSide, decide, locks_out};
+pub use control::{AppliedControlPolicy, ControlKind};
+pub use decide::{GrantMatch, IdentitySide, KeyPolicy, ResourceSide, decide, evaluate, locks_out};
 pub use decision::{Denied, DeniedReason, DeniedResource, Permit, Principal, authorize};
 pub use evidence::{EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence, gather_evidence};
 pub use grant_constraints::{

@@ -414,9 +414,10 @@ pub(crate) enum Identity {
         #[command(flatten)]
         cluster: ClusterSelector,
     },
-    /// Print an account, user or role as JSON, including its policies
+    /// Print an account, user, role or organization as JSON, including its policies
     Show {
-        /// Account, user or role, such as 111122223333, ada, user/ada, 111122223333:user/ada or an ARN
+        /// Account, user or role, such as 111122223333, ada, user/ada, 111122223333:user/ada or an ARN, or the
+        /// organization's ID
         name: String,
         #[command(flatten)]
         cluster: ClusterSelector,
@@ -428,7 +429,7 @@ pub(crate) enum Identity {
         #[command(flatten)]
         cluster: ClusterSelector,
     },
-    /// Delete a user, a role, or an account that has no users or roles
+    /// Delete a user, a role, an account that has no users or roles, or the organization by its ID
     ///
     /// The identity's access keys and sessions stop working. An identity that you create later with the same name is a
     /// different principal, so policies and grants that named the deleted identity do not apply to it.

@@ -12,9 +12,10 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::region_client::{RegionClient, RegionError};
 use keyrum_node::parse_errors;
 use keyrum_node::topology::line_of;
-use keyrum_server::IdentitiesForm;
 use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
+use keyrum_server::{IdentitiesForm, IdentityFileError};
 use keyrum_service::check_identities;
+use keyrum_state::Organization;
 use keyrum_terminal::output;
 use keyrum_terminal::progress::Progress;
 use keyrum_types::{Region, text};
@@ -36,8 +37,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct IdentitiesFile {
     file: PathBuf,
     contents: IdentitiesForm,
-    /// The total number of accounts, users and roles.
+    /// The total number of identities.
     count: usize,
+    has_organization: bool,
 }
 
 /// Why identities could not be read, listed or applied.
@@ -97,14 +99,17 @@ impl IdentitiesFile {
         let text = text::decode(&bytes).and_then(text::normalize_line_ends).map_err(|error| {
             IdentitiesError::Malformed { file: file.to_owned(), line: error.line, problem: error.problem.to_owned() }
         })?;
-        let contents = parse(file, &text)?;
+        let mut contents = parse(file, &text)?;
 
         let malformed = |line, problem| IdentitiesError::Malformed { file: file.to_owned(), line, problem };
         // The plan is the list of accounts to create, with their users and roles.
-        let plan = contents
-            .plan()
-            .map_err(|error| malformed(LineIndex::build(&text).line_of_error(&error), error.to_string()))?;
-        check_identities(&plan).map_err(|rejection| {
+        let invalid =
+            |error: IdentityFileError| malformed(LineIndex::build(&text).line_of_error(&error), error.to_string());
+        let plan = contents.plan().map_err(invalid)?;
+        contents.read_policy_files(|name| read_policy(&file.with_file_name(name))).map_err(invalid)?;
+        // The partition does not affect validity.
+        let organization = contents.organization(&plan, "aws").map_err(invalid)?;
+        check_identities(&plan, organization.as_ref()).map_err(|rejection| {
             let (name, refusal) = &*rejection;
             malformed(LineIndex::build(&text).line_of_refusal(name, refusal), refusal.to_string())
         })?;
@@ -119,8 +124,19 @@ impl IdentitiesFile {
             }
         }
 
+        for warning in organization.iter().flat_map(Organization::warnings) {
+            output::print_stderr(&format!("keyrum: warning: {}: {warning}", file.display()));
+        }
+
+        let has_organization = organization.is_some();
         let users_and_roles = plan.iter().map(|account| account.users.len() + account.roles.len());
-        Ok(Self { file: file.to_owned(), count: plan.len() + users_and_roles.sum::<usize>(), contents })
+        let count = plan.len() + users_and_roles.sum::<usize>() + usize::from(has_organization);
+        Ok(Self { file: file.to_owned(), count, has_organization, contents })
+    }
+
+    /// Returns whether the file describes an organization.
+    pub fn has_organization(&self) -> bool {
+        self.has_organization
     }
 
     /// Returns whether the file has the user or role with this ARN, or the role of this session.
@@ -182,6 +198,12 @@ impl IdentitiesFile {
         let replace = false;
         Ok(startup_summary(&self.file, &self.apply(first, replace).await.map_err(failed)?))
     }
+}
+
+/// Returns the text of a policy's file. The error is the path and the cause.
+fn read_policy(file: &Path) -> Result<String, String> {
+    let text = std::fs::read(file).and_then(|bytes| Ok(text::decode(&bytes)?));
+    text.map_err(|cause| format!("{} ({cause})", file.display()))
 }
 
 /// Parses the text of an identities file. An error omits string values, which may be secrets.
@@ -328,6 +350,25 @@ mod tests {
         assert_eq!(line_for("access_keys = [{ id = 'ASIAEXAMPLE000000001' }]\n"), 3);
         assert_eq!(line_for(&format!("{user}path = 'no-slashes'\n")), 4);
         assert_eq!(line_for(&format!("{user}policies.b = 'no JSON'\npolicies.a = 'no JSON'\n")), 6);
+    }
+
+    /// Catches a control policy's file that is not found beside the identities file, and a malformed policy that is
+    /// loaded, or whose error lacks its cause or its line.
+    #[test]
+    fn control_policies_are_read_and_checked() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, policy) = (dir.path().join("identities.toml"), dir.path().join("rcp.json"));
+        let text = "[organization]\nid = \"o-a\"\nroot = \"r-a\"\nmanagement_account = \"999988887777\"\n\
+                    [[organization.resource_control_policy]]\nname = \"p\"\ntargets = [\"r-a\"]\nfile = \"rcp.json\"\n";
+        std::fs::write(&file, text).unwrap();
+        let error = || IdentitiesFile::read(&file).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(error().contains("line 6: the organization is invalid: the policy p: cannot read"), "{}", error());
+
+        let statement = r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"kms:*","Resource":"*"}}"#;
+        std::fs::write(&policy, statement.replace("Deny", "Allow")).unwrap();
+        assert!(error().contains("line 6") && error().contains("must have the Effect Deny"), "{}", error());
+        std::fs::write(&policy, statement).unwrap();
+        assert!(IdentitiesFile::read(&file).unwrap().has_organization());
     }
 
     /// Catches an error that names the wrong line, or that reveals a secret.

@@ -7,8 +7,8 @@ use keyrum_control::region_client::RegionClient;
 use keyrum_control::role_session::{RoleSession, SessionRequest};
 use keyrum_operator::identities::{self, IdentitiesError, IdentitiesFile, change_notes};
 use keyrum_server::admin::identities::{
-    IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedPrincipal, ListedRole,
-    ListedUser,
+    IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedOrganization, ListedPrincipal,
+    ListedRole, ListedUser,
 };
 use keyrum_terminal::output;
 use keyrum_types::{PrincipalName, text};
@@ -21,16 +21,17 @@ use crate::{Failure, selection};
 pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
     let (cluster, request) = match command {
         Identity::List { account, cluster } => {
-            let mut accounts = fetch_identities(&cluster).await?.accounts;
+            let IdentityList { mut accounts, organization, .. } = fetch_identities(&cluster).await?;
             accounts.retain(|listed| account.is_none_or(|id| listed.id == id.to_string()));
-            output::report(&table(&accounts), &json!(accounts))?;
+            let mut text = table(&accounts);
+            if let (None, Some(organization)) = (account, &organization) {
+                text += &organization_table(organization);
+            }
+            output::report(&text, &json!(accounts))?;
             return Ok(ExitCode::SUCCESS);
         }
         Identity::Show { name, cluster } => {
-            let all_identities = fetch_identities(&cluster).await?;
-            let principal = all_identities.resolve(&name.parse()?)?;
-            let identity = find_identity(&all_identities, &principal).ok_or(IdentitiesError::NoSuchIdentity(name))?;
-            let json = identity.to_json();
+            let json = show(&fetch_identities(&cluster).await?, name)?;
             output::report(&format!("{json:#}\n"), &json)?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -123,6 +124,24 @@ impl ListedIdentity<'_> {
             Self::Role(role) => json!(role),
         }
     }
+}
+
+/// Returns the JSON of the identity that a name selects.
+fn show(all_identities: &IdentityList, name: String) -> Result<Value, Failure> {
+    if let Some(organization) = all_identities.organization.as_ref().filter(|organization| organization.id == name) {
+        return Ok(json!(organization));
+    }
+    let principal = all_identities.resolve(&name.parse()?)?;
+    Ok(find_identity(all_identities, &principal).ok_or(IdentitiesError::NoSuchIdentity(name))?.to_json())
+}
+
+fn organization_table(organization: &ListedOrganization) -> String {
+    let ListedOrganization { id, management_account, members, policies } = organization;
+    let mut text = format!("{id}  management account {management_account}  accounts: {}\n", members.len());
+    for policy in policies {
+        text += &format!("  {}  {}  {}\n", policy.arn, policy.name, policy.targets.join(","));
+    }
+    text
 }
 
 /// Returns the identity with this full name.

@@ -24,7 +24,7 @@ pub(super) struct LineIndex {
     access_keys: BTreeMap<String, usize>,
 }
 
-/// The lines of an account, a user or a role.
+/// The lines of an account, a user, a role or the organization.
 struct IdentityLines {
     name: usize,
     /// Each policy, by the words with which a [`Refusal::InvalidIdentity`] about it begins its problem.
@@ -35,6 +35,21 @@ struct IdentityLines {
 struct File {
     #[serde(default)]
     account: Vec<Account>,
+    organization: Option<Organization>,
+}
+
+#[derive(Deserialize)]
+struct Organization {
+    id: Spanned<String>,
+    #[serde(default)]
+    service_control_policy: Vec<ControlPolicy>,
+    #[serde(default)]
+    resource_control_policy: Vec<ControlPolicy>,
+}
+
+#[derive(Deserialize)]
+struct ControlPolicy {
+    name: Spanned<String>,
 }
 
 #[derive(Deserialize)]
@@ -74,6 +89,13 @@ impl LineIndex {
         };
 
         let line = |span: std::ops::Range<usize>| line_of(text, span.start);
+        if let Some(organization) = &file.organization {
+            let policies = organization.service_control_policy.iter().chain(&organization.resource_control_policy);
+            let policies =
+                policies.map(|policy| (format!("the policy {}", policy.name.get_ref()), line(policy.name.span())));
+            let lines = IdentityLines { name: line(organization.id.span()), policies: policies.collect() };
+            index.identities.insert(IdentityName::Organization, lines);
+        }
         for account in file.account {
             let account_line = line(account.id.span());
             let Ok(id) = account.id.get_ref().parse::<AccountId>() else {
@@ -98,12 +120,16 @@ impl LineIndex {
         index
     }
 
-    /// Returns the line of an invalid account ID or of a duplicate.
+    /// Returns the line of an invalid account ID, of a duplicate, or of an error in the organization.
     pub(super) fn line_of_error(&self, error: &IdentityFileError) -> usize {
         let line = match error {
             IdentityFileError::InvalidAccountId { id } => self.invalid_accounts.get(id),
             IdentityFileError::DuplicateIdentity { name } => self.identities.get(name).map(|lines| &lines.name),
             IdentityFileError::DuplicateAccessKey { id } => self.access_keys.get(id),
+            IdentityFileError::InvalidOrganization { problem } => {
+                let lines = self.identities.get(&IdentityName::Organization);
+                lines.map(|lines| lines.of_policy(problem).unwrap_or(&lines.name))
+            }
         };
         line.copied().unwrap_or(FIRST_LINE)
     }
@@ -118,8 +144,7 @@ impl LineIndex {
         };
 
         // Only `problem` names the part. That text is stored, and in the state digest, so it never changes.
-        let policies = lines.policies.iter().filter(|(words, _)| problem.starts_with(words));
-        if let Some((_, line)) = policies.max_by_key(|(words, _)| words.len()) {
+        if let Some(line) = lines.of_policy(problem) {
             return *line;
         }
 
@@ -128,6 +153,14 @@ impl LineIndex {
         let by_name = (name.to_string().len(), lines.name);
         let (_, line) = keys.map(|(id, line)| (id.len(), *line)).fold(by_name, Ord::max);
         line
+    }
+}
+
+impl IdentityLines {
+    /// Returns the line of the policy that a problem is about.
+    fn of_policy(&self, problem: &str) -> Option<&usize> {
+        let policies = self.policies.iter().filter(|(words, _)| problem.starts_with(words));
+        policies.max_by_key(|(words, _)| words.len()).map(|(_, line)| line)
     }
 }
 

@@ -2,35 +2,40 @@
 //!
 //! After a change, the node waits up to 10 seconds for it to reach the other Regions, and reports which have it.
 
+mod organization;
 mod responses;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_service::{AccessKeyPlan, AccountPlan, IdentityError, RolePlan, Service, ServiceError, UserPlan};
-use keyrum_state::{IdentityName, Refusal};
+use keyrum_state::{IdentityName, Organization, Refusal};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
+use self::organization::OrganizationForm;
 pub use self::responses::{
     ApplySummary, DifferingIdentity, GeneratedAccessKey, IdentityChange, IdentityList, ListedAccessKey, ListedAccount,
-    ListedPrincipal, ListedRole, ListedUser, ReplicationStatus,
+    ListedControlPolicy, ListedOrganization, ListedPrincipal, ListedRole, ListedUser, ReplicationStatus,
 };
 use super::AdminError;
 
 /// How long the node waits for a change to reach the other Regions before it responds.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An identity file is a list of accounts with their users and roles.
+/// An identity file is a list of accounts with their users and roles, and optionally their organization.
 #[derive(Clone, Deserialize, Serialize, Default)]
 #[serde(deny_unknown_fields)]
 pub struct IdentitiesForm {
     /// The accounts, each in an `[[account]]` table.
     #[serde(default, rename = "account")]
     accounts: Vec<AccountForm>,
+    /// The organization, with its service control policies and resource control policies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    organization: Option<OrganizationForm>,
 }
 
 // Each `Form` type is the serialized form of one part of the file. They hold secrets, so they do not implement `Debug`.
@@ -170,6 +175,12 @@ pub enum IdentityFileError {
         /// The repeated id.
         id: String,
     },
+    /// The `[organization]` table is invalid.
+    #[error("the organization is invalid: {problem}")]
+    InvalidOrganization {
+        /// The cause. It starts with `the policy NAME` if it is about one policy.
+        problem: String,
+    },
 }
 
 impl IdentitiesForm {
@@ -180,6 +191,25 @@ impl IdentitiesForm {
         let plan: Vec<AccountPlan> = plan.collect::<Result<_, _>>()?;
         check_unique(&plan)?;
         Ok(plan)
+    }
+
+    /// Replaces each `file` of a control policy with the text that `read` returns for it. A node reads no such file.
+    pub fn read_policy_files(
+        &mut self,
+        read: impl Fn(&str) -> Result<String, String>,
+    ) -> Result<(), IdentityFileError> {
+        let result = self.organization.as_mut().map_or(Ok(()), |form| form.read_files(read));
+        result.map_err(|problem| IdentityFileError::InvalidOrganization { problem })
+    }
+
+    /// Returns the file's organization, with ARNs of `partition`. `accounts` is the file's [`plan`](Self::plan).
+    pub fn organization(
+        &self,
+        accounts: &[AccountPlan],
+        partition: &str,
+    ) -> Result<Option<Organization>, IdentityFileError> {
+        let record = self.organization.as_ref().map(|form| form.record(accounts, partition));
+        record.transpose().map_err(|problem| IdentityFileError::InvalidOrganization { problem })
     }
 }
 
@@ -277,7 +307,7 @@ pub enum IdentityAction {
         #[serde(default)]
         replace: bool,
     },
-    /// Deletes an identity.
+    /// Deletes an identity. The name can also be the organization's ID.
     Delete { name: String },
     /// Generates an access key for a user, or for an account's root user.
     CreateAccessKey { name: String },
@@ -297,6 +327,9 @@ async fn require_name(service: &Service, text: &str) -> Result<IdentityName, Adm
         // Only a name without an account needs the current identities.
         Err(PrincipalError::Unknown(..)) => {
             let state = service.log().latest_identities().await?;
+            if state.organization().is_some_and(|organization| organization.id == text) {
+                return Ok(IdentityName::Organization);
+            }
             let arns = state.principal_arns();
             let expanded = text.parse().and_then(|name| state.stacks().expand(name, &arns));
             expanded.and_then(|name| parse_name(&name.to_string(), &arns))
@@ -347,8 +380,10 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
     let mut response = IdentityChange::default();
     let changed_identities = match action {
         IdentityAction::Apply { identities, replace } => {
-            let plan = identities.plan().map_err(|error| AdminError(400, error.to_string()))?;
-            let report = service.identities().apply_identities(&plan, replace).await?;
+            let invalid = |error: IdentityFileError| AdminError(400, error.to_string());
+            let plan = identities.plan().map_err(invalid)?;
+            let organization = identities.organization(&plan, service.region().partition()).map_err(invalid)?;
+            let report = service.identities().apply_identities(&plan, organization.as_ref(), replace).await?;
             let differing = report
                 .differing
                 .iter()
@@ -429,6 +464,7 @@ impl From<IdentityError> for AdminError {
             IdentityError::NotHomeRegion { .. } | IdentityError::Contended { .. } => 409,
             IdentityError::NoSuchAccessKey { .. }
             | IdentityError::NoSuchPolicy { .. }
+            | IdentityError::OrganizationConflict(_)
             | IdentityError::CannotHave { .. } => 400,
             IdentityError::PlanRejected(refusal) | IdentityError::Service(ServiceError::Refused(refusal)) => {
                 match refusal {

@@ -61,7 +61,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         evidence.statements.iter().find(|item| item.denies()).map(|item| context.explain_statement(evidence, item));
 
     let name = |source| Some(context.policy(evidence, source).0);
-    let policy = evidence.denied.and_then(|reason| match reason {
+    let policy = evidence.denied.as_ref().and_then(|reason| match reason {
         DeniedReason::NoIdentityBasedPolicy => Some("identity-based policies".to_owned()),
         DeniedReason::NoResourceBasedPolicy => name(PolicySource::Resource),
         DeniedReason::NoSessionPolicy => name(PolicySource::Session(0)),
@@ -69,6 +69,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         DeniedReason::DeniedByIdentityPolicy
         | DeniedReason::DeniedByResourcePolicy
         | DeniedReason::DeniedBySessionPolicy
+        | DeniedReason::DeniedByControlPolicy { .. }
         | DeniedReason::DeniedByPermissionsBoundary => deny.as_ref().map(|deny| deny.policy.clone()),
         DeniedReason::NoCaller | DeniedReason::RegionOnly => None,
     });
@@ -76,7 +77,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
     Denial {
         action: Some(qualified_action(evidence)),
         resource: Some(evidence.resource.clone()),
-        reason: evidence.denied.map(|reason| reason.to_string()).unwrap_or_default(),
+        reason: evidence.denied.as_ref().map(ToString::to_string).unwrap_or_default(),
         policy,
         statement: deny.as_ref().map(|deny| deny.number),
         sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),
@@ -107,7 +108,7 @@ impl ExplanationContext<'_> {
             action: qualified_action(evidence),
             resource: evidence.resource.clone(),
             allowed: evidence.denied.is_none(),
-            reason: evidence.denied.map(|reason| reason.to_string()),
+            reason: evidence.denied.as_ref().map(ToString::to_string),
             statements,
             grant: grant.map(|grant| MatchingGrant {
                 id: grant.id.to_string(),
@@ -176,6 +177,10 @@ impl ExplanationContext<'_> {
                 let text = self.key(evidence).map(|key| self.state.key_policy_document(key));
                 ("key policy".to_owned(), text.unwrap_or_default())
             }
+            PolicySource::Control(number) => match self.state.organization().and_then(|it| it.policies.get(number)) {
+                Some(policy) => (policy.title(), policy.document.text().to_owned()),
+                None => ("organization's policy".to_owned(), String::new()),
+            },
         }
     }
 
@@ -191,7 +196,7 @@ impl ExplanationContext<'_> {
 
     /// Returns suggestions for changes that would allow a denied request.
     fn advice(&self, evidence: &Evidence) -> Vec<String> {
-        let Some(reason) = evidence.denied else {
+        let Some(reason) = &evidence.denied else {
             return Vec::new();
         };
 
@@ -218,6 +223,7 @@ impl ExplanationContext<'_> {
             DeniedReason::DeniedByIdentityPolicy
             | DeniedReason::DeniedByResourcePolicy
             | DeniedReason::DeniedBySessionPolicy
+            | DeniedReason::DeniedByControlPolicy { .. }
             | DeniedReason::DeniedByPermissionsBoundary => {
                 return vec![self.explicit_deny_advice(evidence)];
             }
@@ -301,7 +307,7 @@ impl ExplanationContext<'_> {
 
     /// Explains why each Allow statement does not apply, for the policies in which an Allow would have prevented the
     /// denial.
-    fn near_match_statements(&self, evidence: &Evidence, reason: DeniedReason) -> Vec<String> {
+    fn near_match_statements(&self, evidence: &Evidence, reason: &DeniedReason) -> Vec<String> {
         let is_relevant = |item: &&EvaluatedStatement| {
             use DeniedReason as Reason;
             let is_missing_allow = matches!(

@@ -26,7 +26,9 @@ impl<'e> Entity<'e> {
             Identity::Group(_) => (EntityKind::Group, &NO_TAGS),
             Identity::InstanceProfile(profile) => (EntityKind::InstanceProfile, &profile.tags),
             Identity::Policy(policy) => (EntityKind::Policy, &policy.tags),
-            Identity::Account(_) | Identity::SessionKey(_) => (EntityKind::Account, &NO_TAGS),
+            Identity::Account(_) | Identity::SessionKey(_) | Identity::Organization(_) => {
+                (EntityKind::Account, &NO_TAGS)
+            }
         };
         let (path, name, id, created) = match identity {
             Identity::User(User { path, name, id, created, .. })
@@ -34,7 +36,9 @@ impl<'e> Entity<'e> {
             | Identity::Group(Group { path, name, id, created, .. })
             | Identity::InstanceProfile(InstanceProfile { path, name, id, created, .. })
             | Identity::Policy(ManagedPolicy { path, name, id, created, .. }) => (&**path, &**name, &**id, *created),
-            Identity::Account(_) | Identity::SessionKey(_) => ("/", "root", "", UnixMillis(0)),
+            Identity::Account(_) | Identity::SessionKey(_) | Identity::Organization(_) => {
+                ("/", "root", "", UnixMillis(0))
+            }
         };
         Self { kind, path, name, id, created, tags }
     }

@@ -71,6 +71,9 @@ pub enum IdentityError {
     /// The state machine would reject part of the plan.
     #[error("{0}; nothing was changed")]
     PlanRejected(Refusal),
+    /// An account's own `organization` contradicts the organization.
+    #[error("{0}; nothing was changed. Correct the account's `organization`, or the organization")]
+    OrganizationConflict(String),
     /// This Region is not the identities' home.
     #[error("identities can be changed only in {home}: send the request to a node of that Region")]
     NotHomeRegion {
@@ -298,6 +301,9 @@ impl IdentityManager {
     /// the deletion.
     pub async fn delete_identity(&self, name: &IdentityName) -> Result<(), IdentityError> {
         self.check_home()?;
+        if *name == IdentityName::Organization {
+            self.log.require_feature(Feature::ControlPolicies).await?;
+        }
         // Without an expected revision, the deletion also overrides concurrent changes.
         let delete = Command::DeleteIdentity(command::DeleteIdentity { name: name.clone(), expected: None });
         self.log.latest_identities().await?;
@@ -373,7 +379,11 @@ impl IdentityManager {
                 Identity::User(user) => &mut user.policies,
                 Identity::Role(role) => &mut role.policies,
                 Identity::Group(group) => &mut group.policies,
-                Identity::Account(_) | Identity::SessionKey(_) | Identity::Policy(_) | Identity::InstanceProfile(_) => {
+                Identity::Account(_)
+                | Identity::SessionKey(_)
+                | Identity::Policy(_)
+                | Identity::InstanceProfile(_)
+                | Identity::Organization(_) => {
                     return Err(IdentityError::CannotHave { name: owner.clone(), what: "policies" });
                 }
             };
@@ -496,6 +506,7 @@ fn access_keys_of<'i>(
         | Identity::SessionKey(_)
         | Identity::Policy(_)
         | Identity::Group(_)
+        | Identity::Organization(_)
         | Identity::InstanceProfile(_) => Err(IdentityError::CannotHave { name: name.clone(), what: "access keys" }),
     }
 }

@@ -1,4 +1,4 @@
-//! Applies an identity *plan*: the accounts, users and roles that an identity file describes.
+//! Applies an identity *plan*: the accounts, users, roles and organization that an identity file describes.
 //!
 //! At startup, only absent identities are created. An identity that differs from the file stays as it is, and a deleted
 //! one stays deleted, because a restart must not bring back a permission that was revoked.
@@ -10,8 +10,8 @@ use futures_util::future::join_all;
 use keyrum_authz::{MalformedPolicy, Policy, PolicyKind};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Refusal, Role, SESSION_SECONDS_MIN,
-    State, StoredPolicy, User, access_key_secret_name, apply_command, command,
+    AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Organization, Refusal, Role,
+    SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, apply_command, command,
 };
 use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
@@ -118,6 +118,7 @@ enum PlannedIdentity<'p> {
     Account(&'p AccountPlan),
     User(AccountId, &'p UserPlan),
     Role(AccountId, &'p RolePlan),
+    Organization(&'p Organization),
 }
 
 impl PlannedIdentity<'_> {
@@ -126,6 +127,7 @@ impl PlannedIdentity<'_> {
             Self::Account(plan) => IdentityName::Account(plan.account),
             Self::User(account, plan) => IdentityName::User(*account, plan.name.clone()),
             Self::Role(account, plan) => IdentityName::Role(*account, plan.name.clone()),
+            Self::Organization(_) => IdentityName::Organization,
         }
     }
 
@@ -133,7 +135,7 @@ impl PlannedIdentity<'_> {
         match self {
             Self::Account(plan) => &plan.access_keys,
             Self::User(_, plan) => &plan.access_keys,
-            Self::Role(..) => &[],
+            Self::Role(..) | Self::Organization(_) => &[],
         }
     }
     /// Returns the existing access keys that the plan does not mention. They are kept, because they may be in use.
@@ -144,9 +146,10 @@ impl PlannedIdentity<'_> {
     }
 }
 
-/// Lists a plan's identities, with all accounts before the users and roles that belong to them.
-fn in_creation_order(plan: &[AccountPlan]) -> Vec<PlannedIdentity<'_>> {
-    let mut all: Vec<_> = plan.iter().map(PlannedIdentity::Account).collect();
+/// Lists a plan's identities: the organization, the accounts, and then the users and roles that belong to them.
+fn in_creation_order<'p>(plan: &'p [AccountPlan], organization: Option<&'p Organization>) -> Vec<PlannedIdentity<'p>> {
+    let mut all = Vec::from_iter(organization.map(PlannedIdentity::Organization));
+    all.extend(plan.iter().map(PlannedIdentity::Account));
     for account in plan {
         let account_id = account.account;
         let users = account.users.iter();
@@ -181,6 +184,7 @@ impl PlannedIdentity<'_> {
         let boundary = |text: &Option<String>| text.as_deref().map(StoredPolicy::from);
 
         match self {
+            PlannedIdentity::Organization(plan) => Identity::Organization(Organization::clone(plan)),
             PlannedIdentity::Account(plan) => Identity::Account(Account {
                 account: plan.account,
                 alias: plan.alias.clone(),
@@ -218,14 +222,17 @@ impl PlannedIdentity<'_> {
 }
 
 /// Checks offline whether a new cluster would accept a plan. The error names the first identity that would be rejected.
-pub fn check_identities(plan: &[AccountPlan]) -> Result<(), Box<(IdentityName, Refusal)>> {
+pub fn check_identities(
+    plan: &[AccountPlan],
+    organization: Option<&Organization>,
+) -> Result<(), Box<(IdentityName, Refusal)>> {
     let any_region = "us-east-1".parse().expect("this is a valid Region name");
     let replace = false;
-    try_plan(&empty_state(&any_region), &in_creation_order(plan), replace)
+    try_plan(&empty_state(&any_region), &in_creation_order(plan, organization), replace).map(drop)
 }
 
-/// Tries a plan on a copy of a state. The error names the first identity that would be rejected.
-fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Result<(), Box<(IdentityName, Refusal)>> {
+/// Tries a plan on a copy of a state, and returns that copy. The error names the first identity that would be rejected.
+fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Result<State, Box<(IdentityName, Refusal)>> {
     let mut state = state.clone();
     for (planned, number) in plan.iter().zip(0..) {
         let name = planned.name();
@@ -251,7 +258,19 @@ fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Resul
         apply_command(&mut state, None, UnixMillis(0), &put)
             .map_err(|refusal| Box::new((name, PolicyTexts::of(&put).locate(refusal))))?;
     }
-    Ok(())
+    Ok(state)
+}
+
+/// Fails if an account's own `organization` contradicts the organization. The state machine does not check this,
+/// because moving an account changes both, one after the other.
+fn check_accounts(state: &State) -> Result<(), IdentityError> {
+    let Some(organization) = state.organization() else {
+        return Ok(());
+    };
+    state
+        .accounts()
+        .try_for_each(|account| organization.check_membership(account.account, account.organization.as_deref()))
+        .map_err(IdentityError::OrganizationConflict)
 }
 
 /// Returns whether an identity, or its account, was deleted.
@@ -293,7 +312,12 @@ impl IdentityManager {
     ///
     /// A plan that the state machine would reject fails before anything is changed. An interrupted call leaves only
     /// complete identities, and the next call finishes the work.
-    pub async fn apply_identities(&self, plan: &[AccountPlan], replace: bool) -> Result<IdentityReport, IdentityError> {
+    pub async fn apply_identities(
+        &self,
+        plan: &[AccountPlan],
+        organization: Option<&Organization>,
+        replace: bool,
+    ) -> Result<IdentityReport, IdentityError> {
         // Other Regions would treat the new roles as undeclared. A cluster must still start with its file.
         if replace {
             self.check_no_outage()?;
@@ -302,12 +326,17 @@ impl IdentityManager {
         if plan.iter().any(|account| account.organization.is_some()) {
             self.log.wait_for_feature(Feature::Organizations).await;
         }
+        if organization.is_some() {
+            self.log.wait_for_feature(Feature::ControlPolicies).await;
+        }
 
         // Try the whole plan on a copy of the state first.
-        let all = in_creation_order(plan);
+        let all = in_creation_order(plan, organization);
         let state = self.log.latest_identities().await?;
         match try_plan(&state, &all, replace).map_err(|rejection| rejection.1) {
-            Ok(()) => {}
+            // A start keeps the identities that differ, so they must not stop it.
+            Ok(result) if replace || state.organization().is_none() => check_accounts(&result)?,
+            Ok(_) => {}
             // The cluster must start, or it could never be reconciled.
             Err(refusal @ Refusal::NotReconciled { .. }) if !replace => {
                 tracing::warn!("the identity file has new identities, which the next start creates: {refusal}");
@@ -320,7 +349,7 @@ impl IdentityManager {
 
         self.applied_identities.store(0, Ordering::Relaxed);
         let mut report = IdentityReport::default();
-        let (accounts, users_and_roles) = all.split_at(plan.len());
+        let (accounts, users_and_roles) = all.split_at(plan.len() + usize::from(organization.is_some()));
         // A batch is applied concurrently, so finish the accounts before starting on their users and roles.
         for identities in [accounts, users_and_roles] {
             for batch in identities.chunks(PROPOSAL_BATCH_SIZE) {
@@ -346,6 +375,27 @@ impl IdentityManager {
         if self.group.state().is_new_region() {
             self.replication.recover(RecoveryStep::CompleteJoin).await?;
         }
+        Ok(report)
+    }
+
+    /// Applies the organization of a seed file, by the rules of [`apply_identities`](Self::apply_identities). It does
+    /// not wait for the other Regions.
+    pub async fn seed_organization(
+        &self,
+        organization: &Organization,
+        replace: bool,
+    ) -> Result<IdentityReport, IdentityError> {
+        self.log.require_feature(Feature::ControlPolicies).await?;
+        let planned = PlannedIdentity::Organization(organization);
+        let state = self.log.latest_identities().await?;
+        let result = try_plan(&state, std::slice::from_ref(&planned), replace)
+            .map_err(|rejection| IdentityError::PlanRejected(rejection.1))?;
+        if result.organization() == Some(organization) {
+            check_accounts(&result)?;
+        }
+
+        let mut report = IdentityReport::default();
+        report.add(planned.name(), self.apply_identity(&planned, replace).await?);
         Ok(report)
     }
 
@@ -405,8 +455,10 @@ impl IdentityManager {
             }
 
             let existing_keys = existing.map_or(&[][..], Identity::access_keys);
-            let account = name.account().expect("every account, user and role belongs to an account");
-            let key = |plan: &AccessKeyPlan| self.planned_key(account, plan, existing_keys, &mut generated);
+            let key = |plan: &AccessKeyPlan| {
+                let account = name.account().expect("the owner of an access key belongs to an account");
+                self.planned_key(account, plan, existing_keys, &mut generated)
+            };
             let mut keys = planned.access_keys().iter().map(key).collect::<Result<Vec<_>, _>>()?;
             keys.extend(planned.unplanned_keys(existing));
             Ok(Some(planned.to_identity(existing, keys, |prefix| self.new_unique_id(prefix))))
@@ -500,6 +552,14 @@ impl IdentityManager {
                 compare("boundary", same_boundary(plan.boundary.as_deref(), actual.boundary.as_ref()));
                 let seconds = plan.session_seconds_max.unwrap_or(SESSION_SECONDS_MIN);
                 compare("max_session_seconds", seconds == actual.session_seconds_max);
+            }
+            (PlannedIdentity::Organization(plan), Identity::Organization(actual)) => {
+                compare("id", plan.id == actual.id);
+                compare("root", plan.root == actual.root);
+                compare("management_account", plan.management_account == actual.management_account);
+                compare("members", plan.members == actual.members);
+                compare("policies", plan.policies == actual.policies);
+                compare("targets", plan.attachments == actual.attachments);
             }
             _ => unreachable!("an identity was looked up by its kind and name"),
         }

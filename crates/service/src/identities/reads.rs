@@ -4,8 +4,8 @@
 //! into the caller without making the request depend on it.
 
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, ClaimedName, Enforcement, Identity, IdentityName, NoFallback, PolicyArn, Role, State,
-    StoredPolicy, User,
+    AccessKey, AccessKeyOwner, ClaimedName, Enforcement, Feature, Identity, IdentityName, NoFallback, PolicyArn, Role,
+    State, StoredPolicy, User,
 };
 use keyrum_types::{AccountId, Region};
 
@@ -85,7 +85,15 @@ impl<'s> IdentityReads<'s> {
         for account in accounts {
             self.get(IdentityName::Account(*account));
         }
+        self.depend_on_organization();
         is_allowed(self.state)
+    }
+
+    /// Records the revision of the organization, or that there is none. Older nodes could not decode its name.
+    pub(crate) fn depend_on_organization(&mut self) {
+        if self.state.has(Feature::ControlPolicies) {
+            self.get(IdentityName::Organization);
+        }
     }
 
     fn record(&mut self, name: IdentityName, revision: u64) {

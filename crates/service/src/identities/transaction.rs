@@ -1,9 +1,9 @@
 //! Runs an IAM request as a transaction on the identities, with optimistic concurrency control.
 //!
 //! The request reads a linearizable view, and is authorized against it. Its write is proposed together with the
-//! revisions of its target, its caller and the caller's groups and policies. The state machine rejects the write if any
-//! of them has changed, and the request then runs again, after a new authentication if the caller itself has changed. A
-//! revocation is therefore as atomic for IAM as it is for KMS.
+//! revisions of its target, its caller, the caller's groups and policies, and the organization. The state machine
+//! rejects the write if any of them has changed, and the request then runs again, after a new authentication if the
+//! caller itself has changed. A revocation is therefore as atomic for IAM as it is for KMS.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -68,6 +68,7 @@ impl<'a> IamTransaction<'a> {
         for arn in iam.into_iter().flat_map(|iam| state.policy_arns_of(iam)) {
             self.reads.policy_document(arn);
         }
+        self.reads.depend_on_organization();
 
         let resolved = state.resolve_caller(caller).ok_or_else(|| Denied {
             principal: caller.arn.clone(),
@@ -98,6 +99,7 @@ impl<'a> IamTransaction<'a> {
                 DeniedReason::DeniedByIdentityPolicy
                     | DeniedReason::DeniedByPermissionsBoundary
                     | DeniedReason::DeniedBySessionPolicy
+                    | DeniedReason::DeniedByControlPolicy { .. }
             )
         {
             return Err(denied);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use keyrum_authz::{Denied, DeniedReason, DeniedResource};
+use keyrum_authz::{Denied, DeniedResource};
 use keyrum_crypto::{
     EncryptionContext, InvalidCiphertext, KeyName, LocalKmsBlob, ParsedCiphertext, VerifiedAttestation,
     parse_ciphertext,
@@ -140,8 +140,7 @@ fn is_key_invisible(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::NoSuchKey { .. } => true,
         Refusal::NotAuthorized(denied) => {
-            denied.resource == DeniedResource::OtherAccount
-                && matches!(denied.reason, DeniedReason::NoResourceBasedPolicy | DeniedReason::DeniedByResourcePolicy)
+            denied.resource == DeniedResource::OtherAccount && denied.reason.is_about_resource_policy()
         }
         _ => false,
     }

@@ -324,6 +324,7 @@ impl Operations {
         if caller.undeclared_role().is_some() && request.seconds > HOUR_SECONDS {
             return Err(role_chaining_limit_error());
         }
+        trust::authorize_undeclared(&request, state, caller)?;
         let packed_policy_percent = request.check_session_policies(state)?;
         let (source_identity, token_bytes_min) = (request.options.source_identity.clone(), request.token_bytes_min);
         let principal = undeclared::session_principal(request.role_arn, request.session);

@@ -68,6 +68,7 @@ impl HypotheticalCallers<'_> {
             | IdentityName::Policy(..)
             | IdentityName::Group(..)
             | IdentityName::InstanceProfile(..)
+            | IdentityName::Organization
             | IdentityName::AccessKey(_) => None,
         }
     }

@@ -28,6 +28,7 @@ impl PolicyTexts {
                     texts(&mut attached.chain([&role.trust]))
                 }
                 Identity::Group(group) => texts(&mut group.policies.values()),
+                Identity::Organization(organization) => texts(&mut organization.policies.iter().map(|it| &it.document)),
                 Identity::Account(_) | Identity::SessionKey(_) | Identity::Policy(_) | Identity::InstanceProfile(_) => {
                     Vec::new()
                 }

@@ -69,7 +69,7 @@ impl Fixture {
 
     /// Applies an identity plan, which must succeed.
     async fn apply(&self, plan: &[AccountPlan], replace: bool) -> IdentityReport {
-        let applied = self.service.identities().apply_identities(plan, replace).await;
+        let applied = self.service.identities().apply_identities(plan, None, replace).await;
         applied.map_err(|error| error.to_string()).unwrap()
     }
 
@@ -215,7 +215,7 @@ async fn a_plan_creates_only_missing_identities() {
 
     // A plan with an invalid policy is rejected.
     changed_plan[0].users[0].policies = [("p".to_owned(), "{}".to_owned())].into();
-    let rejected = service.identities().apply_identities(&changed_plan, REPLACE).await.err().unwrap();
+    let rejected = service.identities().apply_identities(&changed_plan, None, REPLACE).await.err().unwrap();
     assert!(matches!(rejected, IdentityError::PlanRejected(Refusal::InvalidIdentity { .. })));
     // The only Region already has the identity, so no replication is pending.
     let propagation = service.identities().wait_for_identity_replication(&[ada], Instant::now()).await.unwrap();
@@ -239,7 +239,7 @@ async fn a_plan_is_applied_completely_or_not_at_all() {
     // The last user reuses ada's access key ID, so none of the 200 users before it may be created.
     let mut conflicting = larger_plan();
     conflicting[0].users.push(user("last", ADA));
-    let rejected = service.identities().apply_identities(&conflicting, KEEP_EXISTING).await.err();
+    let rejected = service.identities().apply_identities(&conflicting, None, KEEP_EXISTING).await.err();
     let id_in_use = Refusal::IdentityIdTaken { id: ADA.to_owned() };
     assert_eq!(rejected, Some(IdentityError::PlanRejected(id_in_use)));
     assert_eq!(service.log().latest_identities().await.unwrap().users(account()).count(), 2);
@@ -338,7 +338,7 @@ async fn access_keys_outside_the_plan_are_kept() {
         assert!(fixture.credentials(id, None).await.is_ok(), "{id}");
     }
     changed_plan[0].users[0].access_keys[0].id = "AKIAADA0000000000002".to_owned();
-    let rejected = fixture.service.identities().apply_identities(&changed_plan, REPLACE).await;
+    let rejected = fixture.service.identities().apply_identities(&changed_plan, None, REPLACE).await;
     let rejected = rejected.err().unwrap();
     assert!(
         matches!(rejected, IdentityError::PlanRejected(_)),

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use keyrum_authz::{
     AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason, DeniedResource,
-    IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester, ResourceSide, gather_evidence,
-    locks_out, service_of,
+    IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester, ResourceSide, evaluate,
+    gather_evidence, locks_out, service_of,
 };
 use keyrum_types::Mechanism;
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
@@ -135,11 +135,14 @@ pub fn cross_account_denial(
         return refusal;
     }
     let identity = CallerIdentity::resolve(state, caller);
-    // Evaluate the request against a key policy that allows nothing, as an unparsable one does. The denial then gives
-    // the same reason as it would for an existing key, which depends on the caller's own policies.
-    let resource_side = ResourceSide::Key { owner, policy: KeyPolicy::Unparsable, grant: None };
-    let decision = AccessCheck::new(state, identity, action, conditions).authorize_resource("*", None, &resource_side);
-    decision.err().unwrap_or(refusal)
+    let check = AccessCheck::new(state, identity, action, conditions);
+    check.authorize_resource("*", None, &missing_key(owner)).err().unwrap_or(refusal)
+}
+
+/// Returns a key whose policy allows nothing, as an unparsable one does. A denial then gives the same reason as it
+/// would for an existing key, which depends on the caller's own policies.
+fn missing_key(owner: AccountId) -> ResourceSide<'static> {
+    ResourceSide::Key { owner, policy: KeyPolicy::Unparsable, grant: None }
 }
 
 fn not_authorized(caller: &Caller, action: &'static str, resource: DeniedResource, reason: DeniedReason) -> Refusal {
@@ -249,7 +252,47 @@ impl<'a> AccessCheck<'a> {
         };
 
         let resource_side = ResourceSide::Key { owner: key.account, policy, grant };
-        self.authorize_resource(&arn, Some(key), &resource_side)
+        match self.authorize_resource(&arn, Some(key), &resource_side) {
+            Err(Refusal::NotAuthorized(denied))
+                if key.account != caller.account && self.state.organization().is_some() =>
+            {
+                let reason = self.reason_that_hides(key, &arn, &resource_side).unwrap_or(denied.reason);
+                Err(Refusal::NotAuthorized(Denied { reason, ..denied }))
+            }
+            decision => decision,
+        }
+    }
+
+    /// Returns the reason for which a missing key would be denied, if another account's key does not admit the caller.
+    /// A control policy that tests the key's ARN or tags would otherwise reveal that the key exists.
+    #[cold]
+    fn reason_that_hides(&self, key: &Key, arn: &str, resource_side: &ResourceSide<'_>) -> Option<DeniedReason> {
+        self.identity.resolved.as_ref()?;
+        let own_policies = IdentitySide { control_policies: Vec::new(), ..self.identity.policies() };
+        let reason =
+            self.with_request(arn, Some(key), |request| evaluate(request, &own_policies, resource_side)).err()?;
+        if !reason.is_about_resource_policy() {
+            return None;
+        }
+
+        let missing = missing_key(key.account);
+        self.with_request("*", None, |request| evaluate(request, &self.policies_on(None, &missing), &missing)).err()
+    }
+
+    /// Returns the caller's own policies, with the control policies that apply to the action on a resource.
+    fn policies_on(&self, key: Option<&Key>, resource_side: &ResourceSide<'_>) -> IdentitySide<'_> {
+        let mut policies = self.identity.policies();
+        match &self.identity.resolved {
+            Some(resolved) if resolved.is_exempt_from_control_policies() => {}
+            // AWS creates such a key itself, so no policy can deny that.
+            _ if self.action == "CreateManagedKey" => policies.control_policies.clear(),
+            Some(resolved) if self.state.has_resource_control(self.action, key) => {
+                let owner = resource_side.owner().unwrap_or(self.identity.caller.account);
+                policies.control_policies.extend(resolved.resource_control_policies(owner));
+            }
+            _ => {}
+        }
+        policies
     }
 
     /// Authorizes the action on a key against the permissions in `resource_side` instead of the key policy. RetireGrant
@@ -285,10 +328,10 @@ impl<'a> AccessCheck<'a> {
         }
 
         let decision = self.with_request(resource, key, |request| {
-            let policies = self.identity.policies();
+            let policies = self.policies_on(key, resource_side);
             let decision = keyrum_authz::decide(request, &policies, resource_side);
             if let Err(denied) = &decision {
-                let evidence = || gather_evidence(request, &policies, resource_side, Err(denied.reason));
+                let evidence = || gather_evidence(request, &policies, resource_side, Err(denied.reason.clone()));
                 trace::note_denial(self.state, evidence);
             }
             decision
@@ -296,12 +339,12 @@ impl<'a> AccessCheck<'a> {
         decision.map_err(Refusal::NotAuthorized)
     }
 
-    /// Builds the authorization request, and passes it to `evaluate`.
+    /// Builds the authorization request, and passes it to `inspect`.
     fn with_request<T>(
         &self,
         resource: &str,
         key: Option<&Key>,
-        evaluate: impl FnOnce(&AuthorizationRequest<'_>) -> T,
+        inspect: impl FnOnce(&AuthorizationRequest<'_>) -> T,
     ) -> T {
         let context = ConditionSources {
             state: self.state,
@@ -310,7 +353,7 @@ impl<'a> AccessCheck<'a> {
             key,
             action: self.action,
         };
-        evaluate(&AuthorizationRequest {
+        inspect(&AuthorizationRequest {
             requester: self.identity.requester(),
             service: service_of(self.action),
             action: self.action,

@@ -160,17 +160,27 @@ fn source_account(state: &State, caller: &Caller) -> Option<AccountId> {
     account.parse().ok().filter(|_| state.has(Feature::ServiceCallers))
 }
 
+/// Returns the `organization` of a declared account, which takes precedence over the organization's own record.
+fn declared_organization(state: &State, account: AccountId) -> Option<&str> {
+    state.account(account)?.organization.as_deref()
+}
+
 /// Returns the ID of the account's organization, which is the first segment of the account's organization path.
 fn organization_id(state: &State, account: AccountId) -> Option<ConditionValues<'_>> {
-    let path = state.account(account)?.organization.as_deref()?;
-    path.split('/').next().map(text)
+    if let Some(path) = declared_organization(state, account) {
+        return path.split('/').next().map(text);
+    }
+    let organization = state.organization()?;
+    organization.members.contains_key(&account).then(|| text(&organization.id))
 }
 
 /// Returns the account's organization path with a final slash, or `None` if only the organization's ID is known.
 fn organization_paths(state: &State, account: AccountId) -> Option<ConditionValues<'_>> {
-    let path = state.account(account)?.organization.as_deref()?;
-    let path = path.trim_end_matches('/');
-    path.contains('/').then(|| ConditionValues::Many(vec![format!("{path}/").into()]))
+    let path = match declared_organization(state, account).map(|path| path.trim_end_matches('/')) {
+        Some(path) if path.contains('/') => format!("{path}/"),
+        _ => state.organization()?.path_of(account)?,
+    };
+    Some(ConditionValues::Many(vec![path.into()]))
 }
 
 /// The AWS services that set `aws:CalledVia` in the requests that they make for a caller. Source: IAM User Guide, "AWS

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use keyrum_authz::{IdentitySide, Policy, PolicyKind, PrincipalKind, Requester};
+use keyrum_authz::{AppliedControlPolicy, ControlKind, IdentitySide, Policy, PolicyKind, PrincipalKind, Requester};
 use keyrum_types::{AccountId, resource_of};
 
 use crate::authorization::fallback::ClaimedName;
@@ -14,7 +14,7 @@ use crate::records::caller::Caller;
 use crate::records::stored_policy::StoredPolicy;
 use crate::state::State;
 use crate::state::identities::AccessKeyOwner;
-use crate::{AppliedPolicy, Feature};
+use crate::{AppliedPolicy, Feature, Organization};
 
 /// A caller, with the principal type and the policies that the state's identities give it.
 #[derive(Debug)]
@@ -28,6 +28,8 @@ pub struct ResolvedCaller<'s> {
     boundary: Option<&'s Policy>,
     session_policies: Vec<Policy>,
     is_exempt_despite_boundary: bool,
+    /// The organization, unless the caller is exempt from all of its policies.
+    organization: Option<&'s Organization>,
 }
 
 impl ResolvedCaller<'_> {
@@ -42,16 +44,33 @@ impl ResolvedCaller<'_> {
         }
     }
 
-    /// Returns the caller's identity policies, permissions boundary and session policies.
+    /// Returns the caller's identity policies, permissions boundary, session policies and service control policies.
     pub fn identity_policies(&self) -> IdentitySide<'_> {
+        let control_policies = match self.organization {
+            Some(organization) if self.kind != PrincipalKind::Service => {
+                organization.applied(ControlKind::Service, self.caller.account, self.caller)
+            }
+            _ => Vec::new(),
+        };
         IdentitySide {
             // The session of an undeclared role is allowed everything, as an account's root user is.
             is_root: self.kind == PrincipalKind::Root || self.caller.undeclared_role().is_some(),
             policies: self.policies.clone(),
             boundary: self.boundary,
             session_policies: self.session_policies.iter().collect(),
+            control_policies,
             is_exempt_despite_boundary: self.is_exempt_despite_boundary,
         }
+    }
+
+    /// Returns whether no control policy applies to the caller, whatever the resource.
+    pub fn is_exempt_from_control_policies(&self) -> bool {
+        self.organization.is_none()
+    }
+
+    /// Returns the resource control policies that limit the caller on the resources of `owner`.
+    pub(crate) fn resource_control_policies(&self, owner: AccountId) -> Vec<AppliedControlPolicy<'_>> {
+        self.organization.map_or_else(Vec::new, |it| it.applied(ControlKind::Resource, owner, self.caller))
     }
 }
 
@@ -102,6 +121,7 @@ impl State {
             boundary: None,
             session_policies,
             is_exempt_despite_boundary: !self.has(Feature::BoundaryDefeatsNotPrincipal),
+            organization: self.organization_over(caller, None),
         };
 
         if caller.is_service() {
@@ -149,6 +169,7 @@ impl State {
                 Some(ResolvedCaller {
                     policies: parse_policies(self.policies_of(&role.policies, &role.iam))?,
                     boundary: parse_boundary(self.boundary_of(role.boundary.as_ref(), &role.iam))?,
+                    organization: self.organization_over(caller, Some(role)),
                     ..resolved(PrincipalKind::AssumedRole, arn, caller_id.into())
                 })
             }

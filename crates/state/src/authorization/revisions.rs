@@ -55,6 +55,7 @@ fn encode((name, revision): &(IdentityName, u64)) -> String {
         IdentityName::InstanceProfile(account, name) => format!("{revision}:profile:{account}:{name}"),
         IdentityName::SessionKey(version) => format!("{revision}:session-key::{version}"),
         IdentityName::AccessKey(id) => format!("{revision}:access-key::{id}"),
+        IdentityName::Organization => format!("{revision}:organization::"),
     }
 }
 
@@ -74,6 +75,7 @@ fn decode(text: &str) -> Option<(IdentityName, u64)> {
         "profile" => IdentityName::InstanceProfile(account?, name),
         "session-key" => IdentityName::SessionKey(name.parse().ok()?),
         "access-key" => IdentityName::AccessKey(name),
+        "organization" => IdentityName::Organization,
         _ => return None,
     };
     Some((name, revision))
@@ -96,6 +98,7 @@ mod tests {
             (IdentityName::InstanceProfile(account, "web".into()), "7:profile:011122223333:web"),
             (IdentityName::SessionKey(2), "7:session-key::2"),
             (IdentityName::AccessKey("AKIA".into()), "7:access-key::AKIA"),
+            (IdentityName::Organization, "7:organization::"),
         ] {
             let revision = (name, 7);
             assert_eq!(encode(&revision), text);

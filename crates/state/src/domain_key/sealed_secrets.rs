@@ -289,7 +289,8 @@ impl Identity {
             | Self::Role(_)
             | Self::Policy(_)
             | Self::Group(_)
-            | Self::InstanceProfile(_) => None,
+            | Self::InstanceProfile(_)
+            | Self::Organization(_) => None,
         };
         let keys = self.access_keys().iter().map(|key| &key.secret);
         keys.chain(session)

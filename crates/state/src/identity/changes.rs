@@ -313,6 +313,7 @@ fn check_can_create(state: &State, name: &IdentityName, needs_account: bool) -> 
         IdentityName::InstanceProfile(..) => {
             check_limit(state.count_of_same_kind(name), PROFILES_PER_ACCOUNT_MAX, "instance profiles in an account")
         }
+        IdentityName::Organization => Ok(()),
         IdentityName::AccessKey(_) => unreachable!("no identity has the name of an access key"),
         IdentityName::SessionKey(version) => {
             let newest = state.newest_session_key().map_or(0, |key| key.version);
@@ -371,7 +372,7 @@ fn with_creation_dates(identity: &Identity, existing: Option<&Identity>, at: Uni
             | Identity::InstanceProfile(InstanceProfile { created, .. })
             | Identity::SessionKey(SessionKey { created, .. }),
         ) => *created,
-        None => at,
+        Some(Identity::Organization(_)) | None => at,
     };
 
     match &mut identity {
@@ -382,6 +383,7 @@ fn with_creation_dates(identity: &Identity, existing: Option<&Identity>, at: Uni
         Identity::Policy(policy) => policy.created = created,
         Identity::Group(group) => group.created = created,
         Identity::InstanceProfile(profile) => profile.created = created,
+        Identity::Organization(_) => {}
     }
 
     if let Identity::Account(Account { access_keys, .. }) | Identity::User(User { access_keys, .. }) = &mut identity {

@@ -1,4 +1,5 @@
-//! Identities: the declared accounts, users, roles, managed policies and the keys that encrypt session tokens.
+//! Identities: the declared accounts, users, roles, managed policies, the organization and the keys that encrypt
+//! session tokens.
 //!
 //! Identities are global. Only the log of their *home Region*, which is the cluster's first Region, changes them
 //! ([`changes`]). The other Regions receive copies ([`replication`]), a whole revision at a time ([`catch_up`]). After
@@ -26,5 +27,5 @@ pub(crate) use merge::{apply_staged_merge, merge, merge_staged, stage_merge};
 pub(crate) use replication::{evolve, receive_update, request_full_copy, resend, share_earlier_deletions};
 pub use validation::{
     BOUNDARY_CHARS_MAX, POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
-    TRUST_CHARS_MAX, policy_length,
+    TRUST_CHARS_MAX, check_organization, policy_length,
 };

@@ -4,10 +4,11 @@
 //! The error texts are stored in request outcomes, and are therefore part of the state digest. They must not change,
 //! because old logs must replay with the same digest. [`Refusal::InvalidIdentity`] rewords them for display.
 
-use keyrum_authz::{Policy, PolicyKind};
+use keyrum_authz::{ControlKind, Policy, PolicyKind};
+use keyrum_types::AccountId;
 
 use crate::records::identity::{AccessKey, Account, Identity, Role, SessionKey, User};
-use crate::{Group, InstanceProfile, ManagedPolicy, Refusal, StoredPolicy};
+use crate::{Group, InstanceProfile, ManagedPolicy, Organization, Refusal, StoredPolicy};
 
 /// The maximum total length of the policies of a user or a role, in characters, not counting white space.
 /// Deviation: AWS allows 2,048 characters for a user's inline policies. An identity file may use more, because it has no
@@ -28,6 +29,17 @@ pub const SESSION_SECONDS_MIN: u32 = 3_600;
 
 /// The highest allowed value of [`Role::session_seconds_max`].
 pub const SESSION_SECONDS_MAX: u32 = 43_200;
+
+/// The maximum lengths of the two kinds of control policy, in characters, not counting white space. Source: AWS
+/// Organizations User Guide, "Quotas and service limits".
+const SERVICE_CONTROL_CHARS_MAX: usize = 10_240;
+const RESOURCE_CONTROL_CHARS_MAX: usize = 5_120;
+
+/// The maximum size of the organization, which is one log entry and one message.
+const ORGANIZATION_BYTES_MAX: usize = 2 << 20;
+
+/// How deep organizational units can be nested.
+const UNIT_DEPTH_MAX: usize = 5;
 
 const NAME_CHARS_MAX: usize = 64;
 /// The limit for the names of policies, groups and instance profiles.
@@ -50,6 +62,7 @@ pub(super) fn check(identity: &Identity, include_parse_cause: bool) -> Result<()
         Identity::Policy(policy) => check_managed_policy(policy),
         Identity::Group(group) => check_group(group, include_parse_cause),
         Identity::InstanceProfile(profile) => check_instance_profile(profile),
+        Identity::Organization(organization) => check_organization(organization),
     };
     checked.map_err(|problem| Refusal::InvalidIdentity { name: identity.name(), problem })
 }
@@ -75,9 +88,11 @@ pub(super) fn check_seeded(identity: &Identity) -> Result<(), Refusal> {
             .and_then(|()| check_syntax(&role.trust, PolicyKind::Trust)),
         Identity::Policy(policy) => check_entity(&policy.name, &policy.path, &policy.id, "ANPA")
             .and_then(|()| policy.versions.values().try_for_each(|version| check_permissions(&version.document))),
-        Identity::Account(_) | Identity::SessionKey(_) | Identity::Group(_) | Identity::InstanceProfile(_) => {
-            Err("a seed file cannot define it".to_owned())
-        }
+        Identity::Account(_)
+        | Identity::SessionKey(_)
+        | Identity::Group(_)
+        | Identity::InstanceProfile(_)
+        | Identity::Organization(_) => Err("a seed file cannot define it".to_owned()),
     };
     checked.map_err(|problem| Refusal::InvalidIdentity { name: identity.name(), problem })
 }
@@ -109,14 +124,60 @@ fn check_account(account: &Account) -> Validation {
 
 /// Returns whether a text is an organization's ID, or that ID followed by a root and up to five organizational units.
 fn is_organization(path: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let prefixes = ["o-", "r-", "ou-", "ou-", "ou-", "ou-", "ou-"];
     let parts = path.split_terminator('/');
     (1..=prefixes.len()).contains(&parts.clone().count())
-        && parts.zip(prefixes).all(|(part, prefix)| {
-            let id = part.strip_prefix(prefix).unwrap_or_default();
-            (1..=NAME_CHARS_MAX).contains(&id.len()) && id.bytes().all(is_allowed)
-        })
+        && parts.zip(prefixes).all(|(part, prefix)| is_organizations_id(part, prefix))
+}
+
+/// Returns whether a text is an ID of AWS Organizations that starts with `prefix`.
+fn is_organizations_id(text: &str, prefix: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let id = text.strip_prefix(prefix).unwrap_or_default();
+    (1..=NAME_CHARS_MAX).contains(&id.len()) && id.bytes().all(is_allowed)
+}
+
+/// Validates an organization's IDs, policies and size. The error describes the problem.
+pub fn check_organization(organization: &Organization) -> Result<(), String> {
+    let Organization { id, root, management_account, members, policies, attachments } = organization;
+    let check_id = |id: &str, prefix: &str, example: &str| {
+        require(is_organizations_id(id, prefix), || format!("{id:?} is not an ID such as {prefix}{example}"))
+    };
+    check_id(id, "o-", "a1b2c3d4e5")?;
+    check_id(root, "r-", "ab12")?;
+    require(members.contains_key(management_account), || "its management account is not a member".to_owned())?;
+    for (account, units) in members {
+        require(units.iter().flatten().count() <= UNIT_DEPTH_MAX, || {
+            format!("the account {account} is more than {UNIT_DEPTH_MAX} organizational units deep")
+        })?;
+        units.iter().flatten().try_for_each(|unit| check_id(unit, "ou-", "ab12-11111111"))?;
+    }
+
+    for (target, numbers) in attachments {
+        let is_target = target == root || is_organizations_id(target, "ou-") || target.parse::<AccountId>().is_ok();
+        require(is_target, || format!("the target {target:?} is neither its root, nor a unit, nor an account"))?;
+        require(numbers.iter().all(|number| *number < policies.len()), || format!("a policy of {target} is missing"))?;
+    }
+
+    for policy in policies {
+        let name = &policy.name;
+        require(!name.is_empty() && !name.contains(|c: char| c.is_ascii_control()), || {
+            format!("the policy name {name:?} is empty, or has a control character")
+        })?;
+        require(policy.arn.bytes().all(|byte| byte.is_ascii_graphic()), || {
+            format!("the policy {name} has an invalid ID")
+        })?;
+        let chars_max = match policy.kind {
+            ControlKind::Service => SERVICE_CONTROL_CHARS_MAX,
+            ControlKind::Resource => RESOURCE_CONTROL_CHARS_MAX,
+        };
+        check_policy(&format!("the policy {name}"), &policy.document, (policy.kind.policy_kind(), true), chars_max)?;
+    }
+
+    let bytes = organization.size_bytes();
+    require(bytes <= ORGANIZATION_BYTES_MAX, || {
+        format!("its accounts and policies take {bytes} bytes, but the limit is {ORGANIZATION_BYTES_MAX}")
+    })
 }
 
 fn check_user(user: &User, include_parse_cause: bool) -> Validation {

@@ -232,7 +232,10 @@ impl SplitIdentity {
             }
             Identity::Role(role) => swap(&mut role.policies, &mut self.policies),
             Identity::Group(group) => swap(&mut group.policies, &mut self.policies),
-            Identity::SessionKey(_) | Identity::Policy(_) | Identity::InstanceProfile(_) => {}
+            Identity::SessionKey(_)
+            | Identity::Policy(_)
+            | Identity::InstanceProfile(_)
+            | Identity::Organization(_) => {}
         }
     }
 

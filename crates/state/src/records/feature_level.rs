@@ -118,6 +118,8 @@ pub enum Feature {
     EmptyPrincipalLists,
     /// The name and the owner of a VPC endpoint service can change separately.
     PartialVpcServiceUpdates,
+    /// An organization can be stored, and the Deny statements of its control policies are evaluated.
+    ControlPolicies,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -179,9 +181,10 @@ impl Feature {
             | Self::MembershipPreconditions
             | Self::ReplicaConditions
             | Self::RequestedServiceNames => const { supported(18) },
-            Self::OverdueRotationRestartsPeriod | Self::EmptyPrincipalLists | Self::PartialVpcServiceUpdates => {
-                const { supported(19) }
-            }
+            Self::OverdueRotationRestartsPeriod
+            | Self::EmptyPrincipalLists
+            | Self::PartialVpcServiceUpdates
+            | Self::ControlPolicies => const { supported(19) },
         }
     }
 

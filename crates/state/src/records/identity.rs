@@ -1,5 +1,5 @@
-//! Accounts, users, groups, roles, instance profiles, managed policies and session keys, as they are stored and
-//! replicated. Each of these is an *identity*.
+//! Accounts, users, groups, roles, instance profiles, managed policies, session keys and the organization, as they are
+//! stored and replicated. Each of these is an *identity*.
 //!
 //! An account is *declared* if an operator has created it in the state. Secrets are *sealed*, which means encrypted
 //! under the Region's root key (the *domain key*), and are bound to a name without which they cannot be decrypted.
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::records::feature_level::Feature;
 use crate::records::group::{Group, InstanceProfile};
 use crate::records::managed_policy::{IamSettings, ManagedPolicy};
+use crate::records::organization::Organization;
 use crate::records::stored_policy::StoredPolicy;
 
 /// The name of an identity. An account cannot have two users, or two roles, whose names differ only in case.
@@ -39,6 +40,8 @@ pub enum IdentityName {
     Group(AccountId, String),
     /// An instance profile, by account and name without the path.
     InstanceProfile(AccountId, String),
+    /// The cluster's organization.
+    Organization,
 }
 
 impl IdentityName {
@@ -50,7 +53,7 @@ impl IdentityName {
             Self::Policy(account, name) => Self::Policy(*account, name.to_ascii_lowercase()),
             Self::Group(account, name) => Self::Group(*account, name.to_ascii_lowercase()),
             Self::InstanceProfile(account, name) => Self::InstanceProfile(*account, name.to_ascii_lowercase()),
-            Self::Account(_) | Self::SessionKey(_) | Self::AccessKey(_) => self.clone(),
+            Self::Account(_) | Self::SessionKey(_) | Self::AccessKey(_) | Self::Organization => self.clone(),
         }
     }
 
@@ -59,11 +62,12 @@ impl IdentityName {
         match self {
             Self::Policy(..) | Self::AccessKey(_) => Feature::IamApi.level(),
             Self::Group(..) | Self::InstanceProfile(..) => Feature::Groups.level(),
+            Self::Organization => Feature::ControlPolicies.level(),
             Self::Account(_) | Self::User(..) | Self::Role(..) | Self::SessionKey(_) => Feature::Authorization.level(),
         }
     }
 
-    /// Returns the identity's account, or `None` for a session key or a deleted access key.
+    /// Returns the identity's account, or `None` for a session key, a deleted access key or the organization.
     pub fn account(&self) -> Option<AccountId> {
         match self {
             Self::Account(account)
@@ -72,7 +76,7 @@ impl IdentityName {
             | Self::Policy(account, _)
             | Self::Group(account, _)
             | Self::InstanceProfile(account, _) => Some(*account),
-            Self::SessionKey(_) | Self::AccessKey(_) => None,
+            Self::SessionKey(_) | Self::AccessKey(_) | Self::Organization => None,
         }
     }
 }
@@ -93,6 +97,7 @@ impl fmt::Display for IdentityName {
                 write!(f, "unique ID {id}")
             }
             Self::AccessKey(id) => write!(f, "access key {id}"),
+            Self::Organization => f.write_str("the organization"),
         }
     }
 }
@@ -115,6 +120,8 @@ pub enum Identity {
     Group(Group),
     /// An instance profile.
     InstanceProfile(InstanceProfile),
+    /// The organization, with its control policies.
+    Organization(Organization),
 }
 
 /// The encoding of an [`Identity`] in logs and snapshots. Variants must never change their meaning or position.
@@ -135,6 +142,8 @@ enum StoredIdentity<'i> {
     GroupMember(Cow<'i, User>, Cow<'i, IamSettings>, Cow<'i, BTreeSet<String>>),
     Group(Cow<'i, Group>),
     InstanceProfile(Cow<'i, InstanceProfile>),
+    /// This variant requires feature level 19.
+    Organization(Cow<'i, Organization>),
 }
 
 impl Serialize for Identity {
@@ -166,6 +175,7 @@ impl Identity {
             Self::Role(role) => StoredIdentity::IamRole(Cow::Borrowed(role), Cow::Borrowed(&role.iam)),
             Self::Policy(policy) => StoredIdentity::Policy(Cow::Borrowed(policy)),
             Self::SessionKey(key) => StoredIdentity::SessionKey(Cow::Borrowed(key)),
+            Self::Organization(organization) => StoredIdentity::Organization(Cow::Borrowed(organization)),
         }
     }
 }
@@ -189,6 +199,7 @@ impl From<StoredIdentity<'_>> for Identity {
             }),
             StoredIdentity::Group(group) => Self::Group(group.into_owned()),
             StoredIdentity::InstanceProfile(profile) => Self::InstanceProfile(profile.into_owned()),
+            StoredIdentity::Organization(organization) => Self::Organization(organization.into_owned()),
         }
     }
 }
@@ -211,6 +222,7 @@ impl Identity {
             StoredIdentity::GroupMember(..) | StoredIdentity::Group(_) | StoredIdentity::InstanceProfile(_) => {
                 Feature::Groups
             }
+            StoredIdentity::Organization(_) => Feature::ControlPolicies,
         };
         feature.level()
     }
@@ -219,7 +231,11 @@ impl Identity {
     pub fn iam_settings(&self) -> Option<&IamSettings> {
         match self {
             Self::User(User { iam, .. }) | Self::Role(Role { iam, .. }) | Self::Group(Group { iam, .. }) => Some(iam),
-            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => None,
+            Self::Organization(_)
+            | Self::Account(_)
+            | Self::SessionKey(_)
+            | Self::Policy(_)
+            | Self::InstanceProfile(_) => None,
         }
     }
 
@@ -233,6 +249,7 @@ impl Identity {
             Self::Policy(policy) => IdentityName::Policy(policy.account, policy.name.clone()),
             Self::Group(group) => IdentityName::Group(group.account, group.name.clone()),
             Self::InstanceProfile(profile) => IdentityName::InstanceProfile(profile.account, profile.name.clone()),
+            Self::Organization(_) => IdentityName::Organization,
         }
     }
 
@@ -241,7 +258,12 @@ impl Identity {
         match self {
             Self::Account(account) => &account.access_keys,
             Self::User(user) => &user.access_keys,
-            Self::Role(_) | Self::SessionKey(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) => &[],
+            Self::Role(_)
+            | Self::SessionKey(_)
+            | Self::Policy(_)
+            | Self::Group(_)
+            | Self::InstanceProfile(_)
+            | Self::Organization(_) => &[],
         }
     }
 
@@ -252,7 +274,11 @@ impl Identity {
             Self::User(user) => Some(&user.id),
             Self::Role(role) => Some(&role.id),
             Self::Group(group) => Some(&group.id),
-            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => None,
+            Self::Organization(_)
+            | Self::Account(_)
+            | Self::SessionKey(_)
+            | Self::Policy(_)
+            | Self::InstanceProfile(_) => None,
         }
     }
 
@@ -262,7 +288,9 @@ impl Identity {
             Self::Account(Account { account, access_keys, .. }) | Self::User(User { account, access_keys, .. }) => {
                 access_keys.iter_mut().map(|key| (access_key_secret_name(*account, &key.id), &mut key.secret)).collect()
             }
-            Self::Role(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) => Vec::new(),
+            Self::Role(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) | Self::Organization(_) => {
+                Vec::new()
+            }
             Self::SessionKey(key) => {
                 vec![(session_key_secret_name(key.version), &mut key.secret)]
             }

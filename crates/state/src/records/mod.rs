@@ -15,6 +15,7 @@ pub(crate) mod key;
 pub(crate) mod key_store;
 pub(crate) mod last_use;
 pub(crate) mod managed_policy;
+pub(crate) mod organization;
 pub(crate) mod recovery;
 pub(crate) mod rotation;
 pub(crate) mod row;

@@ -16,6 +16,7 @@ use crate::records::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, Role,
     SessionKey, SharedIdentity, User,
 };
+use crate::records::organization::Organization;
 use crate::records::row::Row;
 use crate::state::State;
 
@@ -181,9 +182,10 @@ fn count_group(name: &IdentityName) -> IdentityName {
         IdentityName::Group(account, _) => IdentityName::Group(*account, String::new()),
         IdentityName::InstanceProfile(account, _) => IdentityName::InstanceProfile(*account, String::new()),
         // This count is unused. Accounts and session keys are few, so they are counted directly when needed.
-        IdentityName::Account(_) | IdentityName::SessionKey(_) | IdentityName::AccessKey(_) => {
-            IdentityName::SessionKey(0)
-        }
+        IdentityName::Account(_)
+        | IdentityName::SessionKey(_)
+        | IdentityName::AccessKey(_)
+        | IdentityName::Organization => IdentityName::SessionKey(0),
     }
 }
 
@@ -295,7 +297,8 @@ impl State {
             | Identity::SessionKey(_)
             | Identity::Policy(_)
             | Identity::Group(_)
-            | Identity::InstanceProfile(_) => return None,
+            | Identity::InstanceProfile(_)
+            | Identity::Organization(_) => return None,
         };
         Some((key, owner, record.revision))
     }
@@ -329,6 +332,14 @@ impl State {
             Identity::Account(account) => Some(account),
             _ => None,
         })
+    }
+
+    /// Returns the organization, if there is one.
+    pub fn organization(&self) -> Option<&Organization> {
+        match &self.identity_table().all.get(&IdentityName::Organization)?.identity {
+            Identity::Organization(organization) => Some(organization),
+            _ => None,
+        }
     }
 
     /// Returns an account's users, ordered by name.

@@ -441,8 +441,9 @@ fn put_identity(a: u8, b: u8) -> Command {
         IdentityName::Policy(..)
         | IdentityName::Group(..)
         | IdentityName::InstanceProfile(..)
+        | IdentityName::Organization
         | IdentityName::AccessKey(_) => {
-            unreachable!("only the IAM API uses these names")
+            unreachable!("no such name is generated")
         }
         IdentityName::SessionKey(version) => {
             Identity::SessionKey(SessionKey { version, secret: SealedMaterial([a].into()), created })

@@ -1,6 +1,7 @@
 //! Integration tests of the `state` crate, which check its guarantees through its public API.
 
 mod catch_up;
+mod control_policies;
 mod feature_level_fifteen;
 mod feature_level_nine;
 mod generate;

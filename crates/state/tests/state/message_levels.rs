@@ -31,6 +31,7 @@ fn a_write_reports_the_level_that_it_adds() {
     assert_eq!(level_added(Identity::User(user.clone())), Some(15));
     user.access_keys.pop();
     assert_eq!(level_added(Identity::User(user)), None);
+    assert_eq!(level_added(parse_identity(&["organization"], &|_| None, Vec::new())), Some(19));
 }
 
 /// Catches samples that cannot tell two releases apart.

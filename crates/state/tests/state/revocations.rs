@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{AuthorizationRequest, EmptyContext, KeyPolicy, PolicyKind, ResourceSide, decide};
 use keyrum_state::{
-    AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Group, IamSettings, Identity, IdentityName,
-    InstanceProfile, ManagedPolicy, NoConditions, PolicyVersion, Role, State, StoredPolicy, User, command,
-    permit_account,
+    AccessKeyOwner, Caller, Command, ControlPolicy, FEATURE_LEVEL_SUPPORTED, Group, IamSettings, Identity,
+    IdentityName, InstanceProfile, ManagedPolicy, NoConditions, PolicyVersion, Role, State, StoredPolicy, User,
+    command, permit_account,
 };
 use keyrum_types::UnixMillis;
 use proptest::prelude::*;
@@ -18,7 +18,7 @@ use crate::identity_cluster::{HOME, IdentityCluster, revision};
 use crate::identity_recovery::{cluster, deliver_all};
 use crate::identity_replication::TestRegion;
 use crate::script::account;
-use crate::script::identities::{access_keys, parse_identity};
+use crate::script::identities::{access_keys, control_policy, parse_identity};
 
 const USER_NAMES: [&str; 3] = ["ada", "bob", "eve"];
 const ACCESS_KEYS: [&str; 4] =
@@ -51,8 +51,8 @@ pub(crate) fn empty_group(name: &str, id: &str) -> Group {
     }
 }
 
-/// Returns the home Region and two others, all with two users, their group, a role, its instance profile and a
-/// managed policy.
+/// Returns the home Region and two others, all with two users, their group, a role, its instance profile, a
+/// managed policy and an organization.
 fn permissive_cluster() -> [TestRegion; 3] {
     let (mut home, mut others) = cluster(FEATURE_LEVEL_SUPPORTED);
     let (document, created) = (allow("kms:CreateKey"), UnixMillis(0));
@@ -96,6 +96,7 @@ fn permissive_cluster() -> [TestRegion; 3] {
         role_id: home.state.role(account(1), "ops").map(|role| role.id.clone()),
     };
     assert!(write(&mut home, None, Some(Identity::InstanceProfile(profile))));
+    assert!(write(&mut home, None, Some(parse_identity(&["organization"], &|_| None, Vec::new()))));
     others.iter_mut().for_each(|other| deliver_all(&mut home, other));
     let [first, second] = others;
     [home, first, second]
@@ -154,7 +155,8 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
     };
     let (mut identity, mut delete) = (target.clone(), None);
     match (kind, &mut identity) {
-        (0, _) => {
+        // Deleting the organization would add permissions.
+        (0, _) if target.name() != IdentityName::Organization => {
             write(home, Some(target.name()), None);
             return;
         }
@@ -202,6 +204,10 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
         ) => {
             tags.insert("changed".to_owned(), unique.to_owned());
         }
+        (_, Identity::Organization(organization)) => {
+            let policy = ControlPolicy { name: unique.to_owned(), ..control_policy("scp:ListAliases") };
+            organization.add_policy(policy, [organization.root.clone()]);
+        }
         (_, Identity::Account(_) | Identity::SessionKey(_)) => {
             unreachable!("{target:?} is no target")
         }
@@ -246,6 +252,7 @@ fn grant(home: &mut TestRegion, kind: u8, pick: usize) {
             policies.insert("all".to_owned(), allow("kms:*"));
         }
         (_, Identity::Policy(policy)) => policy.default_version = 1,
+        (_, Identity::Organization(organization)) => organization.attachments.clear(),
         (_, Identity::Account(_) | Identity::SessionKey(_) | Identity::InstanceProfile(_)) => {
             return;
         }

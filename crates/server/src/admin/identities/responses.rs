@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::NewAccessKey;
-use keyrum_state::{AccessKey, IamSettings, Stacks, State, StoredPolicy};
+use keyrum_state::{AccessKey, IamSettings, Organization, Stacks, State, StoredPolicy};
 use keyrum_types::{PrincipalError, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,53 @@ pub struct IdentityList {
     /// The resources that templates have created, with their logical IDs.
     #[serde(default, skip_serializing_if = "Stacks::is_empty")]
     pub stacks: Stacks,
+    /// The organization, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub organization: Option<ListedOrganization>,
+}
+
+/// The organization.
+#[derive(Serialize, Deserialize)]
+pub struct ListedOrganization {
+    /// The organization's ID.
+    pub id: String,
+    /// The ID of the management account.
+    pub management_account: String,
+    /// The path of each member, or `None` if its units are unknown, by account ID.
+    pub members: BTreeMap<String, Option<String>>,
+    /// The control policies.
+    pub policies: Vec<ListedControlPolicy>,
+}
+
+/// A service control policy or a resource control policy.
+#[derive(Serialize, Deserialize)]
+pub struct ListedControlPolicy {
+    /// The name in the identity file, or the Terraform address.
+    pub name: String,
+    /// The ARN, which shows the policy's type.
+    pub arn: String,
+    /// The IDs of the root, units and accounts to which it is attached.
+    pub targets: Vec<String>,
+    /// The policy's text.
+    pub document: String,
+}
+
+impl ListedOrganization {
+    fn new(organization: &Organization) -> Self {
+        let members = organization.members.keys().map(|account| (account.to_string(), organization.path_of(*account)));
+        let policies = organization.policies.iter().enumerate().map(|(number, policy)| ListedControlPolicy {
+            name: policy.name.clone(),
+            arn: policy.arn.clone(),
+            targets: organization.targets_of(number).map(str::to_owned).collect(),
+            document: policy_text(&policy.document),
+        });
+        Self {
+            id: organization.id.clone(),
+            management_account: organization.management_account.to_string(),
+            members: members.collect(),
+            policies: policies.collect(),
+        }
+    }
 }
 
 /// An account.
@@ -186,6 +233,7 @@ impl IdentityList {
             revision: state.identity_replication().map_or(0, |replication| replication.revision),
             accounts: accounts.collect(),
             stacks: state.stacks().clone(),
+            organization: state.organization().map(ListedOrganization::new),
         }
     }
 }

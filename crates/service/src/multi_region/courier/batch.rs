@@ -65,6 +65,7 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
 
     let policies_and_tags = match identity {
         Identity::Account(_) | Identity::SessionKey(_) => 0,
+        Identity::Organization(organization) => organization.size_bytes(),
         Identity::Group(group) => policies_bytes(&group.policies),
         Identity::InstanceProfile(profile) => tags_bytes(&profile.tags),
         Identity::Policy(policy) => {

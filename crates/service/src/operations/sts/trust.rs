@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy, NamedPrincipal, PolicyKind,
-    PrincipalKind, Requester, ResourceSide, decide, names_provider,
+    AuthorizationRequest, ConditionContext, ConditionValues, DeniedReason, IdentitySide, KeyPolicy, NamedPrincipal,
+    PolicyKind, PrincipalKind, Requester, ResourceSide, decide, names_provider,
 };
 use keyrum_state::{Caller, Feature, Role, SOURCE_ACCOUNT, State, global_condition_values};
 use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName, UnixMillis, account_id_of};
@@ -158,6 +158,38 @@ pub(super) fn authorize(
     Ok(())
 }
 
+/// Checks that no service control policy keeps the caller from a role that is not declared, and so has no trust policy.
+pub(super) fn authorize_undeclared(request: &RoleRequest<'_>, state: &State, caller: &Caller) -> Result<(), StsError> {
+    if request.input.applicant.is_web_identity() {
+        return Ok(());
+    }
+    let Some(resolved) = state.resolve_caller(caller) else {
+        return Ok(());
+    };
+
+    let control_policies = resolved.identity_policies().control_policies;
+    let policies = IdentitySide { control_policies, ..IdentitySide::of_root() };
+    let context = AssumeRoleContext::of(request, state, caller, &BTreeMap::new());
+    context.check(resolved.requester(), &policies, &ResourceSide::None).map_err(|denial| denial.error(request, caller))
+}
+
+/// An action that a request needs, and that the policies do not allow.
+struct DeniedAction {
+    action: &'static str,
+    reason: DeniedReason,
+}
+
+impl DeniedAction {
+    /// Returns the caller's error, which gives a reason only for a control policy.
+    fn error(&self, request: &RoleRequest<'_>, caller: &Caller) -> StsError {
+        let error = access_denied(caller, self.action, request.role_arn);
+        match self.reason.control_policy_text() {
+            Some(reason) => StsError::AccessDenied(format!("{error} {reason}")),
+            None => error,
+        }
+    }
+}
+
 struct TrustCheck<'r> {
     request: &'r RoleRequest<'r>,
     state: &'r State,
@@ -171,29 +203,37 @@ impl TrustCheck<'_> {
         if caller.is_root() && (caller.is_declared() || self.state.account_is_declared(self.role.account)) {
             return Err(StsError::AccessDenied("Roles may not be assumed by root accounts.".to_owned()));
         }
-        self.admit_resolved(caller)
+
+        let resolved = self.state.resolve_caller(caller);
+        let resolved = resolved.ok_or_else(|| access_denied(caller, "AssumeRole", self.request.role_arn))?;
+        let requester = resolved.requester();
+        self.check(caller, requester, &resolved.identity_policies())
+            .map_err(|denial| denial.error(self.request, caller))?;
+        Ok(requester.kind)
     }
 
-    fn admit_resolved(&self, caller: &Caller) -> Result<PrincipalKind, StsError> {
-        let denied = |action| access_denied(caller, action, self.request.role_arn);
-        let resolved = self.state.resolve_caller(caller).ok_or_else(|| denied("AssumeRole"))?;
-        let requester = resolved.requester();
-        let action = self.denied_action(caller, requester, &resolved.identity_policies());
-        action.map_or(Ok(requester.kind), |action| Err(denied(action)))
+    /// Returns whether the role trusts its own account. `caller` only supplies the connection.
+    ///
+    /// The root user merely stands for whoever will run as the role, so no service control policy applies to it.
+    fn admits_own_account(&self, caller: &Caller) -> bool {
+        let root = Caller { details: caller.details.clone(), ..Caller::root(self.state.region(), self.role.account) };
+        self.state.resolve_caller(&root).is_some_and(|resolved| {
+            let policies = IdentitySide { control_policies: Vec::new(), ..resolved.identity_policies() };
+            self.check(&root, resolved.requester(), &policies).is_ok()
+        })
     }
 
     fn admit_trusted_service(&self, caller: &Caller, source_arn: Option<&str>) -> Result<PrincipalKind, StsError> {
         let role_arn = self.request.role_arn;
         let services = trusted_services(self.role);
         if services.is_empty() {
-            let root =
-                Caller { details: caller.details.clone(), ..Caller::root(self.state.region(), self.role.account) };
-            return self.admit_resolved(&root).map_err(|_| {
-                StsError::AccessDenied(format!(
-                    "The role {role_arn} trusts no AWS service, and does not allow its own account without conditions. \
-                     Call AssumeRole or AssumeRoleWithWebIdentity as its trust policy requires."
-                ))
-            });
+            if self.admits_own_account(caller) {
+                return Ok(PrincipalKind::Root);
+            }
+            return Err(StsError::AccessDenied(format!(
+                "The role {role_arn} trusts no AWS service, and does not allow its own account without conditions. \
+                 Call AssumeRole or AssumeRoleWithWebIdentity as its trust policy requires."
+            )));
         }
 
         let source_account = source_account(self.role, source_arn).to_string();
@@ -202,7 +242,7 @@ impl TrustCheck<'_> {
             service.conditions.insert(SOURCE_ACCOUNT.to_owned(), vec![source_account.clone()]);
             service.conditions.extend(source_arn.map(|arn| ("aws:sourcearn".to_owned(), vec![arn.to_owned()])));
             let requester = requester_of(&service, PrincipalKind::Service);
-            self.denied_action(&service, requester, &IdentitySide::default()).is_none()
+            self.check(&service, requester, &IdentitySide::default()).is_ok()
         };
         if services.iter().any(is_admitted) {
             return Ok(PrincipalKind::Service);
@@ -238,7 +278,7 @@ impl TrustCheck<'_> {
         let is_named = |named: &NamedPrincipal| matches!(named, NamedPrincipal::Federated(name) if names_provider(name, &requester));
         let why = if !named_principals(self.role).any(is_named) {
             format!("does not name the provider {provider} of its own account")
-        } else if let Some(action) = self.denied_action(&holder, requester, &IdentitySide::default()) {
+        } else if let Err(DeniedAction { action, .. }) = self.check(&holder, requester, &IdentitySide::default()) {
             let claim = |name| claims.values.get(name).map_or_else(String::new, |values| values.join(", "));
             format!("does not allow sts:{action} for the subject {} and the audience {}", claim("sub"), claim("aud"))
         } else {
@@ -258,23 +298,20 @@ impl TrustCheck<'_> {
         }
     }
 
-    /// Returns the first action that the request needs, but that the policies do not allow.
-    fn denied_action(
+    /// Checks the role's trust policy and the caller's own policies.
+    fn check(
         &self,
         caller: &Caller,
         requester: Requester<'_>,
         policies: &IdentitySide<'_>,
-    ) -> Option<&'static str> {
-        let RoleRequest { input, role_arn, session, options, .. } = self.request;
-        let context = AssumeRoleContext::of(self.state, caller, self.role, input, session);
-        // Inherited tags and an inherited source identity need the same permissions as requested ones.
-        let needed = [
-            Some(input.applicant.action()),
-            (!options.tags.is_empty()).then_some("TagSession"),
-            options.source_identity.as_ref().map(|_| "SetSourceIdentity"),
-        ];
-        let mut needed = needed.into_iter().flatten();
-        needed.find(|action| !is_allowed(requester, policies, self.role, role_arn, action, &context))
+    ) -> Result<(), DeniedAction> {
+        // The role takes the place of a key, and its trust policy that of the key policy.
+        let resource = ResourceSide::Key {
+            owner: self.role.account,
+            policy: self.role.trust.parsed(PolicyKind::Trust).map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
+            grant: None,
+        };
+        AssumeRoleContext::of(self.request, self.state, caller, &self.role.tags).check(requester, policies, &resource)
     }
 }
 
@@ -282,45 +319,54 @@ fn requester_of(outsider: &Caller, kind: PrincipalKind) -> Requester<'_> {
     Requester { kind, account: outsider.account, arn: &outsider.arn, role_arn: None, unique_id: &outsider.arn }
 }
 
-/// Returns whether the role's trust policy and the caller's own policies allow an action.
-fn is_allowed(
-    requester: Requester<'_>,
-    caller_policies: &IdentitySide<'_>,
-    role: &Role,
-    role_arn: &str,
-    action: &'static str,
-    context: &AssumeRoleContext<'_>,
-) -> bool {
-    let request = AuthorizationRequest {
-        requester,
-        service: "sts",
-        action,
-        resource: role_arn,
-        context,
-        // Corrections to policy evaluation apply only once all nodes of the Region support them.
-        revised_rules: context.state.has(Feature::CorrectedEvaluation),
-    };
-    // The role takes the place of a key, and its trust policy that of the key policy.
-    let resource = ResourceSide::Key {
-        owner: role.account,
-        policy: role.trust.parsed(PolicyKind::Trust).map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
-        grant: None,
-    };
-    decide(&request, caller_policies, &resource).is_ok()
-}
-
-/// The condition keys of a request to assume a role.
+/// A request to assume a role, with its condition keys.
 struct AssumeRoleContext<'r> {
+    request: &'r RoleRequest<'r>,
     state: &'r State,
     caller: &'r Caller,
-    owner: AccountId,
     conditions: BTreeMap<String, ConditionValues<'static>>,
 }
 
 impl<'r> AssumeRoleContext<'r> {
-    fn of(state: &'r State, caller: &'r Caller, role: &Role, input: &AssumeRoleInput, session_name: &str) -> Self {
+    /// Fails with the first action that the request needs, but that the policies do not allow.
+    fn check(
+        &self,
+        requester: Requester<'_>,
+        policies: &IdentitySide<'_>,
+        resource: &ResourceSide<'_>,
+    ) -> Result<(), DeniedAction> {
+        let RoleRequest { input, role_arn, options, .. } = self.request;
+        // Inherited tags and an inherited source identity need the same permissions as requested ones.
+        let needed = [
+            Some(input.applicant.action()),
+            (!options.tags.is_empty()).then_some("TagSession"),
+            options.source_identity.as_ref().map(|_| "SetSourceIdentity"),
+        ];
+        needed.into_iter().flatten().try_for_each(|action| {
+            let request = AuthorizationRequest {
+                requester,
+                service: "sts",
+                action,
+                resource: role_arn,
+                context: self,
+                // Corrections to policy evaluation apply only once all nodes of the Region support them.
+                revised_rules: self.state.has(Feature::CorrectedEvaluation),
+            };
+            decide(&request, policies, resource)
+                .map(drop)
+                .map_err(|denied| DeniedAction { action, reason: denied.reason })
+        })
+    }
+
+    fn of(
+        request: &'r RoleRequest<'r>,
+        state: &'r State,
+        caller: &'r Caller,
+        role_tags: &BTreeMap<String, String>,
+    ) -> Self {
+        let input = request.input;
         let one = |value: &str| ConditionValues::One(Cow::Owned(value.to_owned()));
-        let mut conditions = BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
+        let mut conditions = BTreeMap::from([("sts:rolesessionname".to_owned(), one(request.session))]);
 
         if let Some(region) = &input.issued_in {
             conditions.insert("aws:requestedregion".to_owned(), one(region.as_str()));
@@ -335,7 +381,7 @@ impl<'r> AssumeRoleContext<'r> {
         for (name, value) in &input.tags {
             conditions.insert(format!("aws:requesttag/{}", name.to_ascii_lowercase()), one(value));
         }
-        for (name, value) in &role.tags {
+        for (name, value) in role_tags {
             let name = name.to_ascii_lowercase();
             conditions.insert(format!("aws:resourcetag/{name}"), one(value));
             conditions.insert(format!("iam:resourcetag/{name}"), one(value));
@@ -359,7 +405,7 @@ impl<'r> AssumeRoleContext<'r> {
             }
         }
 
-        Self { state, caller, owner: role.account, conditions }
+        Self { request, state, caller, conditions }
     }
 }
 
@@ -368,6 +414,6 @@ impl ConditionContext for AssumeRoleContext<'_> {
         if let Some(values) = self.conditions.get(key) {
             return Some(values.clone());
         }
-        global_condition_values(self.state, self.caller, self.owner, key)
+        global_condition_values(self.state, self.caller, self.request.account, key)
     }
 }

@@ -8,12 +8,16 @@
 //! The options are `id=`, `path=`, `tags=a:1`, `keys=ID,ID` (`-ID` for an inactive access key), `policies=NAME,NAME`,
 //! `boundary`, `trust=none` (for an invalid trust policy), `seconds=` (a role's maximum session duration), `alias=` and
 //! `expect=` (the revision that the identity must have).
+//!
+//! `PutIdentity organization` has the management account 9, the account 1 in the unit `ou-a`, and the account 2 in the
+//! root `r-a`. Its options `r-a=`, `ou-a=` and `own=` (account 1) list policies such as `scp:DisableKey`.
 
 use std::collections::BTreeMap;
 
+use keyrum_authz::ControlKind;
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, Account, Identity, IdentityName, IdentityRecord, IdentityUpdate, Role, SessionKey,
-    State, StoredPolicy, User,
+    AccessKey, AccessKeyOwner, Account, ControlPolicy, Identity, IdentityName, IdentityRecord, IdentityUpdate,
+    Organization, Role, SessionKey, State, StoredPolicy, User,
 };
 use keyrum_types::{SealedMaterial, UnixMillis};
 
@@ -42,6 +46,7 @@ pub(crate) fn parse_name(words: &[&str]) -> IdentityName {
             IdentityName::Role(account, name)
         }
         "session-key" => IdentityName::SessionKey(words[1].parse().unwrap()),
+        "organization" => IdentityName::Organization,
         other => panic!("no such kind of identity: {other}"),
     }
 }
@@ -82,6 +87,43 @@ fn policies(names: Option<&str>) -> BTreeMap<String, StoredPolicy> {
             _ => (name.to_owned(), POLICY.into()),
         })
         .collect()
+}
+
+/// Returns the control policy with a name such as `scp:DisableKey` or `rcp:*`, which denies that action. After `@`, the
+/// name can have a Region, to whose requests the Deny is limited, or `key`, which limits it to keys' ARNs.
+pub(crate) fn control_policy(name: &str) -> ControlPolicy {
+    let (kind, rest) = name.split_once(':').unwrap();
+    let (kind, principal) = match kind {
+        "scp" => (ControlKind::Service, ""),
+        _ => (ControlKind::Resource, r#""Principal":"*","#),
+    };
+    let (action, scope) = match rest.split_once('@') {
+        None => (rest, r#""Resource":"*""#.to_owned()),
+        Some((action, "key")) => (action, r#""Resource":"arn:aws:kms:*:*:key/*""#.to_owned()),
+        Some((action, region)) => {
+            (action, format!(r#""Resource":"*","Condition":{{"StringEquals":{{"aws:RequestedRegion":"{region}"}}}}"#))
+        }
+    };
+    let document = format!(r#"{{"Statement":{{"Effect":"Deny",{principal}"Action":"kms:{action}",{scope}}}}}"#);
+    ControlPolicy { kind, name: name.to_owned(), arn: format!("arn:{name}"), document: document.into() }
+}
+
+fn organization(option: &dyn Fn(&str) -> Option<String>) -> Organization {
+    let mut organization = Organization {
+        id: "o-a".to_owned(),
+        root: "r-a".to_owned(),
+        management_account: account(9),
+        members: [(account(1), Some(vec!["ou-a".to_owned()])), (account(2), Some(Vec::new())), (account(9), None)]
+            .into(),
+        policies: Vec::new(),
+        attachments: BTreeMap::new(),
+    };
+    for (name, target) in [("r-a", "r-a"), ("ou-a", "ou-a"), ("own", "000000000001")] {
+        for policy in option(name).iter().flat_map(|names| names.split(',')) {
+            organization.add_policy(control_policy(policy), [target.to_owned()]);
+        }
+    }
+    organization
 }
 
 /// Returns the identity that a transcript line describes. `option` looks up a `name=value` option. The default ID of a
@@ -132,6 +174,7 @@ pub(crate) fn parse_identity(
             boundary,
             session_seconds_max: option("seconds").map_or(3600, |text| text.parse().unwrap()),
         }),
+        IdentityName::Organization => Identity::Organization(organization(option)),
         IdentityName::Policy(..)
         | IdentityName::Group(..)
         | IdentityName::InstanceProfile(..)
@@ -200,6 +243,7 @@ pub(crate) fn identity_text(identity: &Identity) -> String {
         Identity::Policy(policy) => text += &format!(" created={}", policy.created),
         Identity::Group(group) => text += &format!(" created={}", group.created),
         Identity::InstanceProfile(profile) => text += &format!(" created={}", profile.created),
+        Identity::Organization(organization) => text += &format!(" policies={}", organization.policies.len()),
         Identity::SessionKey(key) => text += &format!(" created={}", key.created),
     }
     text + &keys_text(identity.access_keys())

@@ -1,0 +1,78 @@
+//! Selects the control policies of the organization that apply to a request.
+//!
+//! | Exempt | From service control policies | From resource control policies |
+//! |---|---|---|
+//! | The management account | Its principals | Its keys |
+//! | An account outside the organization | Its principals | Its keys |
+//! | A service-linked role | Yes | Yes |
+//! | A service principal | Yes | No |
+//! | An AWS managed key, and RetireGrant | No | Yes |
+//! | A seed file, which describes what exists already | Yes | Yes |
+//!
+//! The policies come from the state that decides the request, and nothing is copied into the caller. A change to the
+//! organization is therefore as final as any other revocation.
+//!
+//! Deviation: resource control policies apply only to KMS. In AWS, they also apply to the roles that STS assumes.
+//!
+//! Source: AWS Organizations User Guide, "SCP effects on permissions" and "RCP effects on permissions"; AWS KMS
+//! Developer Guide, "Resource control policies in AWS KMS".
+
+use keyrum_authz::{AppliedControlPolicy, ControlKind, NamedPrincipal, PolicyKind, service_of};
+use keyrum_types::AccountId;
+
+use crate::records::caller::{Caller, SEED_FILE};
+use crate::records::identity::Role;
+use crate::records::key::Key;
+use crate::records::organization::Organization;
+use crate::state::State;
+
+impl Role {
+    /// Returns whether an AWS service owns the role. The path alone does not show that, because CreateRole accepts it.
+    pub fn is_service_linked(&self) -> bool {
+        self.path.starts_with("/aws-service-role/")
+            && self.trust.parsed(PolicyKind::Trust).is_some_and(|trust| {
+                trust.named_principals().all(|principal| matches!(principal, NamedPrincipal::Service(_)))
+            })
+    }
+}
+
+impl State {
+    /// Returns the organization, unless a caller is exempt from all of its policies. `role` is that of the caller's
+    /// session.
+    pub(crate) fn organization_over(&self, caller: &Caller, role: Option<&Role>) -> Option<&Organization> {
+        let organization = self.organization()?;
+        if caller.conditions.contains_key(SEED_FILE) || role.is_some_and(Role::is_service_linked) {
+            return None;
+        }
+        Some(organization)
+    }
+
+    /// Returns whether resource control policies apply to an action, on `key` if it has one.
+    pub fn has_resource_control(&self, action: &str, key: Option<&Key>) -> bool {
+        let is_aws_managed = key.is_some_and(|key| self.managed_alias(key.reference()).is_some());
+        service_of(action) == "kms" && action != "RetireGrant" && !is_aws_managed
+    }
+}
+
+impl Organization {
+    /// Returns the policies of one kind that apply to an account, for a request of `caller`.
+    pub(crate) fn applied(
+        &self,
+        kind: ControlKind,
+        account: AccountId,
+        caller: &Caller,
+    ) -> Vec<AppliedControlPolicy<'_>> {
+        let is_insider = !caller.is_service() && self.members.contains_key(&caller.account);
+        let mut applied = Vec::new();
+        for number in self.policies_on(account) {
+            if let Some(stored) = self.policies.get(number)
+                && stored.kind == kind
+                && let Some(policy) = stored.parsed()
+            {
+                let arn = if is_insider { Some(stored.arn.as_str()) } else { None };
+                applied.push(AppliedControlPolicy { kind, number, arn, policy });
+            }
+        }
+        applied
+    }
+}
