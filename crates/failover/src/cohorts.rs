@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use keyrum_authz::{NamedPrincipal, PrincipalKind, matches_wildcards};
+use keyrum_authz::{PrincipalKind, matches_wildcards};
 use keyrum_types::{AccountId, ArnParts, KeyId, PrincipalName};
 
 use crate::interner::{ResourcesId, TermsId};
@@ -167,7 +167,7 @@ impl Cohorts {
         }
 
         // The others need an Allow of their own, unless the key admits everyone.
-        let admits_everyone = used.rules.iter().any(|rule| !rule.is_deny && names_everyone(rule));
+        let admits_everyone = used.rules.iter().any(|rule| !rule.is_deny && rule.names_everyone());
         for cohort in self.cohorts.iter().filter(|cohort| admits_everyone || cohort.may_be_allowed(used, operations)) {
             let mut positions = BTreeMap::<u64, usize>::new();
             for &index in &cohort.members {
@@ -186,9 +186,12 @@ impl Cohorts {
         chosen
     }
 
-    /// Returns each principal's mark, which is equal for two principals if no condition of the keys tells them apart.
+    /// Returns each principal's mark, which is equal for two principals if no condition of the keys or of the
+    /// organization tells them apart.
     fn marks(&self, keys: &[&RegionalKey<'_>]) -> Vec<u64> {
-        let rules = keys.iter().flat_map(|regional| &regional.rules);
+        // Most service control policies exempt some roles by their ARNs. In a `Profile`, that would part every role.
+        let rules =
+            keys.iter().flat_map(|regional| regional.rules.iter().chain(regional.site.control_rules.of_services()));
         let tests = BTreeSet::from_iter(rules.flat_map(|rule| caller_tests(rule)));
 
         let mut marks = vec![0; self.actors.len()];
@@ -250,6 +253,7 @@ struct Profile {
     policies: Policies,
     may_tag_sessions: bool,
     has_boundary: bool,
+    is_exempt_from_control: bool,
     unknown_boundary: Option<String>,
     unevaluated: Vec<UnevaluatedPolicy>,
     tested_attributes: Vec<Option<String>>,
@@ -265,6 +269,7 @@ impl Profile {
             policies: actor.policies,
             may_tag_sessions: actor.may_tag_sessions,
             has_boundary: actor.has_boundary,
+            is_exempt_from_control: actor.is_exempt_from_control,
             unknown_boundary: actor.unknown_boundary.clone(),
             unevaluated: actor.unevaluated.clone(),
             tested_attributes: tested.map(|key| actor.attribute(key).map(str::to_owned)).collect(),
@@ -292,11 +297,6 @@ fn anchors(actor: &Actor) -> Option<Vec<Anchor>> {
         values: condition.values.iter().map(|value| Glob::new(value)).collect(),
     };
     allows.map(|rule| rule.conditions.iter().find(is_anchor).map(anchor)).collect()
-}
-
-pub(crate) fn names_everyone(rule: &Rule) -> bool {
-    rule.has_not_principal
-        || rule.statement().is_some_and(|statement| statement.named_principals().contains(&NamedPrincipal::Anyone))
 }
 
 /// Returns the tests by which a rule tells callers apart.

@@ -26,6 +26,7 @@
 mod attempt;
 mod cohorts;
 mod compare;
+mod control_policies;
 mod data_copies;
 mod derive;
 mod diagnose;
@@ -141,6 +142,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);
 
     loaded_gaps.extend(guessed_accounts::gaps(&loader_notes, &sites));
+    loaded_gaps.extend(control_policies::gaps(&sites));
     let gaps = Gaps::new(&loaded_gaps);
     // A policy does not show that a key exists, so an undefined key excuses no failure of the others.
     let all_gaps = [loaded_gaps.clone(), gaps::of_undefined_keys(&loader_notes, &cluster.states)].concat();

@@ -22,7 +22,8 @@ pub(crate) struct RegionalKey<'s> {
     pub(crate) arn: String,
     /// The names of the aliases that point to the key in this Region.
     pub(crate) aliases: Vec<String>,
-    /// The rules of the key policy and the grants, including statements about other resources.
+    /// The rules of the key policy, the grants and the resource control policies, including statements about other
+    /// resources.
     pub(crate) rules: Vec<Rc<Rule>>,
     pub(crate) kind: KeyKind,
 }
@@ -47,6 +48,11 @@ impl<'s> RegionalKey<'s> {
         let title = format!("the key policy in {region}");
         let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
         rules.extend(site.grants_on(key).filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
+        if let Some(organization) = site.state.organization()
+            && site.state.has_resource_control("Decrypt", Some(key))
+        {
+            rules.extend(site.control_rules.of(Layer::ResourceControl, organization.policies_on(key.account)));
+        }
 
         let aliases = site.aliases_of(key).map(|name| name.as_str().to_owned()).collect();
         let Key { account, spec, usage, origin, multi_region, .. } = *key;
@@ -105,6 +111,9 @@ impl<'s> RegionalKey<'s> {
             if rule.has_not_principal {
                 names.extend(self.principal_name(&NamedPrincipal::Anyone));
             }
+            if !rule.is_deny && rule.names_everyone() {
+                names.extend(self.site.control_rules.sample_members.iter().map(|account| self.root_arn(*account)));
+            }
             // Leave out a principal that a condition names but that can make no request, such as an unknown user.
             for condition in &rule.conditions {
                 let tested = condition.values.iter().filter_map(|value| self.tested_principal(&condition.key, value));
@@ -156,6 +165,7 @@ impl<'s> RegionalKey<'s> {
     /// more direct match compares as greater.
     pub(crate) fn principal_match(&self, rule: &Rule, actor: &Actor) -> PrincipalMatch {
         match &rule.body {
+            _ if rule.layer == Layer::ResourceControl && actor.is_exempt_from_control => PrincipalMatch::NoMatch,
             // A permissions boundary changes whom `NotPrincipal` exempts.
             Body::Statement(statement) => statement.names(actor.requester(), actor.has_boundary),
             Body::Grant(grant) => match &grant.terms.grantee {

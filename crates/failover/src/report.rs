@@ -172,6 +172,8 @@ pub enum Cause {
     Grant,
     /// The keys differ in a tag that a policy tests.
     Tag,
+    /// A service control policy or a resource control policy denies the use.
+    ControlPolicy,
     /// The result depends on a condition that the check cannot decide.
     Condition,
     /// The result depends on a policy that Keyrum does not have.
@@ -199,7 +201,7 @@ impl Cause {
 /// A resource, or a statement of one of its policies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Place {
-    /// The ARN of a key, alias, user, role, group or managed policy.
+    /// The ARN of a key, alias, user, role, group, managed policy or control policy.
     pub arn: String,
     /// The name of an inline policy.
     pub policy: Option<String>,

@@ -10,7 +10,6 @@ use keyrum_authz::PrincipalMatch;
 use keyrum_state::GrantPrincipal;
 use keyrum_types::Region;
 
-use crate::cohorts::names_everyone;
 use crate::compare::Use;
 use crate::findings::{Diagnosis, Fix};
 use crate::kind::Kind;
@@ -50,7 +49,7 @@ pub(crate) fn is_only_holder(side: &Side<'_>) -> bool {
 }
 
 fn names_directly(rule: &Rule, named: PrincipalMatch) -> bool {
-    named > PrincipalMatch::Account && !rule.is_deny && !names_everyone(rule)
+    named > PrincipalMatch::Account && !rule.is_deny && !rule.names_everyone()
 }
 
 fn is_resource_grant(key: &RegionalKey<'_>, rule: &Rule) -> bool {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use keyrum_authz::{Element, PolicyKind, RawPolicy, RawStatement, Statement};
+use keyrum_authz::{Element, NamedPrincipal, PolicyKind, RawPolicy, RawStatement, Statement};
 use keyrum_state::{Grant, GrantConstraints, StoredPolicy};
 use keyrum_types::{AccountId, ArnParts, GrantOperation, KeyId, key_id_of};
 
@@ -26,6 +26,17 @@ pub(crate) enum Layer {
     Identity,
     /// The principal's permissions boundary.
     Boundary,
+    /// The service control policies of the principal's account.
+    ServiceControl,
+    /// The resource control policies of the key's account.
+    ResourceControl,
+}
+
+impl Layer {
+    /// Returns whether the layer is an organization's, and so is not the principal's or the key's own.
+    pub(crate) fn is_control(self) -> bool {
+        matches!(self, Self::ServiceControl | Self::ResourceControl)
+    }
 }
 
 /// One condition of a statement, or one constraint of a grant.
@@ -150,6 +161,8 @@ impl Rule {
             Layer::Key => PolicyKind::Key,
             Layer::Identity => PolicyKind::Identity,
             Layer::Boundary => PolicyKind::Boundary,
+            Layer::ServiceControl => PolicyKind::ServiceControl,
+            Layer::ResourceControl => PolicyKind::ResourceControl,
         });
         let document = RawPolicy::parse(policy.text()).unwrap_or_default();
         let raw_statements = Vec::from_iter(document.statements());
@@ -246,6 +259,12 @@ impl Rule {
             Body::Statement(statement) => Some(statement),
             Body::Grant(_) => None,
         }
+    }
+
+    /// Returns whether this is a statement with the principal `*`, or with `NotPrincipal`.
+    pub(crate) fn names_everyone(&self) -> bool {
+        self.has_not_principal
+            || self.statement().is_some_and(|statement| statement.named_principals().contains(&NamedPrincipal::Anyone))
     }
 
     /// Returns whether this is a statement with `NotResource` in place of `Resource`.

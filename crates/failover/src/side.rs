@@ -61,7 +61,7 @@ impl<'s> Side<'s> {
     pub(crate) fn new(regional: &'s RegionalKey<'s>, actor: Rc<Actor>) -> Self {
         let of_key = regional.rules.iter().map(|rule| (rule, regional.principal_match(rule, &actor)));
         // The principal's own policies have no `Principal` element, and apply to it directly.
-        let of_principal = actor.rules.iter().map(|rule| (rule, PrincipalMatch::Direct));
+        let of_principal = actor.rules.iter().chain(&actor.control_rules).map(|rule| (rule, PrincipalMatch::Direct));
         let rules = of_key
             .chain(of_principal)
             .filter(|(rule, named)| *named != PrincipalMatch::NoMatch && rule.may_cover(regional.key.id, &regional.arn))

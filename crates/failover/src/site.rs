@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use keyrum_authz::{PrincipalKind, Requester};
 use keyrum_service::HypotheticalCallers;
-use keyrum_state::{Caller, Grant, IamSettings, Identity, IdentityName, Key, State, StoredPolicy};
+use keyrum_state::{Caller, Grant, IamSettings, Identity, IdentityName, Key, ResolvedCaller, State, StoredPolicy};
 use keyrum_types::{AccountId, AliasName, PrincipalName, Region, UnixMillis};
 
+use crate::control_policies::ControlRules;
 use crate::interner::Interner;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::report::Place;
@@ -32,6 +33,7 @@ pub(crate) struct Site<'s> {
     pub(crate) state: &'s State,
     pub(crate) interner: &'s Interner,
     pub(crate) now: UnixMillis,
+    pub(crate) control_rules: ControlRules,
     /// The cache of [`Self::actor`], by name.
     actors: RefCell<HashMap<String, Rc<Actor>>>,
     /// The cache of [`Self::rules_of`] for managed policies, which thousands of roles can share.
@@ -65,6 +67,10 @@ pub(crate) struct Actor {
     unique_id: String,
     /// The rules of the identity policies and of the permissions boundary.
     pub(crate) rules: Vec<Rc<Rule>>,
+    /// The rules of the service control policies, which all principals of an account share unless they are exempt.
+    pub(crate) control_rules: Vec<Rc<Rule>>,
+    /// Whether no control policy applies, as to a service-linked role.
+    pub(crate) is_exempt_from_control: bool,
     /// The attached AWS managed policies whose documents Keyrum lacks, and that may allow a use of a key.
     pub(crate) unevaluated: Vec<UnevaluatedPolicy>,
     pub(crate) has_boundary: bool,
@@ -76,7 +82,8 @@ pub(crate) struct Actor {
 
 impl<'s> Site<'s> {
     pub(crate) fn new(state: &'s State, now: UnixMillis, interner: &'s Interner) -> Self {
-        Self { state, interner, now, actors: RefCell::default(), managed_rules: RefCell::default() }
+        let control_rules = state.organization().map(|it| ControlRules::new(it, interner)).unwrap_or_default();
+        Self { state, interner, now, control_rules, actors: RefCell::default(), managed_rules: RefCell::default() }
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -123,6 +130,7 @@ impl<'s> Site<'s> {
         // Ask the state how policies see that caller. It has no `requester` if there is no such principal.
         let resolved = self.state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
+        let control_policies = resolved.iter().flat_map(|resolved| resolved.identity_policies().control_policies);
         let mut actor = Actor {
             name: name.to_owned(),
             id: self.interner.principal_id(name),
@@ -138,6 +146,8 @@ impl<'s> Site<'s> {
             unique_id: requester.map_or("", |requester| requester.unique_id).to_owned(),
             caller: caller.clone(),
             rules: Vec::new(),
+            control_rules: self.control_rules.of(Layer::ServiceControl, control_policies.map(|policy| policy.number)),
+            is_exempt_from_control: resolved.as_ref().is_some_and(ResolvedCaller::is_exempt_from_control_policies),
             unevaluated: Vec::new(),
             has_boundary: false,
             unknown_boundary: None,

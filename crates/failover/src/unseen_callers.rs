@@ -17,7 +17,7 @@ use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
 use crate::regional_values::{bucket_in, is_written_by_service, translate};
-use crate::rule::{Body, Condition, Rule};
+use crate::rule::{Body, Condition, Layer, Rule};
 use crate::side::Side;
 use crate::site::Policies;
 use crate::value_source::{ValueSource, is_caller_attribute, is_time, value_source};
@@ -229,7 +229,7 @@ impl<'m> OpenRule<'m> {
 /// Returns the whole accounts that a rule names.
 fn audiences(rule: &Rule) -> Vec<Audience> {
     match &rule.body {
-        Body::Statement(_) if rule.has_not_principal => vec![None],
+        Body::Statement(_) if rule.has_not_principal || rule.layer == Layer::ResourceControl => vec![None],
         Body::Statement(statement) => {
             let named = statement.named_principals().iter().filter_map(|named| match named {
                 NamedPrincipal::Anyone => Some(None),

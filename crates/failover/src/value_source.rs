@@ -31,7 +31,7 @@ pub(crate) enum ValueSource {
     GrantParameter,
     /// The attestation document of a recipient, such as an enclave.
     Attestation,
-    /// An account's organization, which Keyrum knows only if an identity file declares it.
+    /// An account's organization, which Keyrum knows only if an identity file or a state describes it.
     Organization,
     /// A tag of the principal, which a role's session may override.
     PrincipalTag,

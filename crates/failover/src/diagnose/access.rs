@@ -448,6 +448,7 @@ fn cause_of(layer: Layer) -> Cause {
         Layer::Key => Cause::KeyPolicy,
         Layer::Identity => Cause::IdentityPolicy,
         Layer::Boundary => Cause::Boundary,
+        Layer::ServiceControl | Layer::ResourceControl => Cause::ControlPolicy,
     }
 }
 

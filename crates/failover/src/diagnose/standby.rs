@@ -40,12 +40,14 @@ pub(crate) fn candidates(
 ) -> Vec<Rc<Actor>> {
     let region = survivor.region().as_str();
     let own_terms = |side: &Side<'_>| {
-        let own = side.rules.iter().filter(|(_, named)| *named > PrincipalMatch::Account);
+        let own =
+            side.rules.iter().filter(|(rule, named)| *named > PrincipalMatch::Account && !rule.layer.is_control());
         Vec::from_iter(own.map(|(rule, _)| rule.terms_id))
     };
     let may_differ = |actor: &Rc<Actor>| {
         let there = side_of(survivor, actor);
-        let mut values = there.rules.iter().flat_map(|(rule, _)| &rule.conditions).flat_map(|c| &c.values);
+        let rules = there.rules.iter().filter(|(rule, _)| !rule.layer.is_control());
+        let mut values = rules.flat_map(|(rule, _)| &rule.conditions).flat_map(|c| &c.values);
         matches!(actor.kind, PrincipalKind::AssumedRole | PrincipalKind::User)
             && there.may_allow(operations)
             && (values.any(|value| value.contains(region)) || own_terms(&there) != own_terms(&side_of(lost, actor)))

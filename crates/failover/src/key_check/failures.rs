@@ -205,9 +205,10 @@ impl<'s> KeyCheck<'s> {
         let twin = (is_about_access && !attempt.uses_resource_grant()).then(|| self.twin(attempt, side)).flatten();
 
         let is_shared = twin.is_none()
-            && causes
-                .iter()
-                .all(|(diagnosis, _)| diagnosis.place.as_ref().is_none_or(|place| place.arn.contains(":kms:")));
+            && causes.iter().all(|(diagnosis, _)| {
+                diagnosis.cause == Cause::ControlPolicy
+                    || diagnosis.place.as_ref().is_none_or(|place| place.arn.contains(":kms:"))
+            });
         let failure = Failure {
             regional: &self.lost,
             actor: &side.actor,

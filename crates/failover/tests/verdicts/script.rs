@@ -11,6 +11,9 @@
 //! | `grant KEY PRINCIPAL OPERATIONS` | `subset`, `equals`, `source`, `retiring` | Creates a grant |
 //! | `role NAME` | `attach` | Creates a role, with AWS managed policies |
 //! | `inline NAME STATEMENT`, `boundary NAME STATEMENT` | | Adds to a role's policy or permissions boundary |
+//! | `organization` | `unit=unknown` | Creates one with the account in `ou-a`, and 444455556666 in the root `r-a` |
+//! | `scp NAME TARGET STATEMENT`, `rcp NAME TARGET STATEMENT` | | Attaches a control policy |
+//! | `member ACCOUNT ORGANIZATION` | | Declares an account with an organization's ID or path |
 //! | `call KEY PRINCIPAL OPERATION` | `context`, `session-policy` | Records a successful call |
 //! | `note TYPE NAME KIND` | `keys`, `region`, `principal` | Stores a `Note` with a `Gap`, by their JSON names |
 //! | `unknown NAME KIND VALUE` | The same, `alias`, `grantee`, `operations` | Stores the gap of a value that a plan does not know |
@@ -23,11 +26,12 @@
 //! | `print` | The same | Prints the text of that check, as the command does |
 //!
 //! A `STATEMENT` is `Allow` or `Deny` and a list of operations, with the options `resource` and `if=OPERATOR,KEY,VALUE`.
-//! The option `in` lists a line's Regions. By default, a role is in all of them, and anything else is in us-east-1.
+//! The option `in` lists a line's Regions. By default, an identity is in all of them, and anything else is in
+//! us-east-1.
 
 use std::collections::BTreeMap;
 
-use keyrum_authz::{default_policy, managed_key_policy, regional_service_name};
+use keyrum_authz::{ControlKind, default_policy, managed_key_policy, regional_service_name};
 use keyrum_failover::{
     Cluster, DataCopy, DetachedPolicy, Gap, GapCause, ListedPolicies, Note, RecordedCalls, Report, Request,
     UnknownValue, Unreachable, check,
@@ -35,8 +39,9 @@ use keyrum_failover::{
 use keyrum_server::decision::CallDecision;
 use keyrum_state::command::{self, SeedKeySettings, SeededGrant};
 use keyrum_state::{
-    Caller, Command, FEATURE_LEVEL_SUPPORTED, GrantConstraints, GrantPrincipal, GrantTerms, IamSettings, Identity,
-    IdentityName, ImportTerms, MaterialVersion, Message, Role, SESSION_SECONDS_MIN, State, StoredPolicy, apply_command,
+    Account, Caller, Command, ControlPolicy, FEATURE_LEVEL_SUPPORTED, GrantConstraints, GrantPrincipal, GrantTerms,
+    IamSettings, Identity, IdentityName, ImportTerms, MaterialVersion, Message, Organization, Role,
+    SESSION_SECONDS_MIN, State, StoredPolicy, apply_command,
 };
 use keyrum_types::{
     AliasName, GrantId, GrantOperation, KeySpec, KeyUsage, ManagedService, MaterialId, Origin, Region, SealedMaterial,
@@ -72,7 +77,9 @@ impl Script {
         let verb = line.word();
         let regions = match line.option("in") {
             Some(regions) => regions.split(',').collect(),
-            None if matches!(verb, "role" | "inline" | "boundary") => REGIONS.to_vec(),
+            None if matches!(verb, "role" | "inline" | "boundary" | "organization" | "scp" | "rcp" | "member") => {
+                REGIONS.to_vec()
+            }
             None => vec![REGIONS[0]],
         };
 
@@ -187,6 +194,16 @@ fn change(state: &mut State, verb: &str, line: &mut Line<'_>) {
             extend_role(state, line, |role| role.policies.entry("keys".to_owned()).or_insert(EMPTY_POLICY.into()))
         }
         "boundary" => extend_role(state, line, |role| role.boundary.get_or_insert(EMPTY_POLICY.into())),
+        "organization" => state.suppose_identity(Identity::Organization(new_organization(line))),
+        "scp" => attach_control_policy(state, line, ControlKind::Service),
+        "rcp" => attach_control_policy(state, line, ControlKind::Resource),
+        "member" => state.suppose_identity(Identity::Account(Account {
+            account: parse(line.word()),
+            alias: None,
+            access_keys: Vec::new(),
+            created: NOW,
+            organization: Some(line.word().to_owned()),
+        })),
         "note" => {
             let variant = line.word();
             store_note(state, serde_json::from_value(json!({ variant: gap(line) })).unwrap());
@@ -363,6 +380,38 @@ fn extend_role(state: &mut State, line: &mut Line<'_>, policy_of: fn(&mut Role) 
     let policy = policy_of(&mut role);
     *policy = with_statement(policy.text(), statement(line)).into();
     state.suppose_identity(Identity::Role(role));
+}
+
+fn new_organization(line: &mut Line<'_>) -> Organization {
+    let management_account = parse("999988887777");
+    let units = match line.option("unit").unwrap_or("known") {
+        "known" => Some(vec!["ou-a".to_owned()]),
+        "unknown" => None,
+        other => panic!("no unit is {other}"),
+    };
+    Organization {
+        id: "o-a".to_owned(),
+        root: "r-a".to_owned(),
+        management_account,
+        members: [(account(), units), (parse("444455556666"), Some(Vec::new())), (management_account, None)].into(),
+        policies: Vec::new(),
+        attachments: BTreeMap::new(),
+    }
+}
+
+fn attach_control_policy(state: &mut State, line: &mut Line<'_>, kind: ControlKind) {
+    let name = line.word().to_owned();
+    let target = line.word().to_owned();
+    let mut statement = statement(line);
+    if kind == ControlKind::Resource {
+        statement["Principal"] = json!("*");
+    }
+
+    let arn = format!("arn:aws:organizations::999988887777:policy/{name}");
+    let document = with_statement(EMPTY_POLICY, statement).into();
+    let mut organization = state.organization().expect("there is no organization").clone();
+    organization.add_policy(ControlPolicy { kind, name, arn, document }, [target]);
+    state.suppose_identity(Identity::Organization(organization));
 }
 
 fn gap(line: &mut Line<'_>) -> Gap {

@@ -1,0 +1,117 @@
+//! Converts an organization's control policies to rules, and finds the policies that are gaps although they are loaded.
+//!
+//! A service control policy's rules belong to the principals of its accounts, and a resource control policy's to their
+//! keys. A policy is a gap if the authorizer may apply less of it than AWS does:
+//!
+//! - It is an allow-list, whose Allow statements are not evaluated.
+//! - It is attached to a unit, and the unit of an account in the check is unknown.
+//! - Keys or principals are in the placeholder account, so their real account is unknown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use keyrum_authz::ControlKind;
+use keyrum_state::Organization;
+use keyrum_types::AccountId;
+
+use crate::interner::Interner;
+use crate::notes::{Gap, GapKind};
+use crate::regional_key::RegionalKey;
+use crate::report::Place;
+use crate::rule::{Layer, Rule};
+use crate::site::Site;
+
+/// The account of the resources for which neither their files nor `--account` name one.
+const PLACEHOLDER_ACCOUNT: &str = "000000000000";
+
+/// The control policies of one Region's organization, if it has one.
+#[derive(Default)]
+pub(crate) struct ControlRules {
+    /// The Deny rules of each policy, by its number.
+    rules: Vec<Vec<Rc<Rule>>>,
+    /// One member for each position in the organization. They stand for the accounts that a key admits without naming
+    /// them.
+    pub(crate) sample_members: Vec<AccountId>,
+}
+
+impl ControlRules {
+    pub(crate) fn new(organization: &Organization, interner: &Interner) -> Self {
+        let rules = organization.policies.iter().map(|policy| {
+            let layer = match policy.kind {
+                ControlKind::Service => Layer::ServiceControl,
+                ControlKind::Resource => Layer::ResourceControl,
+            };
+            let title = format!("the {}", policy.title());
+            let mut rules = Rule::of_policy(&policy.document, layer, &Place::of(&policy.arn), &title, interner);
+            rules.retain(|rule| rule.is_deny);
+            rules
+        });
+
+        let mut by_position = BTreeMap::new();
+        for (account, units) in &organization.members {
+            by_position.entry((units, organization.policies_on(*account))).or_insert(*account);
+        }
+        Self { rules: rules.collect(), sample_members: by_position.into_values().collect() }
+    }
+
+    /// Returns the rules of one layer that the policies with these numbers have.
+    pub(crate) fn of(&self, layer: Layer, numbers: impl IntoIterator<Item = usize>) -> Vec<Rc<Rule>> {
+        let rules = numbers.into_iter().filter_map(|number| self.rules.get(number)).flatten();
+        rules.filter(|rule| rule.layer == layer).cloned().collect()
+    }
+
+    /// Returns all rules of the service control policies.
+    pub(crate) fn of_services(&self) -> impl Iterator<Item = &Rc<Rule>> {
+        self.rules.iter().flatten().filter(|rule| rule.layer == Layer::ServiceControl)
+    }
+}
+
+/// Returns a gap for each control policy that may deny more in AWS than it does here.
+pub(crate) fn gaps(sites: &[Site<'_>]) -> Vec<Gap> {
+    let Some(organization) = sites.iter().find_map(|site| site.state.organization()) else {
+        return Vec::new();
+    };
+    let accounts = accounts_in(sites);
+    let unplaced = organization.unplaced_members().find(|account| accounts.contains(account));
+    let has_placeholder = PLACEHOLDER_ACCOUNT
+        .parse()
+        .is_ok_and(|account| accounts.contains(&account) && !organization.members.contains_key(&account));
+
+    let mut gaps = Vec::new();
+    for (number, policy) in organization.policies.iter().enumerate() {
+        let is_attached = organization.targets_of(number).next().is_some();
+        let Some(parsed) = policy.parsed().filter(|parsed| is_attached && parsed.restricts_key_use()) else {
+            continue;
+        };
+        let why = match unplaced {
+            _ if parsed.is_allow_list() => {
+                "does not allow all of KMS, and Keyrum evaluates only Deny statements".to_owned()
+            }
+            _ if has_placeholder => {
+                format!(
+                    "may apply to the resources in the placeholder account {PLACEHOLDER_ACCOUNT}; name theirs with \
+                     --account"
+                )
+            }
+            Some(account) if organization.is_on_unit(number) => {
+                format!("is attached to an organizational unit, and the unit of account {account} is unknown")
+            }
+            _ => continue,
+        };
+        gaps.push(Gap::new(&policy.name, GapKind::Permissions, format!("The {} {why}", policy.title())));
+    }
+    gaps
+}
+
+/// Returns the accounts that have keys or identities, or whose principals a key admits.
+fn accounts_in(sites: &[Site<'_>]) -> BTreeSet<AccountId> {
+    let mut accounts = BTreeSet::new();
+    for site in sites {
+        accounts.extend(site.state.identities().filter_map(|record| record.identity.name().account()));
+        for key in site.state.all_keys() {
+            let admitted = RegionalKey::new(site, key).principals(|rule| !rule.is_deny);
+            accounts.extend(admitted.iter().filter_map(|name| keyrum_types::account_id_of(name)));
+        }
+    }
+    accounts
+}
