@@ -103,9 +103,9 @@ pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
         ValueSource::PrincipalTag => side.actor.may_tag_sessions,
         // A service principal belongs to no organization.
         ValueSource::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
-        // An organization that Keyrum does not know may be any. It is known if the authorizer has a value for its ID,
-        // so for a key such as `aws:principalorgpaths`, look up `aws:principalorgid`.
-        ValueSource::Organization => side.value_of(&key.replace("paths", "id"), &Probe::default()).is_none(),
+        // An organization that Keyrum does not know may be any. So may the path of a member whose unit it does not
+        // know.
+        ValueSource::Organization => !side.knows_organization(key),
         // Only symmetric encryption keys take an encryption context.
         ValueSource::ContextPair | ValueSource::ContextPairNames => side.regional.key.spec == KeySpec::SymmetricDefault,
         // The sender chooses all other values, or they depend on where it runs.
@@ -324,10 +324,25 @@ impl Derivation<'_> {
         }
     }
 
+    /// Makes each path start with the ID of the account's organization, if that is known. No other path is possible.
+    fn move_paths_into_organization(&mut self) {
+        for (path_key, id_key) in
+            [("aws:principalorgpaths", "aws:principalorgid"), ("aws:resourceorgpaths", "aws:resourceorgid")]
+        {
+            if let Some(paths) = self.choices.get_mut(&Field::ConditionKey(path_key.to_owned()))
+                && let Some(id) = self.lost.value_of(id_key, &Probe::default())
+            {
+                let moved = |path: &str| format!("{id}/{}", path.split_once('/').map_or(path, |(_, below)| below));
+                *paths = paths.iter().map(|path| path.as_deref().map(moved)).collect();
+            }
+        }
+    }
+
     /// Combines the values into probes. If there are too many combinations, the result has a doubt, and at most the
     /// witnesses.
     fn finish(mut self) -> Probes {
         self.add_spellings();
+        self.move_paths_into_organization();
 
         let combination_count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
         let (location_choices, request_choices): (Choices, Choices) =

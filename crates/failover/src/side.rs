@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use keyrum_authz::{AuthorizationRequest, Constraints, PrincipalMatch, constraints_met};
 use keyrum_server::service_call::ServiceCall;
-use keyrum_state::{Caller, inspect_key_request, permit_key};
+use keyrum_state::{Caller, global_condition_values, inspect_key_request, permit_key};
 use keyrum_types::{AccountId, GrantOperation, MultiRegionRole, Region};
 
 use crate::interner::TermsId;
@@ -209,6 +209,11 @@ impl<'s> Side<'s> {
     /// Returns the value that the authorizer sees for a lowercase condition key.
     pub(crate) fn value_of(&self, key: &str, probe: &Probe) -> Option<String> {
         self.inspect(probe, |request, owner| request.value_of(key, owner))
+    }
+
+    /// Returns whether the state has a value for a lowercase condition key about an organization, which may be a list.
+    pub(crate) fn knows_organization(&self, key: &str) -> bool {
+        global_condition_values(self.regional.site.state, &self.actor.caller, self.regional.key.account, key).is_some()
     }
 
     /// Returns whether a rule's resources include this key. The probe supplies the values of policy variables.
