@@ -25,6 +25,7 @@ fn user_files_load_in_common_encodings() {
         policy: &FirstUsePolicy { data: None, is_enabled: false, configured_region: None, nodes: 1 },
         account: "000000000000".parse().unwrap(),
         parameters: &[],
+        organization: keyrum_provision::OrganizationUse::Ignore,
     };
     // Each loader reads `file` as one kind of user file.
     type Loader<'r> = &'r dyn Fn() -> Result<(), String>;

@@ -336,7 +336,7 @@ mod tests {
             match parse(Path::new("x.toml"), &text).unwrap().plan() {
                 Err(error) => index.line_of_error(&error),
                 Ok(plan) => {
-                    let (name, refusal) = *check_identities(&plan).unwrap_err();
+                    let (name, refusal) = *check_identities(&plan, None).unwrap_err();
                     index.line_of_refusal(&name, &refusal)
                 }
             }

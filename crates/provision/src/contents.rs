@@ -19,10 +19,10 @@ use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::first_use::FirstUsePolicy;
-use crate::{SeedDefaults, SeedFile, SeedFileError};
+use crate::{OrganizationUse, SeedDefaults, SeedFile, SeedFileError};
 
 /// The flags that decide how `keyrum dev` and `keyrum cluster up` treat their seed files.
-#[derive(Debug, Clone, Copy, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub struct SeedOptions {
     /// Warn about a seed file that is invalid or cannot be applied, and start anyway
     #[arg(long, help_heading = DEPLOYMENT)]
@@ -31,6 +31,30 @@ pub struct SeedOptions {
     /// update would. A key that was removed from its file is disabled, and never deleted
     #[arg(long, help_heading = DEPLOYMENT)]
     pub update_stacks: bool,
+    /// Load the organization of the Terraform states in --seed-file, and enforce the Deny statements of its service
+    /// control policies and resource control policies
+    #[arg(long, help_heading = DEPLOYMENT)]
+    pub load_organization: bool,
+    /// The selectors of `--accept-gap`, if the cluster exists only for a failover check.
+    #[arg(skip)]
+    pub accepted_gaps: Option<Vec<String>>,
+}
+
+impl SeedOptions {
+    /// Returns what becomes of the organization of Terraform states. A cluster can have only one.
+    fn organization_use(&self, identities: Option<&IdentitiesFile>) -> Result<OrganizationUse<'_>, Failure> {
+        let is_taken = identities.is_some_and(IdentitiesFile::has_organization);
+        match &self.accepted_gaps {
+            _ if self.load_organization && is_taken => {
+                Err("the identities file has an organization, and a cluster can have only one; remove it, or omit \
+                     --load-organization"
+                    .into())
+            }
+            _ if self.load_organization => Ok(OrganizationUse::Enforce),
+            Some(accepted) if !is_taken => Ok(OrganizationUse::CloseGaps { accepted }),
+            _ => Ok(OrganizationUse::Ignore),
+        }
+    }
 }
 
 /// Where the summary of an installation is printed.
@@ -64,12 +88,14 @@ impl InitialContents {
         policy: &FirstUsePolicy,
         options: SeedOptions,
     ) -> Result<Self, Failure> {
+        let identities = deployment.identities.as_deref().map(IdentitiesFile::read).transpose()?;
         let defaults = SeedDefaults {
             region,
             regions: &deployment.regions,
             policy,
             account: deployment.account(),
             parameters: &deployment.seed_parameters,
+            organization: options.organization_use(identities.as_ref())?,
         };
         let sources = &deployment.seed_files;
         if sources.is_empty() && !deployment.seed_parameters.is_empty() {
@@ -82,7 +108,6 @@ impl InitialContents {
                 .map(Some)
                 .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?
         };
-        let identities = deployment.identities.as_deref().map(IdentitiesFile::read).transpose()?;
 
         if options.update_stacks && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
             warn("--update-stacks has no effect, because the seed files only list keys");
@@ -92,11 +117,18 @@ impl InitialContents {
             warn(&warning);
         }
 
-        if seeds.as_ref().is_some_and(SeedFile::is_deployed) {
-            warn(
+        match seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {
+            Some(organization) => organization.warnings().iter().for_each(|warning| warn(warning)),
+            None if options.load_organization => warn(
+                "--load-organization has no effect, because no seed file is a Terraform state with a complete \
+                 aws_organizations_organization",
+            ),
+            None if identities.as_ref().is_some_and(IdentitiesFile::has_organization) => {}
+            None if seeds.as_ref().is_some_and(SeedFile::is_deployed) => warn(
                 "an organization's service control and resource control policies are not included, so AWS may deny what \
                  Keyrum allows",
-            );
+            ),
+            None => {}
         }
 
         Ok(Self { identities, seeds, options, waits_for_replicas: true, summary: SummaryOutput::Stdout })

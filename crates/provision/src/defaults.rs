@@ -16,6 +16,23 @@ pub struct SeedDefaults<'a> {
     pub account: AccountId,
     /// The names and values of `--seed-parameter`.
     pub parameters: &'a [(String, String)],
+    /// What becomes of the organization of Terraform states.
+    pub organization: OrganizationUse<'a>,
+}
+
+/// What becomes of the organization that Terraform states describe.
+#[derive(Clone, Copy)]
+pub enum OrganizationUse<'a> {
+    /// It is not loaded, and its policies are gaps.
+    Ignore,
+    /// It is loaded.
+    Enforce,
+    /// It is loaded only if one of its policies would otherwise be a gap that the user has not accepted. A failover
+    /// check that passes without it therefore keeps its result.
+    CloseGaps {
+        /// The selectors of `--accept-gap`. The policies that they name are never loaded.
+        accepted: &'a [String],
+    },
 }
 
 impl SeedDefaults<'_> {

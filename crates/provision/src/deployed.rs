@@ -200,7 +200,9 @@ pub(crate) fn translate(
     undefined_keys::add_notes(&mut inventory);
     applied.iter().for_each(|state| state.note_listed_policies(&mut inventory));
 
-    let mut description = Description::default();
+    let organization =
+        terraform::organization::load(plans.iter().chain(&applied), defaults.organization, &mut inventory.report);
+    let mut description = Description { organization, ..Description::default() };
     keys::build(&mut inventory, &mut description);
     description.identities = identities::build(&mut inventory, &templates.identities);
     (description.catalog, description.summary) = inventory.report.finish();

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use keyrum_control::failover::{Gap, GapKind, Note};
 use keyrum_service::{KeySeed, RegionalSettings};
 use keyrum_state::command::SeededGrant;
-use keyrum_state::{Identity, KeyRef};
+use keyrum_state::{Identity, KeyRef, Organization};
 use keyrum_types::{KeySpec, KeyUsage, Origin, Region, key_arn};
 
 use crate::catalog::{Catalog, KEY, StackFormat};
@@ -31,6 +31,8 @@ pub(crate) struct Description {
     pub(crate) wanted_keys: Vec<WantedKey>,
     /// The managed policies, users and roles, in this order, in which they can be created.
     pub(crate) identities: Vec<(Position, Identity)>,
+    /// The organization of the Terraform states, if it is to be loaded.
+    pub(crate) organization: Option<Organization>,
     /// The stacks. A list of keys forms none.
     pub(crate) catalog: Catalog,
     /// The list of the stacks' loaded and skipped resources, for the user.
@@ -123,6 +125,7 @@ impl Description {
         self.wanted_keys.append(&mut other.wanted_keys);
         self.catalog.append(other.catalog);
         self.summary += &other.summary;
+        self.organization = self.organization.take().or(other.organization);
 
         self.identities.append(&mut other.identities);
         self.identities.sort_by_key(|(_, identity)| match identity {

@@ -11,6 +11,7 @@
 //!    gets its settings there, so the next start completes it if this one is interrupted.
 //! 4. If that has updated anything, steps 2 and 3 run once more. A key that is enabled again may lack replicas, and a
 //!    policy may name a role that was created again after it.
+//! 5. `organization` installs that of the Terraform states, if it is loaded.
 //!
 //! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
 //! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
@@ -43,6 +44,7 @@ mod guessed_names;
 mod identity_update;
 mod key_update;
 mod leftovers;
+mod organization;
 mod ownership;
 mod plan;
 mod policy_arns;
@@ -123,6 +125,10 @@ pub(crate) async fn run(
     }
 
     let mut summary = creation.summary(&regions.states, keys_created);
+    if let Some(wanted) = &description.organization {
+        let installed = organization::install(wanted, regions.home, update).await;
+        summary += &installed.map_err(|error| failed(error.to_string()))?;
+    }
     if has_stacks {
         let name_warnings = record.finish(description, files, &regions, update, &mut notice).await.map_err(failed)?;
         let existing = description.identities.len().saturating_sub(identities_created);

@@ -32,7 +32,7 @@ mod unread;
 mod yaml;
 
 pub use catalog::{Catalog, LoadedResource, LoadedStack, PolicyLines, StackFormat};
-pub use defaults::SeedDefaults;
+pub use defaults::{OrganizationUse, SeedDefaults};
 pub use error::SeedFileError;
 pub use position::Position;
 pub use seed_file::SeedFile;

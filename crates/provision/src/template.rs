@@ -275,7 +275,14 @@ fn translate_stacks(
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
 
     let summary = report.render(stacks);
-    Ok(Description { keys: keys.seeds, wanted_keys: keys.wanted_keys, identities, catalog: report.catalog, summary })
+    Ok(Description {
+        keys: keys.seeds,
+        wanted_keys: keys.wanted_keys,
+        identities,
+        organization: None,
+        catalog: report.catalog,
+        summary,
+    })
 }
 
 /// Adds the stacks to the catalog, with their outputs. Moves each stack's loaded resources there from

@@ -32,7 +32,7 @@ const TYPES: &[(Rule, &[&str])] = &[
             "awscc_ram_resource_association",
         ],
     ),
-    (Rule::OrganizationPolicy, &["aws_organizations_policy", "awscc_organizations_policy"]),
+    (Rule::OrganizationPolicy, &["awscc_organizations_policy"]),
     (
         Rule::Embeds { property: "template_body" },
         &[

@@ -11,6 +11,7 @@ use keyrum_control::controller::Controller;
 use keyrum_control::failover::{Place, Report, Request, Source, Status};
 use keyrum_control::signals::Signals;
 use keyrum_node::deployment::{Deployment, SeedSource};
+use keyrum_provision::contents::SeedOptions;
 use keyrum_provision::{Position, SeedFile};
 use keyrum_runtime::Tasks;
 use keyrum_terminal::output;
@@ -84,7 +85,8 @@ async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure>
         () = signals.next() => return Err(DistinctFailure::Interrupted.into()),
     }
 
-    let outcome = with_private_cluster(args.deployment, tasks, async |cluster, contents| {
+    let seed_options = SeedOptions { accepted_gaps: Some(request.accept_gaps.clone()), ..SeedOptions::default() };
+    let outcome = with_private_cluster(args.deployment, seed_options, tasks, async |cluster, contents| {
         let mut report = Controller::Local(cluster).check_failover(request).await?;
         if let Some(seeds) = contents.seeds() {
             add_templates(&mut report, seeds);

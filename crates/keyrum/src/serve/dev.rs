@@ -42,7 +42,7 @@ use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::topology::{AuditPlan, Topology};
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::unlock;
-use keyrum_provision::contents::{InitialContents, SummaryOutput};
+use keyrum_provision::contents::{InitialContents, SeedOptions, SummaryOutput};
 use keyrum_provision::first_use::FirstUsePolicy;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::http::Tls;
@@ -126,6 +126,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
 /// Runs `work` on a temporary cluster that has a deployment's contents, one node in each Region and no endpoint.
 pub(crate) async fn with_private_cluster<T>(
     deployment: Deployment,
+    seed_options: SeedOptions,
     tasks: Tasks,
     work: impl AsyncFnOnce(LocalCluster, &InitialContents) -> T,
 ) -> Result<T, Failure> {
@@ -135,6 +136,7 @@ pub(crate) async fn with_private_cluster<T>(
         unreachable!("the parsed command line is `keyrum dev`")
     };
     args.deployment = deployment;
+    args.seed_options = seed_options;
 
     let mut signals = Signals::catch()?;
     let mut world = World::real();

@@ -59,7 +59,7 @@ impl Layout {
         }
         let flags = LayoutFlags {
             deployment: &args.deployment,
-            seed_options: args.seed_options,
+            seed_options: args.seed_options.clone(),
             nodes: args.nodes,
             data: (!args.is_ephemeral()).then(|| args.data()),
         };
@@ -102,7 +102,7 @@ impl Layout {
             deployment.seed_files.extend(settings.seed.clone().map(SeedSource::from));
         }
         let seed_region = settings.seed_region.as_ref().unwrap_or(&region_names[0]);
-        let contents = InitialContents::read(&deployment, seed_region, &policy, args.seed_options)?;
+        let contents = InitialContents::read(&deployment, seed_region, &policy, args.seed_options.clone())?;
         add_missing(&mut region_names, contents.regions().cloned());
         // A caller with made-up credentials should find the keys of a state or an export.
         let account = settings.account.or_else(|| contents.seeds()?.deployed_account()).unwrap_or_else(default_account);

@@ -9,6 +9,7 @@
 //! 4. [`add_aliases`](Reading::add_aliases) adds the aliases.
 //!
 //! Each step runs for all files before the next, except that the states take steps 2 and 3 before the plans do.
+//! `organization` then reads the resources of AWS Organizations in all files together.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +33,7 @@ mod iam;
 mod instance;
 mod kms;
 mod links;
+pub(super) mod organization;
 mod outlook;
 mod policy_document;
 

@@ -50,6 +50,7 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
         policy,
         account: "000000000000".parse().unwrap(),
         parameters: &[],
+        organization: crate::OrganizationUse::CloseGaps { accepted: &["*.accepted".to_owned()] },
     };
     let seeds = match SeedFile::read_all(&sources, &defaults) {
         Ok(seeds) => seeds,
@@ -77,7 +78,7 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
     for note in description.catalog.notes.values().flatten() {
         text += &format!("{}\n", serde_json::to_string(note).unwrap());
     }
-    format!("{text}{:?}", description.identities).replace(['\\', '"'], "")
+    format!("{text}{:?}{:?}", description.identities, description.organization).replace(['\\', '"'], "")
 }
 
 /// Checks that the result has each of `expected`, and lacks each that starts with `!`.
@@ -247,6 +248,55 @@ fn what_no_file_defines_is_a_gap() {
     ] {
         check(&[raw_state(&[keys(), vec![resource]].concat())], &[expected]);
     }
+}
+
+/// Returns an organization whose account 111122223333 is in `ou-b` below `ou-a`, and 444455556666 in an unknown unit.
+fn organization() -> Vec<Resource> {
+    let arn = |resource: &str| format!("arn:aws:organizations::999988887777:{resource}");
+    let main = json!({
+        "arn": arn("organization/o-a"), "master_account_id": "999988887777", "roots": [{ "id": "r-a" }],
+        "accounts": [{ "id": "444455556666" }],
+    });
+    vec![
+        ("aws_organizations_organization", "o", main),
+        ("aws_organizations_organizational_unit", "a", json!({ "arn": arn("ou/o-a/ou-a"), "parent_id": "r-a" })),
+        ("aws_organizations_organizational_unit", "b", json!({ "arn": arn("ou/o-a/ou-b"), "parent_id": "ou-a" })),
+        ("aws_organizations_account", "c", json!({ "arn": arn("account/o-a/111122223333"), "parent_id": "ou-b" })),
+    ]
+}
+
+/// Returns a service control policy, and its attachment to the root.
+fn control_policy(name: &'static str, content: &str) -> Vec<Resource> {
+    let arn = format!("arn:aws:organizations::999988887777:policy/o-a/service_control_policy/p-{name}");
+    vec![
+        ("aws_organizations_policy", name, json!({ "arn": arn, "content": content })),
+        ("aws_organizations_policy_attachment", name, json!({ "policy_id": format!("p-{name}"), "target_id": "r-a" })),
+    ]
+}
+
+/// Catches a control policy that is neither loaded nor a gap, a wrong path, a statement that changes its number, and an
+/// organization that a check loads although it would pass without.
+#[test]
+fn a_control_policy_is_loaded_or_a_gap() {
+    let policy = control_policy("p", &deny("kms:*"));
+    let with = |resources: &[Resource]| [raw_state(&organization()), raw_state(resources)];
+    let members = "AccountId(111122223333): Some([ou-a, ou-b]), AccountId(444455556666): None";
+    check(&with(&policy), &[members, "attachments: {r-a: {0}}", "!{gap"]);
+
+    let statement = |action: &str| json!({ "Effect": "Deny", "Action": action, "Resource": "*" });
+    let mixed = json!({ "Statement": [statement("s3:*"), statement("kms:*"), statement("ec2:*")] }).to_string();
+    check(&with(&control_policy("p", &mixed)), &["none:None", "kms:*", "!s3:*", "!ec2:*"]);
+
+    check(&with(&policy[..1]), &["no state attaches it", "!{gap"]);
+    let stray = [&policy[..], &control_policy("q", "")[1..]].concat();
+    check(&with(&stray), &["no state has the policy p-q", "!{gap"]);
+    check(&with(&control_policy("p", &deny("kms"))), &["{gap", "it is malformed"]);
+    check(&[raw_state(&policy)], &["{gap", "no state has the aws_organizations_organization"]);
+    let late = ("aws_organizations_policy_attachment", "late", json!({ "policy_id": "p-p" }));
+    check(&with(&[policy, vec![late]].concat()), &["{gap", "is not known yet", "!Organization {"]);
+
+    check(&with(&control_policy("p", &deny("s3:*"))), &["!{gap", "!Organization {"]);
+    check(&with(&control_policy("accepted", &deny("kms:*"))), &["{gap", "!Organization {"]);
 }
 
 /// Catches a planned share of a new key that passes, and one of a new subnet that does not.

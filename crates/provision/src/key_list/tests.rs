@@ -33,6 +33,7 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
         policy: &FirstUsePolicy { data: None, is_enabled: false, configured_region: None, nodes: 1 },
         account: "000000000000".parse().unwrap(),
         parameters: &[],
+        organization: crate::OrganizationUse::Ignore,
     };
 
     let summarize = |key: &DescribedKey| {

@@ -42,6 +42,7 @@ impl Project {
             },
             account: "000000000000".parse().unwrap(),
             parameters,
+            organization: crate::OrganizationUse::Ignore,
         };
 
         let seeds = SeedFile::read_all(&sources, &defaults).map_err(|error| error.to_string())?;

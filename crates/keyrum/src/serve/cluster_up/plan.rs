@@ -52,7 +52,7 @@ impl Plan {
             let recorded = data_dir.record().regions.iter();
             add_missing(&mut deployment.regions, recorded.map(|region| region.name.clone()));
         }
-        let contents = InitialContents::read_for_any_region(&deployment, Some(data), args.seed_options)?;
+        let contents = InitialContents::read_for_any_region(&deployment, Some(data), args.seed_options.clone())?;
         contents.require_regions(&deployment.regions, &format!("add a [[region]] table to {file}"))?;
         Ok(Self { topology, text, contents })
     }
@@ -72,7 +72,7 @@ impl Plan {
 
         let layout = Layout::from_flags(&LayoutFlags {
             deployment: &args.deployment,
-            seed_options: args.seed_options,
+            seed_options: args.seed_options.clone(),
             nodes: args.nodes,
             data: Some(data),
         })?;

@@ -51,9 +51,12 @@ impl<'a> Context<'a> {
             let arn = instance.text("arn").or(instance.text("policy_arn"));
             // A data source can describe another account's key, and an organization's policy belongs to its manager.
             let arn = arn.filter(|arn| instance.kind != Kind::Data || !arn.contains(":kms:"));
-            let Some(arn) = arn.filter(|_| instance.kind != Kind::Unread(Rule::OrganizationPolicy)) else {
+            let Some(arn) = arn else {
                 continue;
             };
+            if matches!(instance.kind, Kind::ControlPolicy | Kind::Unread(Rule::OrganizationPolicy)) {
+                continue;
+            }
 
             partition = partition.or(partition_of(arn));
             let of_provider = instance.provider.as_deref().map(|provider| by_provider.entry(provider).or_default());

@@ -21,7 +21,8 @@ use super::policy_document::LateDocument;
 use crate::deployed::inventory::HolderKind;
 
 /// The attributes that Keyrum reads, in order. `grant_token` and `key_material_base64` are not among them.
-const ATTRIBUTES: [&str; 69] = [
+const ATTRIBUTES: [&str; 74] = [
+    "accounts",
     "arn",
     "assume_role_policy",
     "bucket",
@@ -47,6 +48,7 @@ const ATTRIBUTES: [&str; 69] = [
     "key_usage",
     "kms_key_id",
     "managed_policy_arns",
+    "master_account_id",
     "max_session_duration",
     "multi_region",
     "name",
@@ -54,6 +56,7 @@ const ATTRIBUTES: [&str; 69] = [
     "operations",
     "override_json",
     "override_policy_documents",
+    "parent_id",
     "path",
     "permissions_boundary",
     "policy",
@@ -72,6 +75,7 @@ const ATTRIBUTES: [&str; 69] = [
     "role",
     "role_name",
     "roles",
+    "roots",
     "rotation_period_in_days",
     "rule",
     "server_side_encryption_configuration",
@@ -81,6 +85,7 @@ const ATTRIBUTES: [&str; 69] = [
     "statement",
     "tags",
     "tags_all",
+    "target_id",
     "target_key_arn",
     "target_key_id",
     "template_body",
@@ -105,6 +110,8 @@ pub(in crate::deployed) struct State {
     pub(super) previous: Vec<Instance>,
     /// The secrets, buckets and their settings, which are not loaded, but name keys. A plan's are sorted by address.
     pub(super) consumers: Vec<Instance>,
+    /// The resources of AWS Organizations, apart from the policies.
+    pub(super) organization: Vec<Instance>,
     /// The policy documents that a plan evaluates only when it is applied, by address.
     pub(super) late_documents: BTreeMap<String, LateDocument>,
     /// The addresses of all policy documents.
@@ -330,10 +337,13 @@ impl State {
         let documents = state.instances.extract_if(.., |instance| instance.kind == Kind::PolicyDocument);
         state.document_addresses = documents.map(|document| document.address).collect();
         state.consumers = state.instances.extract_if(.., |instance| instance.kind.is_consumer()).collect();
-        state.previous.retain(|instance| !instance.kind.is_consumer());
+        let is_of_organization = |instance: &Instance| matches!(instance.kind, Kind::Organization(_));
+        state.organization = state.instances.extract_if(.., |instance| is_of_organization(instance)).collect();
+        state.previous.retain(|instance| !instance.kind.is_consumer() && !is_of_organization(instance));
 
         let has_only_data = state.instances.iter().all(|instance| instance.kind == Kind::Data);
-        state.is_empty = has_only_data && state.skipped == 0 && state.previous.is_empty();
+        state.is_empty =
+            has_only_data && state.skipped == 0 && state.previous.is_empty() && state.organization.is_empty();
         Ok(state)
     }
 
@@ -414,6 +424,7 @@ impl State {
         let addresses = BTreeSet::from_iter(planned.map(|instance| instance.address.as_str()));
         self.instances.retain(|instance| !addresses.contains(instance.address.as_str()));
         self.consumers.clear();
+        self.organization.clear();
     }
 
     fn add_raw_resources(&mut self, resources: Vec<Kept<RawResource>>) {

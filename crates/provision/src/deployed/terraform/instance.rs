@@ -39,8 +39,20 @@ pub(super) enum Kind {
     Bucket,
     BucketEncryption,
     BucketReplication,
+    /// `aws_organizations_policy`, which may also be about tags or backups.
+    ControlPolicy,
+    Organization(OrganizationPart),
     /// A resource that may have keys or permissions, in a form that Keyrum does not read.
     Unread(Rule),
+}
+
+/// A resource that describes an organization's tree, or a policy's place in it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OrganizationPart {
+    Organization,
+    Unit,
+    Account,
+    Attachment,
 }
 
 impl Kind {
@@ -71,6 +83,11 @@ impl Kind {
             "aws_s3_bucket" => Self::Bucket,
             "aws_s3_bucket_server_side_encryption_configuration" => Self::BucketEncryption,
             "aws_s3_bucket_replication_configuration" => Self::BucketReplication,
+            "aws_organizations_policy" => Self::ControlPolicy,
+            "aws_organizations_organization" => Self::Organization(OrganizationPart::Organization),
+            "aws_organizations_organizational_unit" => Self::Organization(OrganizationPart::Unit),
+            "aws_organizations_account" => Self::Organization(OrganizationPart::Account),
+            "aws_organizations_policy_attachment" => Self::Organization(OrganizationPart::Attachment),
             _ if let Some(rule) = Rule::of(name) => Self::Unread(rule),
             _ => return Self::of_holder(name.strip_prefix("aws_iam_")?),
         })

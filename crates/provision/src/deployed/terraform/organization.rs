@@ -1,0 +1,290 @@
+//! Reads an organization and its control policies from the resources of AWS Organizations, which may be in any of the
+//! states.
+//!
+//! A policy that can stop the use of a key is either loaded or a gap. The exception is one that no resource attaches,
+//! which has no effect. If the organization's tree is incomplete or ambiguous, nothing is loaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_authz::{ControlKind, Element, Policy, RawPolicy, RawStatement, matches_wildcards};
+use keyrum_state::{ControlPolicy, Organization, check_organization};
+use keyrum_types::{AccountId, resource_of};
+use serde_json::{Value, json};
+
+use super::instance::{Instance, Kind, OrganizationPart};
+use super::{Reading, values_of};
+use crate::defaults::OrganizationUse;
+use crate::deployed::report::{Definition, Report};
+use crate::unread::{Rule, control_kind};
+
+/// The services whose requests Keyrum authorizes.
+const SERVICES: [&str; 4] = ["kms", "sts", "iam", "tag"];
+
+/// The policies that AWS attaches, which allow everything.
+const FULL_ACCESS_IDS: [&str; 2] = ["p-FullAWSAccess", "p-RCPFullAWSAccess"];
+
+const UNKNOWN_ID: &str = "one of its IDs is not known yet";
+
+/// A resource, with its place.
+struct Resource<'a> {
+    definition: Definition,
+    instance: &'a Instance,
+}
+
+/// The resource that keeps the organization from being loaded, and the reason.
+type Obstacle<'r> = (&'r Resource<'r>, String);
+
+/// The resources of AWS Organizations in all states and plans.
+struct Resources<'a> {
+    parts: Vec<Resource<'a>>,
+    policies: Vec<Resource<'a>>,
+}
+
+/// An organization, and what became of the policies that it lacks.
+struct Loaded<'r> {
+    organization: Organization,
+    /// The policies that could not be loaded, each with the reason.
+    left_out: Vec<(&'r Resource<'r>, String)>,
+    /// The resources that have no effect, each with a warning.
+    ignored: Vec<(&'r Resource<'r>, String)>,
+}
+
+/// Returns the organization, if it is `wanted` and can be loaded, and reports the policies that stay gaps.
+pub(in crate::deployed) fn load<'a>(
+    readings: impl Iterator<Item = &'a Reading<'a>>,
+    wanted: OrganizationUse<'_>,
+    report: &mut Report,
+) -> Option<Organization> {
+    let mut resources = Resources { parts: Vec::new(), policies: Vec::new() };
+    for Reading(context) in readings {
+        let resource = |instance: &'a Instance| Resource { definition: context.definition(instance), instance };
+        resources.parts.extend(context.state.organization.iter().map(resource));
+        let policies = context.state.instances.iter().filter(|instance| instance.kind == Kind::ControlPolicy);
+        resources.policies.extend(policies.map(resource));
+    }
+
+    let is_wanted = match wanted {
+        OrganizationUse::Ignore => false,
+        OrganizationUse::Enforce => true,
+        OrganizationUse::CloseGaps { .. } => resources.policies.iter().any(|it| it.is_gap() && !it.is_accepted(wanted)),
+    };
+    let reason = match is_wanted.then(|| resources.read(wanted)) {
+        Some(Ok(Some(Loaded { organization, left_out, ignored }))) => {
+            for (resource, warning) in ignored {
+                report.warn(&resource.definition, &warning);
+            }
+            for (policy, reason) in left_out {
+                policy.report_gap(&format!("it is not loaded, because {reason}"), report);
+            }
+            return Some(organization);
+        }
+        Some(Ok(None)) => "it is not loaded, because no state has the aws_organizations_organization",
+        Some(Err((resource, reason))) => {
+            report.warn(&resource.definition, &format!("the organization is not loaded, because {reason}"));
+            "it is not loaded, because its organization is not"
+        }
+        None => "it is not loaded; --load-organization loads it into a running cluster",
+    };
+
+    resources.policies.iter().for_each(|policy| policy.report_gap(reason, report));
+    resources.parts.iter().for_each(|part| report.note_skipped(part.definition.stack, 1));
+    None
+}
+
+impl Resource<'_> {
+    /// Returns the ID at the end of the ARN.
+    fn id(&self) -> Option<&str> {
+        resource_of(self.instance.text("arn")?)?.rsplit('/').next()
+    }
+
+    /// Returns whether the ARN is that of a resource in this organization.
+    fn is_in(&self, organization: &str) -> bool {
+        let resource = self.instance.text("arn").and_then(resource_of);
+        resource.is_some_and(|resource| resource.split('/').nth(1) == Some(organization))
+    }
+
+    /// Returns the value of an attribute without which the organization cannot be loaded.
+    fn require(&self, name: &str) -> Result<&str, Obstacle<'_>> {
+        self.instance.text(name).ok_or_else(|| (self, UNKNOWN_ID.to_owned()))
+    }
+
+    /// Returns whether this policy is a gap unless it is loaded.
+    fn is_gap(&self) -> bool {
+        Rule::OrganizationPolicy.effect(|name| values_of(self.instance, name)).is_some()
+    }
+
+    fn is_accepted(&self, wanted: OrganizationUse<'_>) -> bool {
+        let names_this = |selector: &String| matches_wildcards(selector, &self.definition.address);
+        matches!(wanted, OrganizationUse::CloseGaps { accepted } if accepted.iter().any(names_this))
+    }
+
+    fn report_gap(&self, reason: &str, report: &mut Report) {
+        if self.is_gap() {
+            report.permissions_gap(&self.definition, None, reason);
+        }
+    }
+
+    /// Returns this policy's record, or `None` if nothing in it concerns Keyrum. The error is why it cannot be loaded.
+    fn policy(&self, kind: ControlKind, organization: &str) -> Result<Option<ControlPolicy>, String> {
+        let (Some(arn), Some(text)) = (self.instance.text("arn"), self.instance.text("content")) else {
+            return Err("its ID or its content is not known yet".to_owned());
+        };
+        if !self.is_in(organization) {
+            return Err(format!("it does not belong to {organization}"));
+        }
+        let parsed = Policy::parse(text, kind.policy_kind());
+        let parsed = parsed.map_err(|error| format!("it is malformed: {}", error.message().trim_end_matches('.')))?;
+        let raw = RawPolicy::parse(text).ok_or("it is not JSON")?;
+
+        let name = self.definition.address.clone();
+        let document = without_other_services(&raw, kind, parsed.is_allow_list());
+        Ok(document.map(|document| ControlPolicy { kind, name, arn: arn.to_owned(), document: document.into() }))
+    }
+}
+
+impl Resources<'_> {
+    fn of(&self, part: OrganizationPart) -> impl Iterator<Item = &Resource<'_>> {
+        self.parts.iter().filter(move |resource| resource.instance.kind == Kind::Organization(part))
+    }
+
+    /// Returns the organization with its policies, or `None` if no state has one.
+    fn read(&self, wanted: OrganizationUse<'_>) -> Result<Option<Loaded<'_>>, Obstacle<'_>> {
+        let Some(main) = self.of(OrganizationPart::Organization).next() else {
+            return Ok(None);
+        };
+        if let Some(other) = self.of(OrganizationPart::Organization).find(|other| other.id() != main.id()) {
+            return Err((other, "the states have several organizations".to_owned()));
+        }
+
+        let mut loaded = Loaded { organization: self.tree(main)?, left_out: Vec::new(), ignored: Vec::new() };
+        let targets = self.targets(&mut loaded.ignored)?;
+        for resource in &self.policies {
+            let Some(kind) = control_kind(resource.instance.text("type")) else {
+                continue;
+            };
+            let policy = if resource.is_accepted(wanted) {
+                Err("--accept-gap names it".to_owned())
+            } else if !is_enabled(main.instance, kind) {
+                Err(format!("{} does not show {} as enabled", main.definition.address, kind.type_name()))
+            } else {
+                resource.policy(kind, &loaded.organization.id)
+            };
+
+            match (policy, resource.id().and_then(|id| targets.get(id))) {
+                (Ok(None), _) => {}
+                (Err(reason), _) => loaded.left_out.push((resource, reason)),
+                (Ok(Some(_)), None) => {
+                    loaded.ignored.push((resource, "it is ignored, because no state attaches it".to_owned()))
+                }
+                (Ok(Some(policy)), Some(targets)) => loaded.organization.add_policy(policy, targets.iter().cloned()),
+            }
+        }
+
+        check_organization(&loaded.organization).map_err(|problem| (main, problem))?;
+        Ok(Some(loaded))
+    }
+
+    /// Returns the organization that `main` describes, with its members and without policies.
+    fn tree<'r>(&'r self, main: &'r Resource<'r>) -> Result<Organization, Obstacle<'r>> {
+        let unknown = |resource: &'r Resource<'r>| (resource, UNKNOWN_ID.to_owned());
+        let root = main.instance.items("roots").first().and_then(|root| root["id"].as_str());
+        let management_account = main.require("master_account_id")?.parse::<AccountId>().ok();
+        let (Some(id), Some(root), Some(management_account)) = (main.id(), root, management_account) else {
+            return Err(unknown(main));
+        };
+        if main.instance.is_unknown("accounts") {
+            return Err(unknown(main));
+        }
+
+        // The parent of each unit and account. The state has none for an invited account.
+        let mut parents = BTreeMap::new();
+        for resource in self.of(OrganizationPart::Unit).chain(self.of(OrganizationPart::Account)) {
+            let own = resource.id().ok_or_else(|| unknown(resource))?;
+            let parent = resource.instance.text("parent_id");
+            if resource.is_in(id) && parents.insert(own, parent).is_some_and(|other| other != parent) {
+                return Err((resource, format!("the states give {own} different parents")));
+            }
+        }
+
+        let organizations = self.of(OrganizationPart::Organization);
+        let listed = organizations.flat_map(|it| it.instance.items("accounts")).filter_map(|it| it["id"].as_str());
+        let accounts = listed.chain(parents.keys().copied()).filter_map(|id| id.parse::<AccountId>().ok());
+        let members = accounts.chain([management_account]).map(|it| (it, units_above(&it.to_string(), root, &parents)));
+        Ok(Organization {
+            id: id.to_owned(),
+            root: root.to_owned(),
+            management_account,
+            members: members.collect(),
+            policies: Vec::new(),
+            attachments: BTreeMap::new(),
+        })
+    }
+
+    /// Returns the targets of each policy, by its ID. An attachment of a policy that no state has is `ignored`.
+    fn targets<'r>(
+        &'r self,
+        ignored: &mut Vec<(&'r Resource<'r>, String)>,
+    ) -> Result<BTreeMap<&'r str, Vec<String>>, Obstacle<'r>> {
+        let known = BTreeSet::from_iter(self.policies.iter().filter_map(Resource::id).chain(FULL_ACCESS_IDS));
+        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        for attachment in self.of(OrganizationPart::Attachment) {
+            let policy = attachment.require("policy_id")?;
+            targets.entry(policy).or_default().push(attachment.require("target_id")?.to_owned());
+            if !known.contains(policy) {
+                ignored.push((attachment, format!("it is ignored, because no state has the policy {policy}")));
+            }
+        }
+        Ok(targets)
+    }
+}
+
+/// Returns the units from the root down to an account, or `None` if one of them is unknown.
+fn units_above(account: &str, root: &str, parents: &BTreeMap<&str, Option<&str>>) -> Option<Vec<String>> {
+    let mut units = Vec::new();
+    let mut parent = (*parents.get(account)?)?;
+    while parent != root {
+        // Only a cycle is longer.
+        if units.len() > parents.len() {
+            return None;
+        }
+        units.push(parent.to_owned());
+        parent = (*parents.get(parent)?)?;
+    }
+    units.reverse();
+    Some(units)
+}
+
+/// Returns false if an organization lists its root's policy types, and a kind is not enabled among them.
+fn is_enabled(organization: &Instance, kind: ControlKind) -> bool {
+    let types = organization.items("roots").first().and_then(|root| root["policy_types"].as_array());
+    types.is_none_or(|types| types.iter().any(|it| it["type"] == kind.type_name() && it["status"] == "ENABLED"))
+}
+
+/// Returns a policy without the statements that cannot matter here, or `None` if it has no others. A statement that
+/// covers nothing takes the place of each, so that the others keep their numbers.
+///
+/// An allow-list keeps its Allow statements, by which the failover check recognizes it.
+fn without_other_services(policy: &RawPolicy, kind: ControlKind, is_allow_list: bool) -> Option<String> {
+    let may_be_served = |action: &str| {
+        let pattern = action.split(':').next().unwrap_or_default().to_ascii_lowercase();
+        SERVICES.iter().any(|service| matches_wildcards(&pattern, service))
+    };
+    let matters = |statement: &RawStatement<'_>| {
+        if statement.is_allow() {
+            return is_allow_list;
+        }
+        statement.has(Element::NotAction) || statement.strings(Element::Action).any(may_be_served)
+    };
+
+    let mut placeholder = json!({ "Effect": "Deny", "Action": "none:None", "Resource": "*" });
+    if kind == ControlKind::Resource {
+        placeholder["Principal"] = "*".into();
+    }
+    let statements = Vec::from_iter(policy.statements());
+    let kept = statements[..=statements.iter().rposition(matters)?].iter();
+    let kept = kept.map(|statement| if matters(statement) { statement.json() } else { &placeholder });
+
+    let mut document = policy.json().clone();
+    document["Statement"] = Value::from_iter(kept.cloned());
+    Some(document.to_string())
+}
