@@ -15,6 +15,7 @@ mod sts;
 use std::sync::Arc;
 
 use keyrum_consensus::ReadMode;
+use keyrum_server::client_context::ClientCondition;
 use keyrum_server::http::{IncomingRequest, error_response, json_response};
 use keyrum_server::metrics::{self, NodeMetricsSource, RequestMetrics};
 use keyrum_server::paths::RESOLVE_NAMES_HEADER;
@@ -44,6 +45,8 @@ pub struct EndpointSettings {
     pub weakest_read_mode: ReadMode,
     /// The credentials that the endpoint accepts.
     pub credentials: AcceptedCredentials,
+    /// Where clients appear to be. It applies only if the endpoint accepts any credentials.
+    pub client_context: Vec<ClientCondition>,
     /// Whether the nodes belong to a test cluster. No other node reports its decisions.
     pub is_test_cluster: bool,
 }

@@ -241,7 +241,7 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::Lab(cli::Lab::List { scenario }) => commands::lab::list::run(scenario.as_deref()),
         CliCommand::Lab(cli::Lab::Sim(args)) => commands::lab::run_simulations(&args).await,
         CliCommand::Lab(cli::Lab::Run(args)) => {
-            keyrum_runner::run(&args.into(), commands::lab::deployment::check).await
+            keyrum_runner::run(&(*args).into(), commands::lab::deployment::check).await
         }
         CliCommand::Lab(cli::Lab::Explore(args)) => commands::lab::explore(*args).await,
         CliCommand::Lab(cli::Lab::Sweep(args)) => commands::lab::sweep::run(&args).await,

@@ -449,6 +449,7 @@ pub fn endpoint_settings(topology: &Topology, read_mode: ReadMode) -> EndpointSe
         consistency: read_mode,
         weakest_read_mode: topology.weakest_reads,
         is_test_cluster: topology.test_clock,
+        client_context: topology.client_context.clone(),
         credentials: match topology.credentials {
             Credentials::Any => AcceptedCredentials::Any,
             Credentials::Declared => AcceptedCredentials::Declared,

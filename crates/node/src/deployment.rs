@@ -17,6 +17,7 @@ use keyrum_types::{AccountId, Region};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 
+pub use keyrum_server::client_context::ClientCondition;
 pub use seed_source::SeedSource;
 
 /// The heading of the deployment's contents in `--help`.
@@ -73,6 +74,11 @@ pub struct Deployment {
     /// the AWS Nitro Enclaves root certificate
     #[arg(long, value_name = "FILE", help_heading = EMULATION)]
     pub attestation_root: Option<PathBuf>,
+    /// Make requests appear to come from a VPC, from an address, over TLS or with MFA, as in
+    /// aws:SourceVpce=vpce-0a1b2c3d. KEY is aws:SourceIp, aws:SecureTransport, or a condition key of VPC endpoints or
+    /// of MFA. May be repeated
+    #[arg(long, value_name = "[REGION:]KEY=VALUE", help_heading = EMULATION)]
+    pub client_context: Vec<ClientCondition>,
     /// Throttle each account at the default request quotas of AWS KMS. An optional FACTOR, such as 0.1, scales the
     /// quotas
     #[arg(long, value_name = "FACTOR", num_args = 0..=1, require_equals = true,
@@ -121,6 +127,7 @@ impl Deployment {
             each("--propagation-affects-writes", self.propagation_affects_writes.then_some("")),
             each("--hold-transient=", self.hold_transient.map(duration_text)),
             each("--attestation-root=", &self.attestation_root),
+            each("--client-context=", self.client_context.iter().map(ClientCondition::to_string)),
             each("--request-quotas=", self.request_quotas.map(|factor| factor.to_string())),
         ]
         .concat()
@@ -141,6 +148,7 @@ impl Deployment {
             ("propagation_affects_writes", json!(self.propagation_affects_writes)),
             ("hold_transient", json!(self.hold_transient.map(duration_text))),
             ("attestation_root", path(&self.attestation_root)),
+            ("client_context", self.client_context.iter().map(ClientCondition::to_string).collect()),
             ("request_quotas", json!(self.request_quotas.is_some())),
             ("request_quota_factor", json!(self.request_quotas)),
         ];

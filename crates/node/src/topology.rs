@@ -29,7 +29,7 @@ pub mod link;
 mod multi_host;
 mod node_list;
 
-use crate::deployment::{SeedParameter, SeedSource, default_account, seed_parameters, short_wait};
+use crate::deployment::{ClientCondition, SeedParameter, SeedSource, default_account, seed_parameters, short_wait};
 use crate::key_stores::KeyStoresPlan;
 use crate::parse_errors;
 use link::LinkPlan;
@@ -117,6 +117,10 @@ pub struct Topology {
     /// file when it starts. Default: the AWS Nitro Enclaves root.
     #[serde(default)]
     pub attestation_root: Option<PathBuf>,
+    /// The condition keys that say where clients are, each written as for `--client-context`. It requires
+    /// `credentials = "any"`.
+    #[serde(default)]
+    pub client_context: Vec<ClientCondition>,
     /// The external key store (XKS) proxies and HSMs that custom key stores may connect to.
     #[serde(default)]
     pub key_stores: KeyStoresPlan,
@@ -377,6 +381,7 @@ impl Topology {
             propagation_affects_writes: false,
             hold_transient: Duration::ZERO,
             attestation_root: None,
+            client_context: Vec::new(),
             key_stores: KeyStoresPlan::default(),
             console: None,
             custom_tags: false,
@@ -507,6 +512,11 @@ impl Topology {
                  set credentials = \"any\""
                     .to_owned(),
             ));
+        }
+        if self.credentials == Credentials::Declared && !self.client_context.is_empty() {
+            let message = "client_context lets every caller pass conditions that nothing has verified, so only a test \
+                           cluster can have it: remove it, or set credentials = \"any\"";
+            return Err((ErrorLocation::Field("client_context"), message.to_owned()));
         }
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             let present = if self.tls_cert.is_some() { "tls_cert" } else { "tls_key" };

@@ -90,6 +90,9 @@ pub struct Denial {
     pub sid: Option<String>,
     /// Changes that would allow the call, and the statements and grants that nearly did.
     pub advice: Vec<String>,
+    /// The condition keys on which the denial depends, and that `--client-context` can set.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_keys: Vec<String>,
 }
 
 /// The keys and the view of an executed call.
@@ -187,6 +190,16 @@ impl CallDecision {
         self.summary = lines.iter().map(|line| escape_for_terminal(line).into_owned()).collect();
         self
     }
+}
+
+/// Returns the advice for a denial that depends on these [`Denial::client_keys`], unless there are none.
+pub fn client_advice(keys: &[String]) -> Option<String> {
+    let first = keys.first()?;
+    Some(format!(
+        "This depends on {}. To say how your client reaches AWS, start a test cluster with \
+         --client-context {first}=VALUE.",
+        keys.join(" and ")
+    ))
 }
 
 impl Denial {

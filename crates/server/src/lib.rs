@@ -11,6 +11,7 @@ pub mod admin;
 mod api_request;
 pub mod audit;
 mod backend;
+pub mod client_context;
 pub mod decision;
 pub mod explain;
 pub mod http;

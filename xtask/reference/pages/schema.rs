@@ -14,7 +14,7 @@ use crate::source::{self, Definition, SourceFile, SourceTree};
 
 /// The types that appear in a file as a single value. Each row has the Rust name, the name on the page, and the
 /// `Default` value or an empty string.
-const SCALARS: [(&str, &str, &str); 27] = [
+const SCALARS: [(&str, &str, &str); 28] = [
     ("bool", "boolean", "false"),
     ("u16", "integer", "0"),
     ("u32", "integer", "0"),
@@ -28,6 +28,7 @@ const SCALARS: [(&str, &str, &str); 27] = [
     ("String", "string", "\"\""),
     ("AccountId", "string", ""),
     ("Address", "string", ""),
+    ("ClientCondition", "string", ""),
     ("Event", "string", ""),
     ("FaultKind", "string", ""),
     ("IpAddr", "string", ""),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use keyrum_endpoint::api_faults::LoggedCall;
 use keyrum_failover::{Cluster, Explanation, FailedCall, compare_members};
+use keyrum_server::decision::client_advice;
 use keyrum_types::Arn;
 use serde_json::json;
 
@@ -64,6 +65,15 @@ pub(super) fn explain(call: &LoggedCall, calls: &[LoggedCall], regions: Option<&
     if explanations.is_empty() {
         let known = other_context(call, calls).or_else(|| stale_read(call)).or_else(|| last_denial(call, calls));
         explanations.extend(known.map(Explanation::from));
+    }
+
+    if let Some(denial) = &decision.denial
+        && let Some(advice) = client_advice(&denial.client_keys)
+    {
+        if explanations.is_empty() {
+            explanations.push(denial.headline().into());
+        }
+        explanations.push(advice.into());
     }
 
     // The first line says which call it is about.

@@ -18,7 +18,7 @@ use keyrum_server::http::{IncomingRequest, RequestFacts};
 use keyrum_server::service_call::{self, ServiceCall};
 use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim};
 use keyrum_server::sts::StsAction;
-use keyrum_server::{ApiAction, ApiError, ApiRequest, role_url};
+use keyrum_server::{ApiAction, ApiError, ApiRequest, client_context, role_url};
 use keyrum_service::{AuditTrace, RequestContext, Retry};
 use keyrum_state::Caller;
 use tokio::time::Instant;
@@ -165,6 +165,8 @@ impl LocalNodes {
                 AcceptedCredentials::Any => call.apply_to(caller, &chosen.region).map_err(ApiError::validation)?,
                 AcceptedCredentials::Declared => return Err(service_call::not_allowed()),
             };
+        } else if accepted == AcceptedCredentials::Any && !self.settings.client_context.is_empty() {
+            client_context::apply(&self.settings.client_context, &mut caller, &chosen.region);
         }
 
         let context = RequestContext {

@@ -167,6 +167,7 @@ fn any_bytes_on_a_connection_are_handled() {
             weakest_read_mode: ReadMode::Eventual,
             is_test_cluster: true,
             credentials: AcceptedCredentials::Any,
+            client_context: Vec::new(),
         };
         let endpoint = Endpoint::new(regions.clone(), settings, None);
         (Server::start(&world, addr, endpoint, Limits::default()).await.unwrap(), regions)

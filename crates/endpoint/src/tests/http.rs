@@ -38,6 +38,7 @@ async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<FakeBackend>>)
         weakest_read_mode: ReadMode::Eventual,
         is_test_cluster: true,
         credentials: AcceptedCredentials::Any,
+        client_context: Vec::new(),
     };
     let endpoint = Endpoint::new(regions, settings, Some(Arc::new(StubHooks))).with_control(Arc::new(StubHooks));
     (Server::start(world, ADDR, endpoint, limits).await.unwrap(), nodes)

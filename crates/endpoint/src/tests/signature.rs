@@ -56,6 +56,7 @@ impl RecordingNode {
             weakest_read_mode: ReadMode::Eventual,
             is_test_cluster: true,
             credentials: AcceptedCredentials::Declared,
+            client_context: Vec::new(),
         };
         Endpoint::new(regions, settings, None)
     }

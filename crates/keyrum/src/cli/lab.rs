@@ -70,7 +70,7 @@ pub(crate) enum Lab {
 
   # Run 20 simulations with random faults
   keyrum lab sim --seeds 20")]
-    Sim(LabSim),
+    Sim(Box<LabSim>),
     /// Run an experiment on real processes, and check the history that clients observed
     ///
     /// With --json, each seed's verdict is one line, --seeds adds a summary line, and COMMAND prints to standard error.
@@ -80,7 +80,7 @@ pub(crate) enum Lab {
 
   # Use your own application as the workload
   keyrum lab run lost-answers -- python3 app.py")]
-    Run(LabRun),
+    Run(Box<LabRun>),
     /// Simulate a scenario with every combination of some settings, and compare availability, latency and staleness
     #[command(after_help = "Examples:
   # Run a built-in sweep with its own settings
@@ -89,7 +89,7 @@ pub(crate) enum Lab {
   # Compare three read modes and two election timeouts, with 10 seeds each
   keyrum lab sweep read-modes --vary reads=linearizable,lease,local \\
     --vary election_timeout=300ms,1s --seeds 10 --output sweep.html --csv sweep.csv")]
-    Sweep(LabSweep),
+    Sweep(Box<LabSweep>),
     /// Simulate a scenario with and without a safety mechanism, and show what the mechanism prevents and what it costs
     ///
     /// Without arguments, the command lists the safety mechanisms that you can switch off, such as Raft's read index.
@@ -101,7 +101,7 @@ pub(crate) enum Lab {
 
   # Find out whether another scenario needs the pre-vote
   keyrum lab compare bridge --without pre-vote --seeds 10")]
-    Compare(LabCompare),
+    Compare(Box<LabCompare>),
     /// Create an HTML report from an experiment's history, with verdicts, violations and a timeline
     Report(LabReport),
 }

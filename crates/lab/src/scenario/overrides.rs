@@ -31,6 +31,7 @@ const SHORT_NAMES: [(&str, &[&str]); 5] = [
             "request_quotas",
             "request_quota_factor",
             "attestation_root",
+            "client_context",
             "seed_files",
             "seed_parameters",
             "identities",

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use keyrum_consensus::{Timing, TimingError};
-use keyrum_node::deployment::{Deployment, SeedParameter, SeedSource, default_account, seed_parameters};
+use keyrum_node::deployment::{
+    ClientCondition, Deployment, SeedParameter, SeedSource, default_account, seed_parameters,
+};
 use keyrum_node::topology::{from_text, link, wait};
 use keyrum_types::{AccountId, NodeId, Region};
 use serde::Deserialize;
@@ -76,6 +78,9 @@ pub struct Topology {
     /// A PEM file with the root certificates for attestation documents. Default: the AWS Nitro Enclaves root.
     #[serde(default)]
     attestation_root: Option<Spanned<PathBuf>>,
+    /// The condition keys that say where clients are, each written as for `--client-context`.
+    #[serde(default)]
+    client_context: Vec<ClientCondition>,
     /// Throttles each account at the default request quotas of AWS KMS.
     #[serde(default)]
     request_quotas: bool,
@@ -176,6 +181,7 @@ impl Topology {
             propagation_affects_writes: self.propagation_affects_writes,
             hold_transient: Some(self.hold_transient),
             attestation_root: path(&self.attestation_root),
+            client_context: self.client_context.clone(),
             request_quotas: self.request_quotas.then_some(factor),
         }
     }
@@ -268,6 +274,7 @@ impl Default for Topology {
             account: default_account(),
             propagation_affects_writes: false,
             attestation_root: None,
+            client_context: Vec::new(),
             request_quotas: false,
             request_quota_factor: None,
             heartbeat: None,

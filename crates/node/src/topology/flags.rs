@@ -40,6 +40,7 @@ impl Topology {
             propagation_affects_writes: self.propagation_affects_writes,
             hold_transient: Some(self.hold_transient),
             attestation_root: self.attestation_root.clone(),
+            client_context: self.client_context.clone(),
             request_quotas: self.request_quotas.then_some(self.request_quota_factor),
         }
     }
@@ -51,6 +52,7 @@ impl Topology {
         self.propagation_affects_writes = deployment.propagation_affects_writes;
         self.hold_transient = deployment.hold_transient.unwrap_or_default();
         self.attestation_root = deployment.attestation_root.clone();
+        self.client_context = deployment.client_context.clone();
         self.request_quotas = deployment.request_quotas.is_some();
         self.request_quota_factor = deployment.request_quotas.unwrap_or(1.0);
     }

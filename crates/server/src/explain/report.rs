@@ -4,8 +4,11 @@
 //! the grant that it considered. A *near match* is an Allow statement or a grant that would allow the request, except
 //! for one requirement that the request does not meet.
 
+use std::collections::BTreeSet;
+
 use keyrum_authz::{
-    DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement, match_grant_principal,
+    DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement, VIA_SERVICE,
+    match_grant_principal,
 };
 use keyrum_service::CUSTOM_MATERIAL_TAG;
 use keyrum_state::{Caller, Feature, GrantPrincipal, Key, KeyRef, State};
@@ -14,7 +17,8 @@ use serde_json::Value;
 
 use super::DryRunResult;
 use super::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
-use crate::decision::Denial;
+use crate::client_context::settable_key;
+use crate::decision::{Denial, client_advice};
 use crate::protocol::model::OperationModel;
 
 /// The maximum number of a key's grants to search for near matches.
@@ -82,6 +86,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         statement: deny.as_ref().map(|deny| deny.number),
         sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),
         advice: Vec::new(),
+        client_keys: context.client_keys(evidence),
     }
 }
 
@@ -218,14 +223,15 @@ impl ExplanationContext<'_> {
         let mut aliases = key.into_iter().flat_map(|key| self.state.aliases_of(key.reference(), None));
         let is_aws_managed = aliases.any(|(alias, _)| alias.as_str().starts_with("alias/aws/"));
 
-        // Choose the main suggestion. For an explicit Deny it is the only one, because no Allow could help.
+        // Choose the main suggestion. An explicit Deny has no near matches, because no Allow could help.
         let main_advice = match reason {
             DeniedReason::DeniedByIdentityPolicy
             | DeniedReason::DeniedByResourcePolicy
             | DeniedReason::DeniedBySessionPolicy
             | DeniedReason::DeniedByControlPolicy { .. }
             | DeniedReason::DeniedByPermissionsBoundary => {
-                return vec![self.explicit_deny_advice(evidence)];
+                let on_client = client_advice(&self.client_keys(evidence));
+                return [self.explicit_deny_advice(evidence)].into_iter().chain(on_client).collect();
             }
             DeniedReason::NoResourceBasedPolicy if is_service && is_aws_managed => {
                 format!(
@@ -263,10 +269,34 @@ impl ExplanationContext<'_> {
         };
 
         let mut advice = vec![main_advice];
+        advice.extend(client_advice(&self.client_keys(evidence)));
         advice.extend(self.unevaluated_policies());
         advice.extend(self.near_match_statements(evidence, reason));
         advice.extend(self.near_match_grants(evidence));
         advice
+    }
+
+    /// Returns the condition keys that `--client-context` can set, and that the deciding Deny tests or that keep an
+    /// Allow from applying. The setting does not affect a service's call.
+    fn client_keys(&self, evidence: &Evidence) -> Vec<String> {
+        if self.caller.is_service() || self.caller.conditions.contains_key(VIA_SERVICE) {
+            return Vec::new();
+        }
+
+        let mut keys = BTreeSet::new();
+        if let Some(deny) = evidence.statements.iter().find(|item| item.denies()) {
+            let statement = statement_at(&self.policy(evidence, deny.policy).1, deny.index);
+            let operators = statement["Condition"].as_object().into_iter().flat_map(|operators| operators.values());
+            let tested = operators.filter_map(Value::as_object).flat_map(|conditions| conditions.keys());
+            keys.extend(tested.filter_map(|key| settable_key(key)));
+        } else {
+            let allows = evidence.statements.iter().filter(|item| !item.is_deny);
+            keys.extend(allows.filter_map(|item| match &item.unmet {
+                Some(UnmetRequirement::Condition { key, .. }) => settable_key(key),
+                _ => None,
+            }));
+        }
+        keys.into_iter().map(str::to_owned).collect()
     }
 
     /// Returns a suggestion for avoiding the explicit Deny that matched the request.

@@ -138,6 +138,7 @@ impl Machine {
             weakest_read_mode: ReadMode::Eventual,
             is_test_cluster: true,
             credentials: AcceptedCredentials::Any,
+            client_context: self.cluster.deployment.client_context.clone(),
         }
     }
 
