@@ -14,6 +14,7 @@
 mod access;
 mod aliases;
 mod call_log;
+mod control_policies;
 mod entity;
 mod expectation;
 mod grants;
@@ -55,6 +56,7 @@ use crate::workload::api::RecordingClient;
 use crate::workload::cluster_map::{ClusterMap, NodeLocation};
 use crate::workload::recorder::Recorder;
 
+pub use control_policies::ConnectAdmin;
 pub use lag::LagRequest;
 
 /// The name of the check in findings.
@@ -145,11 +147,18 @@ pub struct Model {
     entities: Vec<entity::Entity>,
     /// Every access key and session, including the revoked ones.
     credentials: Vec<access::Credentials>,
+    organization: control_policies::Organization,
 }
 
 impl Model {
     /// Returns the model of an empty account, whose client runs in `world`. All Regions' clocks must agree.
-    pub fn new(seed: u64, world: World, cluster: Rc<ClusterMap>, simulator: mpsc::UnboundedSender<LagRequest>) -> Self {
+    pub fn new(
+        seed: u64,
+        world: World,
+        cluster: Rc<ClusterMap>,
+        simulator: mpsc::UnboundedSender<LagRequest>,
+        connect_admin: ConnectAdmin,
+    ) -> Self {
         use Topic::*;
         let mut rng = SeededRng::new(seed, CHECK);
         let mut topics = vec![Lifecycle, Lifecycle, Uses, Uses, Uses, Aliases, Grants, Iam, Iam, Credentials];
@@ -187,6 +196,7 @@ impl Model {
             wrapping_keys_left: 5,
             entities: Vec::new(),
             credentials: Vec::new(),
+            organization: control_policies::Organization::new(seed, connect_admin),
         }
     }
 
@@ -197,6 +207,7 @@ impl Model {
         self.pass_deadlines().await?;
         self.check_all_keys().await?;
         self.check_all_entities().await?;
+        self.check_control_policies().await?;
 
         self.rounds += 1;
         if self.rounds > ROUNDS {
@@ -209,6 +220,7 @@ impl Model {
         }
         self.race_iam_writes().await?;
         self.race_revocation().await?;
+        self.replace_organization().await?;
         self.check_time_limit().await?;
         Ok(Some(self.draw_interlude()))
     }

@@ -119,6 +119,7 @@ impl Scenario {
             ("[[link]]", !self.links.is_empty()),
             ("node_round_trip_ms", self.topology.node_round_trip_ms > 0),
             ("enforce_iam", deployment.enforce_iam),
+            ("client_context", !deployment.client_context.is_empty()),
             ("hold_transient", is_delayed(deployment.hold_transient)),
             ("propagation_delay", is_delayed(deployment.propagation_delay)),
             ("request_quotas", deployment.request_quotas.is_some()),

@@ -18,7 +18,8 @@ impl Run {
         keyrum_runtime::lock(&self.network.unseeded_hosts).push(operator::HOST.to_owned());
 
         let (simulator, mut lag_requests) = mpsc::unbounded_channel();
-        let mut model = Model::new(self.seed, self.operator.world.clone(), self.cluster_map.clone(), simulator);
+        let world = self.operator.world.clone();
+        let mut model = Model::new(self.seed, world, self.cluster_map.clone(), simulator, operator::admin);
         let mut offset_ms = self.latest_states().map(State::clock_offset_ms).max().unwrap_or(0);
         loop {
             self.advance_region_clocks(|_| offset_ms)?;
