@@ -9,6 +9,7 @@ mod grants;
 mod key_stores;
 mod matrix;
 mod multiple_permissions;
+mod organizations;
 mod requests;
 mod revocations;
 mod sessions;

@@ -1,0 +1,120 @@
+//! Tests an organization's control policies in a running cluster, and `--client-context`. The rules themselves are
+//! tested in the crates `keyrum-authz` and `keyrum-state`.
+
+use std::process::Command;
+
+use keyrum_tests::http::{RawRequest, RawResponse};
+use keyrum_tests::sdk::FIRST_REGION;
+use keyrum_tests::{Dev, keyrum};
+use serde_json::{Value, json};
+
+use crate::drop_in::{ACCOUNT, call_ok, control, small_cluster, write_file};
+
+const STANDBY: &str = "eu-west-1";
+
+const BY_POLICY: &str = "with an explicit deny in a service control policy: \
+    arn:aws:organizations::999988887777:policy/o-a1b2c3d4e5/service_control_policy/p-guardrail";
+
+/// Writes an identity file whose service control policy denies everything on a condition, and returns its path.
+fn organization_file(dir: &tempfile::TempDir, condition: &Value) -> String {
+    let policy = json!({ "Statement": { "Effect": "Deny", "Action": "*", "Resource": "*", "Condition": condition } });
+    write_file(dir, "guardrail.json", &policy.to_string());
+    let text = format!(
+        r#"
+        [organization]
+        id = "o-a1b2c3d4e5"
+        root = "r-ab12"
+        management_account = "999988887777"
+        members = {{ {ACCOUNT} = ["ou-ab12-11111111"] }}
+        service_control_policy = [{{ name = "guardrail", targets = ["ou-ab12-11111111"], file = "guardrail.json" }}]
+        "#
+    );
+    write_file(dir, "identities.toml", &text)
+}
+
+fn outside_first_region() -> Value {
+    json!({ "StringNotEquals": { "aws:RequestedRegion": FIRST_REGION } })
+}
+
+/// Runs a command, and returns its output.
+fn run(dev: &Dev, args: &[&str], status: i32) -> String {
+    let output = Command::new(keyrum()).args(args).env("KEYRUM_DATA", dev.ready.data()).output().unwrap();
+    assert_eq!(output.status.code(), Some(status), "{args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn call(dev: &Dev, region: &str, operation: &str, body: &Value) -> RawResponse {
+    let request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(ACCOUNT, region);
+    request.send(&dev.ready.endpoint).await.unwrap()
+}
+
+async fn is_denied(dev: &Dev, region: &str) -> bool {
+    let response = call(dev, region, "ListKeys", &json!({})).await;
+    assert!(response.status == 200 || response.text().contains(BY_POLICY), "{}", response.text());
+    response.status != 200
+}
+
+async fn diagnosis(dev: &Dev) -> String {
+    control(dev, "POST", "diagnosis", json!({})).await["causes"].to_string()
+}
+
+/// Catches a failover test that passes despite a Region deny, and a report that does not name the policy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_deny_fails_a_failover_test() {
+    let (dir, dev) = (tempfile::tempdir().unwrap(), small_cluster(&[]).await);
+    let created = call_ok(&dev, FIRST_REGION, "CreateKey", json!({ "MultiRegion": true })).await;
+    let key = created["KeyMetadata"]["KeyId"].as_str().unwrap();
+    call_ok(&dev, FIRST_REGION, "ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": STANDBY })).await;
+    control(&dev, "POST", "settle", json!({})).await;
+    let encrypted = call_ok(&dev, FIRST_REGION, "Encrypt", json!({ "KeyId": key, "Plaintext": "YQ==" })).await;
+
+    let fail_over = async || {
+        control(&dev, "POST", "faults", json!({ "fault": "outage", "region": FIRST_REGION })).await;
+        call(&dev, STANDBY, "Decrypt", &json!({ "CiphertextBlob": encrypted["CiphertextBlob"] })).await
+    };
+    assert_eq!(fail_over().await.status, 200);
+    control(&dev, "DELETE", "faults", json!({})).await;
+    run(&dev, &["failover", "check", "--lose", FIRST_REGION], 0);
+
+    run(&dev, &["identity", "apply", &organization_file(&dir, &outside_first_region())], 0);
+    let checked = run(&dev, &["failover", "check", "--lose", FIRST_REGION], 1);
+    let explained = run(&dev, &["policy", "explain", ACCOUNT, "Encrypt", key, "--region", STANDBY], 0);
+    let denial = fail_over().await.text();
+    assert!(denial.contains(BY_POLICY), "{denial}");
+    for report in [checked, explained, diagnosis(&dev).await] {
+        assert!(report.contains("service control policy guardrail"), "{report}");
+    }
+}
+
+/// Catches an organization that a new Region, a deletion, a snapshot or a reset treats unlike other identities.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_organization_is_an_identity() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = small_cluster(&["--identities", &organization_file(&dir, &outside_first_region())]).await;
+    assert!(!is_denied(&dev, FIRST_REGION).await);
+    assert!(is_denied(&dev, "ap-south-1").await, "in a new Region");
+    let snapshot = control(&dev, "POST", "snapshots", json!({})).await;
+
+    let restore = format!("snapshots/{}/restore", snapshot["snapshot"].as_str().unwrap());
+    for route in [restore.as_str(), "reset"] {
+        run(&dev, &["identity", "delete", "o-a1b2c3d4e5"], 0);
+        assert!(!is_denied(&dev, "ap-south-1").await, "before {route}");
+        control(&dev, "POST", route, json!({})).await;
+        assert!(is_denied(&dev, "ap-south-1").await, "after {route}");
+    }
+}
+
+/// Catches a client's condition key that is not set or is set in the wrong Region, and a denial that does not name the
+/// setting.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_can_be_in_a_vpc() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = organization_file(&dir, &json!({ "StringNotEquals": { "aws:SourceVpce": "vpce-1" } }));
+    let dev = small_cluster(&["--identities", &file, "--client-context", "us-east-1:aws:SourceVpce=vpce-1"]).await;
+    assert!(!is_denied(&dev, FIRST_REGION).await);
+    assert!(is_denied(&dev, STANDBY).await);
+
+    for report in [run(&dev, &["test", "calls"], 0), diagnosis(&dev).await] {
+        assert!(report.contains("--client-context aws:SourceVpce="), "{report}");
+    }
+}
