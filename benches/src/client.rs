@@ -157,26 +157,42 @@ impl<'a> KmsRequest<'a> {
 
     /// Encodes the request as HTTP/1.1.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        self.in_json("kms", "TrentService")
+    }
+
+    /// Encodes the request in Smithy RPC v2 CBOR, with this body in place of its own.
+    pub(crate) fn in_cbor(&self, body: &[u8]) -> Vec<u8> {
+        let path = format!("/service/TrentService/operation/{}", self.operation);
+        let headers = "content-type: application/cbor\r\naccept: application/cbor\r\nsmithy-protocol: rpc-v2-cbor";
+        self.encode("kms", &path, (headers, "content-type;host;smithy-protocol;x-amz-date"), body)
+    }
+
+    /// Encodes the request for a service with this signing name and target prefix.
+    pub(crate) fn in_json(&self, service: &str, target: &str) -> Vec<u8> {
+        let headers = format!("content-type: application/x-amz-json-1.1\r\nx-amz-target: {target}.{}", self.operation);
+        self.encode(service, "/", (&headers, "content-type;host;x-amz-date;x-amz-target"), self.body.as_bytes())
+    }
+
+    fn encode(&self, service: &str, path: &str, (headers, signed_headers): (&str, &str), body: &[u8]) -> Vec<u8> {
         const DUMMY_SIGNATURE: u8 = 7;
-        let Self { operation, account, region, body, .. } = self;
+        let Self { account, region, .. } = self;
         let consistency = match self.consistency {
             Some(mode) => format!("x-keyrum-consistency: {mode}\r\n"),
             None => String::new(),
         };
-        format!(
-            "POST / HTTP/1.1\r\n\
-             host: kms.{region}.amazonaws.com\r\n\
+        let head = format!(
+            "POST {path} HTTP/1.1\r\n\
+             host: {service}.{region}.amazonaws.com\r\n\
              user-agent: keyrum-benches\r\n\
-             content-type: application/x-amz-json-1.1\r\n\
-             x-amz-target: TrentService.{operation}\r\n\
+             {headers}\r\n\
              x-amz-date: 20260101T000000Z\r\n\
-             authorization: AWS4-HMAC-SHA256 Credential={account:012}/20260101/{region}/kms/aws4_request, \
-             SignedHeaders=content-type;host;x-amz-date;x-amz-target, Signature={:064x}\r\n\
-             {consistency}content-length: {}\r\n\r\n{body}",
+             authorization: AWS4-HMAC-SHA256 Credential={account:012}/20260101/{region}/{service}/aws4_request, \
+             SignedHeaders={signed_headers}, Signature={:064x}\r\n\
+             {consistency}content-length: {}\r\n\r\n",
             DUMMY_SIGNATURE,
             body.len(),
-        )
-        .into_bytes()
+        );
+        [head.as_bytes(), body].concat()
     }
 }
 

@@ -10,6 +10,7 @@ use hyper::body::Bytes;
 use hyper::header::HeaderMap;
 use hyper::{Request, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use keyrum_http_fixtures::{cbor, samples};
 use keyrum_runtime::World;
 use serde_json::Value;
 
@@ -64,6 +65,20 @@ impl RawRequest {
                 ("x-amz-target", format!("TrentService.{operation}")),
             ],
             body: body.into(),
+            http2: false,
+        }
+    }
+
+    /// Creates an unsigned KMS request in Smithy RPC v2 CBOR. `input` is its body in the JSON protocol.
+    pub fn kms_cbor(operation: &str, input: &Value) -> Self {
+        Self {
+            method: "POST",
+            path: format!("/service/TrentService/operation/{operation}"),
+            headers: vec![
+                ("content-type", "application/cbor".to_owned()),
+                ("smithy-protocol", "rpc-v2-cbor".to_owned()),
+            ],
+            body: cbor::encode(input, samples::input(operation)),
             http2: false,
         }
     }
@@ -200,6 +215,27 @@ impl RawResponse {
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+    }
+
+    /// Decodes the CBOR response of a KMS operation into the JSON protocol's values, or null if it has no body. Panics
+    /// if a header or a type is wrong, or if an error's name lacks its namespace.
+    #[track_caller]
+    pub fn kms_cbor(&self, operation: &str) -> Value {
+        assert_eq!(self.header("smithy-protocol"), Some("rpc-v2-cbor"), "{self:?}");
+        if self.body.is_empty() {
+            assert_eq!(self.header("content-type"), None);
+            return Value::Null;
+        }
+
+        assert_eq!(self.header("content-type"), Some("application/cbor"));
+        if self.status.is_success() {
+            return cbor::decode(&self.body, samples::output(operation));
+        }
+        let mut error = cbor::decode(&self.body, None);
+        let name = error["__type"].as_str().and_then(|name| name.strip_prefix("com.amazonaws.kms#"));
+        let name = name.expect("an error has its full shape ID").to_owned();
+        error["__type"] = name.into();
+        error
     }
 
     /// Returns the body as text.

@@ -34,7 +34,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("sim", &["lab", "operator"]),
     ("provision", &["operator"]),
     ("keyrum", &["sim", "console", "provision", "explorer"]),
-    ("tests", &["keyrum", "prerequisites", "reference"]),
+    ("tests", &["keyrum", "http-fixtures", "prerequisites", "reference"]),
     ("benches", &["keyrum"]),
     ("fuzz", &["server"]),
     // The Rust package that starts Keyrum from users' tests. It runs the `keyrum` binary and links none of its code.

@@ -41,6 +41,21 @@ pub(crate) fn request(key: &str, mode: &str) -> Vec<u8> {
     KmsRequest { consistency: Some(mode), ..KmsRequest::new("Encrypt", &body) }.to_bytes()
 }
 
+/// Encodes the same request in CBOR.
+pub(crate) fn cbor_request(key: &str, mode: &str) -> Vec<u8> {
+    // A map of two members. The key's length takes one byte, and the plaintext's two.
+    let (key_length, plaintext_length) = ([key.len() as u8], (PLAINTEXT_BYTES as u16).to_be_bytes());
+    let body: [&[u8]; 6] = [
+        b"\xa2\x65KeyId\x78",
+        &key_length,
+        key.as_bytes(),
+        b"\x69Plaintext\x59",
+        &plaintext_length,
+        &[7; PLAINTEXT_BYTES],
+    ];
+    KmsRequest { consistency: Some(mode), ..KmsRequest::new("Encrypt", "") }.in_cbor(&body.concat())
+}
+
 struct Contestant<'a> {
     name: &'static str,
     addr: &'a str,

@@ -4,7 +4,7 @@
 //! between runs, which hides a gain of 3 %. Counts show it.
 //!
 //! **Estimate.** The bare server needs about 15,000 instructions and two system calls. An Encrypt takes twice as many
-//! instructions, and a CreateKey ten times as many over three nodes.
+//! instructions, and a CreateKey ten times as many over three nodes. CBOR should add at most a quarter to an Encrypt.
 //!
 //! The servers run under callgrind. The clients send their requests in rounds, and each round waits for all responses,
 //! so that the servers form the same batches in every repetition. A node takes no snapshot during so few writes.
@@ -82,6 +82,12 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let loads = [
         Load::read("bare", "Bare server", vec![bare.pid()], (bare.addr(), lease.clone())),
         Load::read("lease", "Encrypt, lease reads, on the leader", vec![leader.pid], (&leader.api, lease.clone())),
+        Load::read(
+            "cbor",
+            "Encrypt in CBOR, lease reads, on the leader",
+            vec![leader.pid],
+            (&leader.api, encrypt::cbor_request(&key, "lease")),
+        ),
         Load::read(
             "linearizable",
             "Encrypt, linearizable reads, on all nodes",

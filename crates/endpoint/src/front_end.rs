@@ -103,7 +103,7 @@ impl<B: Executor> FrontEnd<B> {
 
             // The rare routes are boxed, because they would enlarge the future of every request.
             let mut request = match route {
-                Ok(Route::Kms(operation)) => ApiRequest::kms(&http, operation),
+                Ok(Route::Rpc(action, protocol)) => ApiRequest::rpc(&http, action, protocol),
                 Ok(Route::Query) => ApiRequest::query(&http),
                 Ok(Route::Metrics) => {
                     return metrics::response(Box::pin(executor.metrics(&http, &monitors.metrics)).await);

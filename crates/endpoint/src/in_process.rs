@@ -1,6 +1,6 @@
 //! The endpoint for nodes that run in this process.
 //!
-//! [`Endpoint`] checks a request in the same order as AWS KMS: the target header, the signature, the JSON syntax, and
+//! [`Endpoint`] checks a request in the same order as AWS KMS: the operation, the signature, the body's syntax, and
 //! then the constraints of the service model. `keyrum-service` performs all later checks.
 //!
 //! A *claim* is a request's parsed but unverified signature. The *feed* is the list of recent requests that operators

@@ -1,28 +1,23 @@
 //! Determines a request's route from its method, path and headers, without reading the body.
 //!
-//! A KMS request may have any path, which matters only for its signature. Below a [role URL](keyrum_server::role_url),
-//! the rest of the path determines the route.
+//! A KMS request in JSON may have any path, which matters only for its signature, and one in CBOR any prefix. Below a
+//! [role URL](keyrum_server::role_url), the rest of the path determines the route.
 
-use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, header};
 use keyrum_server::http::IncomingRequest;
 use keyrum_server::paths::{LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH, READINESS_PATH};
+pub(crate) use keyrum_server::protocol::rpc::TARGET_HEADER;
+use keyrum_server::protocol::rpc::{Protocol, RpcService};
 use keyrum_server::role_url::route_path;
 use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiError, ApiRequest, iam};
+use keyrum_server::{ApiAction, ApiError, ApiRequest, iam};
 use keyrum_types::Operation;
-
-/// The header that names the operation, in KMS and most other AWS services.
-pub(crate) const TARGET_HEADER: HeaderName = HeaderName::from_static("x-amz-target");
-
-/// The prefix of KMS operations in the target header. Source: the service model, `targetPrefix`.
-const TARGET_PREFIX: &str = "TrentService.";
 
 /// The part of the endpoint that handles a request.
 pub(crate) enum Route {
-    /// An operation of the KMS API.
-    Kms(Operation),
+    /// An operation that the target header or the path names.
+    Rpc(ApiAction, Protocol),
     /// A request in the Query protocol. [`ApiRequest::query`] determines its service, for which it may need the body.
     Query,
     /// The readiness check, which reports whether requests can be served.
@@ -98,7 +93,7 @@ impl Route {
             }
             ("/", _) => return Err(post_only()),
             // Some clients' endpoint URLs have a path.
-            (_, &Method::POST) if has_kms_target(parts) || may_be_for_sts(parts) => {}
+            (_, &Method::POST) if own_target(parts).is_some() || may_be_for_sts(parts) => {}
             _ => {
                 return Err(route_error(404, "This path does not exist. Send operations with POST /."));
             }
@@ -109,32 +104,44 @@ impl Route {
 
     /// Returns the API route of a request, regardless of its path.
     pub(crate) fn from_api_request(parts: &Parts) -> Result<Self, ApiError> {
-        match kms_target(parts).and_then(Operation::from_name) {
-            Some(operation) => Ok(Self::Kms(operation)),
-            None if !parts.headers.contains_key(TARGET_HEADER) && is_form(&parts.headers) => Ok(Self::Query),
-            None => Err(ApiError::unknown_operation()),
+        let has_target = || parts.headers.contains_key(TARGET_HEADER);
+        let protocol = Protocol::of(&parts.headers);
+        if protocol == Protocol::Cbor && (has_target() || parts.headers.contains_key("x-amzn-target")) {
+            // Keyrum's own message.
+            let message = "A request in CBOR names its operation in the path. Remove its X-Amz-Target header.";
+            return Err(ApiError::client("MalformedHttpRequestException", message));
         }
+
+        let action = match protocol.target(parts) {
+            Some((RpcService::Kms, name)) => Operation::from_name(name).map(ApiAction::Kms),
+            None if !has_target() && is_form(&parts.headers) => return Ok(Self::Query),
+            _ => None,
+        };
+        action.map(|action| Self::Rpc(action, protocol)).ok_or_else(ApiError::unknown_operation)
     }
 }
 
 /// Classifies a request as an endpoint would, for a handler in front of one. Returns `None` for any other route.
 pub fn classify(request: &IncomingRequest) -> Option<ApiRequest<'_>> {
     match Route::from_request(&request.parts).ok()? {
-        Route::Kms(operation) => Some(ApiRequest::kms(request, operation)),
+        Route::Rpc(action, protocol) => Some(ApiRequest::rpc(request, action, protocol)),
         Route::Query => Some(ApiRequest::query(request)),
         Route::Health | Route::Liveness | Route::Metrics | Route::Control(_) | Route::LocalStack(_) => None,
     }
 }
 
-/// Returns the name of the operation in a KMS target header, even if KMS has no such operation.
-pub fn kms_target(parts: &Parts) -> Option<&str> {
-    parts.headers.get(TARGET_HEADER)?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
+/// Returns Keyrum's service and the operation that a request names in either protocol, even if there is no such
+/// operation.
+fn own_target(parts: &Parts) -> Option<(RpcService, &str)> {
+    Protocol::Json.target(parts).or_else(|| Protocol::of(&parts.headers).target(parts))
 }
 
-/// Returns whether the target header is that of KMS.
-pub(crate) fn has_kms_target(parts: &Parts) -> bool {
-    let target = parts.headers.get(TARGET_HEADER);
-    target.is_some_and(|target| target.as_bytes().starts_with(TARGET_PREFIX.as_bytes()))
+/// Returns the name of the KMS operation that a request addresses, even if KMS has no such operation.
+pub fn kms_target(parts: &Parts) -> Option<&str> {
+    match own_target(parts)? {
+        (RpcService::Kms, operation) => Some(operation),
+        (RpcService::Tagging, _) => None,
+    }
 }
 
 /// Returns whether a request has no target header, signature or query. S3's ListBuckets is also a `GET /`, but is
@@ -177,10 +184,10 @@ fn route_error(status: u16, message: &'static str) -> ApiError {
     ApiError { status, ..ApiError::client("UnknownOperationException", message) }
 }
 
-/// Returns whether a request is for a KMS or IAM operation that can write.
+/// Returns whether a request is for an operation that can write.
 pub fn is_write(parts: &Parts, body: &[u8]) -> bool {
     match Route::from_api_request(parts) {
-        Ok(Route::Kms(operation)) => !operation.is_read_only(),
+        Ok(Route::Rpc(action, _)) => action.is_write(),
         // The signature is ignored, because the proxy drops a presigned one from a request of the console.
         _ => iam::Request::parse(parts, body).is_ok_and(|request| request.is_write()),
     }
@@ -196,7 +203,7 @@ mod tests {
             request = request.header(*name, *value);
         }
         match Route::from_request(&request.body(()).unwrap().into_parts().0) {
-            Ok(Route::Kms(operation)) => Ok(operation.name()),
+            Ok(Route::Rpc(action, _)) => Ok(action.name()),
             Ok(Route::Query) => Ok("sts"),
             Ok(Route::Health) => Ok("health"),
             Ok(Route::Liveness) => Ok("live"),
@@ -246,5 +253,27 @@ mod tests {
         assert_eq!(route("GET", "/", &[encrypt]), unknown(405));
         assert_eq!(route("POST", "/x", &[encrypt]), Ok("Encrypt"));
         assert_eq!(route("POST", "/x", &[form]), Ok("sts"));
+    }
+
+    /// Catches a CBOR request that gets the wrong route, and one whose header and path may name different operations.
+    #[test]
+    fn cbor_requests_are_routed_by_their_path() {
+        let (cbor, path) = (("smithy-protocol", "rpc-v2-cbor"), "/service/TrentService/operation/Encrypt");
+        let unknown = |status| Err((status, "UnknownOperationException"));
+        for prefix in ["", "/kms/v1", "/_keyrum/role/app"] {
+            assert_eq!(route("POST", &format!("{prefix}{path}"), &[cbor]), Ok("Encrypt"), "{prefix}");
+        }
+        assert_eq!(route("POST", "/service/com.amazonaws.kms.TrentService/operation/Sign", &[cbor]), Ok("Sign"));
+
+        assert_eq!(route("POST", "/service/TrentService/operation/encrypt", &[cbor]), unknown(400));
+        assert_eq!(route("POST", "/", &[cbor]), unknown(400));
+        assert_eq!(route("POST", "/service/Other/operation/Encrypt", &[cbor]), unknown(404));
+        assert_eq!(route("POST", "/myservice/TrentService/operation/Encrypt", &[cbor]), unknown(404));
+        assert_eq!(route("GET", path, &[cbor]), unknown(404));
+        assert_eq!(route("POST", path, &[]), unknown(404));
+        for name in ["x-amz-target", "x-amzn-target"] {
+            let both = [cbor, (name, "TrentService.Decrypt")];
+            assert_eq!(route("POST", path, &both), Err((400, "MalformedHttpRequestException")), "{name}");
+        }
     }
 }

@@ -3,29 +3,23 @@
 //! Such requests come from applications that send all services to one endpoint. The error explains this, in the format
 //! that the service's own clients parse.
 
-use std::borrow::Cow;
-
-use ciborium_ll::{Encoder, Header};
 use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
-use keyrum_server::http::{IncomingRequest, RequestUid, build_response, error_response};
+use keyrum_server::http::{IncomingRequest, RequestUid, build_response, error_response, error_response_to};
+use keyrum_server::protocol::rpc::{Protocol, RpcService};
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiError, sts};
 
-use crate::route::{TARGET_HEADER, is_form};
+use crate::route::is_form;
 
 /// The services that the endpoint provides, by their SigV4 signing names.
 pub const SERVICES: [&str; 3] = ["iam", "kms", "sts"];
 
 /// The maximum length of a service name that is echoed in an error message.
 const SERVICE_NAME_BYTES_MAX: usize = 64;
-
-/// The header with which requests and responses name Smithy's protocol RPC v2 CBOR, and its value.
-pub(crate) const PROTOCOL_HEADER: &str = "smithy-protocol";
-const RPC_V2_CBOR: &str = "rpc-v2-cbor";
 
 /// The content type of the older CBOR protocol, which the Java SDK uses for Kinesis.
 const AMZ_CBOR: &str = "application/x-amz-cbor-1.1";
@@ -35,24 +29,23 @@ pub(crate) fn unsupported_service(parts: &Parts) -> Option<String> {
     signed_service(parts).filter(|name| !SERVICES.contains(&name.as_str()))
 }
 
-/// Returns the service that a request's signature names, or else the API in its target header unless that is KMS.
+/// Returns the service that a request's signature names, or else the API in its target unless that is KMS.
 pub(crate) fn signed_service(parts: &Parts) -> Option<String> {
     let claim = SignatureClaim::parse(parts).ok().flatten();
     let name = match &claim {
-        Some(claim) => Cow::Borrowed(claim.service()),
+        Some(claim) => claim.service(),
         // The target starts with the name of the API, such as `DynamoDB_20120810`.
         None => {
-            let target = parts.headers.get(TARGET_HEADER)?.to_str().ok()?;
-            let (api, _) = target.split_once('.')?;
-            match api {
-                "TrentService" => return None,
-                api => Cow::Borrowed(api),
+            let (api, _) = Protocol::of(&parts.headers).names(parts)?;
+            match RpcService::named(api) {
+                Some(RpcService::Kms) => return None,
+                _ => api,
             }
         }
     };
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_valid = (1..=SERVICE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
-    is_valid.then(|| name.into_owned())
+    is_valid.then(|| name.to_owned())
 }
 
 fn unsupported_message(name: &str) -> String {
@@ -78,7 +71,7 @@ pub(crate) fn clarify_invalid_action(parts: &Parts, error: ApiError) -> ApiError
 /// service.
 pub(crate) fn unrouted_response(request: &IncomingRequest, error: &ApiError) -> Response<Full<Bytes>> {
     let Some(name) = unsupported_service(&request.parts) else {
-        return error_response(error);
+        return error_response_to(&request.parts, error);
     };
     let code = match &*name {
         "s3" => "NotImplemented",
@@ -96,7 +89,6 @@ pub(crate) fn error_for(
     id: RequestUid,
     error: &ApiError,
 ) -> Response<Full<Bytes>> {
-    let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let has_action = parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("Action=")));
     let fields = format!("<Code>{}</Code><Message>{}</Message>", error.code, sts::escape(&error.message));
     let xml = |root: String| {
@@ -112,31 +104,13 @@ pub(crate) fn error_for(
         Some("ec2") => {
             xml(format!("<Response><Errors><Error>{fields}</Error></Errors><RequestID>{id}</RequestID></Response>"))
         }
-        _ if header(PROTOCOL_HEADER) == RPC_V2_CBOR => {
-            let mut response = cbor_error(error, "application/cbor");
-            response.headers_mut().insert(PROTOCOL_HEADER, HeaderValue::from_static(RPC_V2_CBOR));
-            response
+        _ if Protocol::of(&parts.headers) == Protocol::Cbor => error_response_to(parts, error),
+        _ if parts.headers.get("content-type").is_some_and(|content_type| content_type == AMZ_CBOR) => {
+            let namespace = None;
+            build_response(error.status, HeaderValue::from_static(AMZ_CBOR), error.cbor_body(namespace))
         }
-        _ if header("content-type") == AMZ_CBOR => cbor_error(error, AMZ_CBOR),
         _ if is_form(&parts.headers) || has_action => sts::error_response(error, id, sts::Format::Xml),
         None => s3_error(),
         Some(_) => error_response(error),
     }
-}
-
-/// Returns an error with the members of a JSON error, encoded as CBOR.
-fn cbor_error(error: &ApiError, content_type: &'static str) -> Response<Full<Bytes>> {
-    let texts = ["__type", error.code, "message", &error.message];
-    // Each item's header takes at most 9 bytes.
-    let mut body = vec![0; 9 + texts.iter().map(|text| 9 + text.len()).sum::<usize>()];
-    let mut unused = &mut body[..];
-    let mut encoder = Encoder::from(&mut unused);
-    encoder.push(Header::Map(Some(texts.len() / 2))).expect("the buffer is large enough");
-    for text in texts {
-        encoder.text(text, None).expect("the buffer is large enough");
-    }
-
-    let unused_bytes = unused.len();
-    body.truncate(body.len() - unused_bytes);
-    build_response(error.status, HeaderValue::from_static(content_type), body)
 }

@@ -25,11 +25,10 @@ use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog, NO_RESPONSE, OtherFai
 use keyrum_endpoint::hook_response;
 use keyrum_endpoint::route::classify;
 use keyrum_lab::workload::recorder::Recorder;
-use keyrum_runner::recording_endpoint::body_bytes;
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::decision::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
 use keyrum_server::http::client::exchange;
-use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, cancellable};
+use keyrum_server::http::{Breakage, Handler, IncomingRequest, cancellable, json_body_of};
 use keyrum_server::metrics::error_of;
 use keyrum_server::role_url::route_path;
 use keyrum_server::{ApiAction, ApiRequest, ApiService, sts};
@@ -183,7 +182,7 @@ impl Interceptor {
         if let Some(ticket) = ticket {
             self.effects.log.end(ticket, request, &response);
         }
-        let error = error_name(&response).await;
+        let error = error_name(&response);
         let mut observations = lock(&self.observations);
         observations.keys_created += usize::from(operation == Operation::CreateKey && error.is_none());
         if let Some(position) = position {
@@ -251,7 +250,7 @@ impl Interceptor {
         let complete_page = lock(&self.effects.complete_page).clone();
         if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
             lock(&self.observations).has_unread_page = false;
-            return json_response(&complete);
+            return call.request.response(complete.to_string().into_bytes());
         }
 
         let mut parts = call.request.http.parts.clone();
@@ -265,7 +264,7 @@ impl Interceptor {
         }
         let response = self.forward(Request::from_parts(parts, call.request.http.body.clone())).await;
         let succeeded = response.status().is_success();
-        let body = json_body(&response).await;
+        let body = json_body(&response);
 
         // Record what the cluster did, even if a fault then replaces the response.
         let shows_transient_state = {
@@ -382,11 +381,11 @@ impl Interceptor {
     /// Executes a listing, but returns a *short page*: an empty first page whose marker leads to the real response.
     async fn execute_with_short_page(&self, call: &ApiCall<'_>) -> HttpResponse {
         let mut response = self.execute(call).await;
-        let complete = json_body(&response).await;
+        let complete = json_body(&response);
 
         // Keep the authorization decision that `execute` has asked for.
         let decision = response.headers_mut().remove(&DECISION_HEADER);
-        let mut short = json_response(&page::shorten(&complete));
+        let mut short = call.request.response(page::shorten(&complete).to_string().into_bytes());
         short.headers_mut().extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
 
         *lock(&self.effects.complete_page) = Some(complete);
@@ -404,7 +403,7 @@ impl Interceptor {
             Fault::PrimaryMoved => (None, Value::Null),
             _ => {
                 let response = self.execute(call).await;
-                let body = json_body(&response).await;
+                let body = json_body(&response);
                 (Some(response), body)
             }
         };
@@ -616,27 +615,22 @@ impl Interceptor {
 fn parameters_of(operation: ApiAction, request: &ApiRequest<'_>) -> Value {
     match sts::parameter(&request.http.parts, &request.http.body, "RoleArn") {
         Some(arn) if properties(operation).work == Work::AssumesRole => json!({ "RoleName": arn.rsplit('/').next() }),
-        _ => serde_json::from_slice(&request.http.body).unwrap_or_default(),
+        _ => serde_json::from_slice(&request.json_body()).unwrap_or_default(),
     }
 }
 
 /// Returns the KMS or STS error of a response, or else its status. Returns `None` for a success.
-async fn error_name(response: &HttpResponse) -> Option<String> {
+fn error_name(response: &HttpResponse) -> Option<String> {
     let status = response.status();
-    let body = json_body(response).await;
+    let body = json_body(response);
     let sts_error = error_of(response);
     let name = body["__type"].as_str().or(sts_error.as_deref()).unwrap_or(status.as_str());
     (!status.is_success()).then(|| name.to_owned())
 }
 
-/// Returns a response's body, or null if it is not JSON.
-async fn json_body(response: &HttpResponse) -> Value {
-    serde_json::from_slice(&body_bytes(response.body().clone()).await).unwrap_or_default()
-}
-
-fn json_response(body: &Value) -> HttpResponse {
-    let content_type = HeaderValue::from_static("application/x-amz-json-1.1");
-    build_response(200, content_type, body.to_string().into_bytes())
+/// Returns a response's body, or null if it is neither JSON nor CBOR.
+fn json_body(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&json_body_of(response)).unwrap_or_default()
 }
 
 /// Returns a request's user agent. It omits the `m/` part, in which SDKs list the features that one request uses.

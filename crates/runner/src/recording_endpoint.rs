@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
@@ -18,8 +18,9 @@ use keyrum_lab::workload::api::outcome_of;
 use keyrum_lab::workload::recorder::{CallStart, Recorder};
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::decision::CallDecision;
-use keyrum_server::http::{Handler, IncomingRequest};
+use keyrum_server::http::{Handler, IncomingRequest, body_of, json_body_of};
 use keyrum_server::protocol::query_response::{account_in, member};
+use keyrum_server::protocol::rpc::Protocol;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_types::AccountId;
 use serde_json::Value;
@@ -78,12 +79,12 @@ impl RecordingEndpoint {
     /// Forwards a request that is not a KMS call. If the response issues an STS session, remembers the session's
     /// account.
     async fn forward_unrecorded(&self, request: IncomingRequest) -> Response<Full<Bytes>> {
-        let (parts, body) = self.upstream.handle(request).await.into_parts();
-        let body = body_bytes(body).await;
+        let response = self.upstream.handle(request).await;
+        let body = body_of(&response);
         if let Some((key, account)) = member(&body, "AccessKeyId").zip(account_in(&body)) {
             lock(&self.accounts).insert(key, account.to_string());
         }
-        Response::from_parts(parts, Full::new(body))
+        response
     }
 
     fn lanes(&self) -> std::sync::MutexGuard<'_, Vec<Lane>> {
@@ -131,14 +132,6 @@ fn is_retry(parts: &Parts) -> bool {
     attributes.any(|attribute| attribute.trim().strip_prefix("attempt=").is_some_and(|attempt| attempt != "1"))
 }
 
-/// Returns the bytes of a body that is already in memory.
-pub async fn body_bytes(body: Full<Bytes>) -> Bytes {
-    match body.collect().await {
-        Ok(body) => body.to_bytes(),
-        Err(never) => match never {},
-    }
-}
-
 impl Handler for RecordingEndpoint {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
@@ -155,7 +148,8 @@ impl Handler for RecordingEndpoint {
                     None => (None, self.default_region.as_str()),
                 };
                 let caller = caller.or_else(|| self.default_account.clone());
-                let input = serde_json::from_slice(&request.body).unwrap_or(Value::Null);
+                let body = Protocol::of(&request.parts.headers).to_json(&request.body);
+                let input = serde_json::from_slice(&body).unwrap_or(Value::Null);
                 let call_number = self.recorder.start_call(CallStart {
                     client,
                     region,
@@ -172,14 +166,13 @@ impl Handler for RecordingEndpoint {
 
             // Forward the call and determine its outcome, which `in_flight` records when it is dropped.
             let response = self.upstream.handle(request).await;
+            let value = serde_json::from_slice(&json_body_of(&response)).unwrap_or(Value::Null);
             let (mut parts, body) = response.into_parts();
             if let Some(decision) = CallDecision::take_from(&mut parts.headers) {
                 self.recorder.set_decision(in_flight.call_number, decision);
             }
 
-            let body = body_bytes(body).await;
             let is_outcome_unknown = parts.headers.get("x-keyrum-outcome").is_some_and(|outcome| outcome == "unknown");
-            let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
             let outcome = if parts.headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
                 // An injected API error reveals nothing about the cluster's state.
                 Outcome::NotDone(Cause::other("an injected fault produced the response"))
@@ -187,7 +180,7 @@ impl Handler for RecordingEndpoint {
                 outcome_of(parts.status.as_u16(), is_outcome_unknown, value)
             };
             in_flight.outcome = Some(outcome);
-            Response::from_parts(parts, Full::new(body))
+            Response::from_parts(parts, body)
         })
     }
 }

@@ -11,10 +11,11 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_types::Operation;
 
-use crate::http::{IncomingRequest, error_response};
-use crate::protocol::json::{self, Members};
+use crate::http::{IncomingRequest, cbor_error_response, cbor_response, error_response, json_response};
+use crate::protocol::json::Members;
 use crate::protocol::model::OperationModel;
 use crate::protocol::query::{self, Format};
+use crate::protocol::rpc::Protocol;
 use crate::sigv4::SignatureClaim;
 use crate::sts::{self, StsAction};
 use crate::{ApiError, iam};
@@ -133,18 +134,21 @@ pub struct ApiRequest<'r> {
     pub service: ApiService,
     /// `None` for an action of STS or IAM that Keyrum does not implement. Another emulator may serve it.
     pub action: Option<ApiAction>,
+    /// The protocol of the body and the response. STS and IAM have their own, and ignore this one.
+    pub protocol: Protocol,
     claim: Result<Option<SignatureClaim<'r>>, ApiError>,
     /// The result of [`Self::parse_body`].
     members: Option<Members<'r>>,
 }
 
 impl<'r> ApiRequest<'r> {
-    /// Classifies a request whose target header names a KMS operation.
-    pub fn kms(http: &'r IncomingRequest, operation: Operation) -> Self {
+    /// Classifies a request whose target header or path names its action.
+    pub fn rpc(http: &'r IncomingRequest, action: ApiAction, protocol: Protocol) -> Self {
         Self {
             http,
-            service: ApiService::Kms,
-            action: Some(ApiAction::Kms(operation)),
+            service: action.service(),
+            action: Some(action),
+            protocol,
             claim: SignatureClaim::parse(&http.parts),
             members: None,
         }
@@ -155,22 +159,27 @@ impl<'r> ApiRequest<'r> {
         let claim = SignatureClaim::parse(&http.parts);
         let parsed = claim.as_ref().ok().and_then(Option::as_ref);
         let (service, action) = ApiService::of_query(&http.parts, &http.body, parsed);
-        Self { http, service, action, claim, members: None }
+        Self { http, service, action, protocol: Protocol::Json, claim, members: None }
     }
 
     /// Parses a KMS request's body in advance, for a request whose [members](Self::members) are needed more than once.
     pub fn parse_body(&mut self) {
         if self.service == ApiService::Kms {
-            self.members = json::parse_object(&self.http.body);
+            self.members = self.protocol.parse_object(&self.http.body).ok();
         }
     }
 
-    /// Returns the members of the body, or `None` if it is not a JSON object.
-    pub fn members(&self) -> Option<Cow<'_, Members<'r>>> {
+    /// Returns the members of the body. Fails unless it is a JSON object, or a CBOR map.
+    pub fn members(&self) -> Result<Cow<'_, Members<'r>>, ApiError> {
         match &self.members {
-            Some(members) => Some(Cow::Borrowed(members)),
-            None => json::parse_object(&self.http.body).map(Cow::Owned),
+            Some(members) => Ok(Cow::Borrowed(members)),
+            None => self.protocol.parse_object(&self.http.body).map(Cow::Owned),
         }
+    }
+
+    /// Returns the body as the JSON protocol spells it.
+    pub fn json_body(&self) -> Bytes {
+        self.protocol.to_json(&self.http.body)
     }
 
     /// Returns the operation, if the request is for KMS.
@@ -196,11 +205,23 @@ impl<'r> ApiRequest<'r> {
         self.claim.as_ref().ok()?.as_ref()
     }
 
-    /// Returns an error response in the format of the request's service.
+    /// Returns a successful response in the request's protocol. `json` is its body in the JSON protocol.
+    pub fn response(&self, json: Vec<u8>) -> Response<Full<Bytes>> {
+        match self.protocol {
+            Protocol::Json => json_response(json),
+            Protocol::Cbor => cbor_response(json, self.kms_operation().and_then(|operation| operation.output)),
+        }
+    }
+
+    /// Returns an error response in the format of the request's service and protocol.
     pub fn error_response(&self, error: &ApiError) -> Response<Full<Bytes>> {
         let IncomingRequest { parts, id, .. } = self.http;
+        let rpc_error = |error: &ApiError| match self.protocol {
+            Protocol::Json => error_response(error),
+            Protocol::Cbor => cbor_error_response(parts, error),
+        };
         match self.service {
-            ApiService::Kms => error_response(error),
+            ApiService::Kms => rpc_error(error),
             ApiService::Sts => sts::error_response(error, *id, Format::from_accept_header(&parts.headers)),
             ApiService::Iam => iam::error_response(error, *id),
         }

@@ -13,6 +13,7 @@ use keyrum_state::{Caller, KeyRef};
 use keyrum_types::{KeyState, Region, escape_for_terminal, key_arn};
 use serde::{Deserialize, Serialize};
 
+use crate::ApiRequest;
 use crate::protocol::json::{self, Value};
 use crate::protocol::model::OperationModel;
 use crate::service_call::SOURCE_ARN;
@@ -112,14 +113,14 @@ impl CallFacts {
     /// Collects the facts of an executed call. `resolve` parses a key ID or key ARN for the call's account.
     pub fn new(
         operation: &OperationModel,
-        body: &[u8],
+        request: &ApiRequest<'_>,
         trace: &CallTrace,
         resolve: impl FnOnce(&str) -> Option<KeyRef>,
     ) -> Self {
         let (view, mut key) = (trace.view(), trace.authorization.key);
         if !operation.id.is_read_only() {
             // A write that failed before its log entry has still named its key by ID, which means the same in every state.
-            let named = || resolve(&key_identifier(body).filter(|name| !name.contains("alias/"))?);
+            let named = || resolve(&key_identifier(request).filter(|name| !name.contains("alias/"))?);
             key = trace.written_key().or_else(named).or(key);
         }
         Self {
@@ -222,8 +223,8 @@ pub(crate) fn condition(caller: &Caller, key: &str) -> Option<String> {
 }
 
 /// Returns the key identifier in a request's body.
-pub(crate) fn key_identifier(body: &[u8]) -> Option<String> {
-    let members = json::parse_object(body)?;
+pub(crate) fn key_identifier(request: &ApiRequest<'_>) -> Option<String> {
+    let members = request.members().ok()?;
     match KEY_MEMBERS.iter().find_map(|name| json::find(&members, name))? {
         Value::Text(text) => Some(text.to_string()),
         _ => None,

@@ -1,4 +1,4 @@
-//! The HTTP layer of a node: connections, the KMS JSON protocol, signature verification, request validation, error
+//! The HTTP layer of a node: connections, the protocols of KMS, signature verification, request validation, error
 //! responses, metrics and the admin API.
 //!
 //! This crate defines the wire format of the KMS API. It makes no decisions about keys. Its [`Backend`] passes each

@@ -1,4 +1,4 @@
-//! A JSON-over-HTTP client that can send requests and inspect responses that an SDK cannot. It records which parts of
+//! An HTTP client that can send requests and inspect responses that an SDK cannot. It records which parts of
 //! the service model each response covers.
 
 use std::sync::{Arc, Mutex};
@@ -9,10 +9,18 @@ use serde_json::Value;
 
 use crate::conformance::coverage::Coverage;
 
+/// The protocol of a client's requests. Its callers use the values of JSON in both.
+#[derive(Clone, Copy)]
+pub(crate) enum Protocol {
+    Json,
+    Cbor,
+}
+
 /// A client for one account in one Region.
 #[derive(Clone)]
 pub(crate) struct KmsClient {
     pub(crate) endpoint: String,
+    pub(crate) protocol: Protocol,
     pub(crate) account: String,
     pub(crate) region: &'static str,
     /// The read mode to request, or `None` for the cluster's default.
@@ -41,9 +49,10 @@ impl ApiError {
 pub(crate) type ApiResult = Result<Value, ApiError>;
 
 impl KmsClient {
-    pub(crate) fn new(endpoint: &str, account: &str, region: &'static str) -> Self {
+    pub(crate) fn new(endpoint: &str, account: &str, region: &'static str, protocol: Protocol) -> Self {
         Self {
             endpoint: endpoint.to_owned(),
+            protocol,
             account: account.to_owned(),
             region,
             read_mode: None,
@@ -70,7 +79,11 @@ impl KmsClient {
 
     /// Sends a request once and records the response in the coverage.
     pub(crate) async fn call_once(&self, operation: &str, body: &Value) -> ApiResult {
-        let mut request = RawRequest::kms(operation, body.to_string()).with_dummy_signature(&self.account, self.region);
+        let request = match self.protocol {
+            Protocol::Json => RawRequest::kms(operation, body.to_string()),
+            Protocol::Cbor => RawRequest::kms_cbor(operation, body),
+        };
+        let mut request = request.with_dummy_signature(&self.account, self.region);
         if let Some(read_mode) = self.read_mode {
             request = request.header("x-keyrum-consistency", read_mode);
         }
@@ -78,7 +91,11 @@ impl KmsClient {
             request = request.header("x-keyrum-via-service", service);
         }
         let response = request.send(&self.endpoint).await.expect("the endpoint responds");
-        let response_body = if response.body.is_empty() { Value::Null } else { response.json() };
+        let response_body = match self.protocol {
+            Protocol::Json if response.body.is_empty() => Value::Null,
+            Protocol::Json => response.json(),
+            Protocol::Cbor => response.kms_cbor(operation),
+        };
         let response = if response.status.is_success() {
             Ok(response_body)
         } else {

@@ -10,7 +10,7 @@ use keyrum_tests::{Dev, wait};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::conformance::client::{ApiError, KmsClient};
+use crate::conformance::client::{ApiError, KmsClient, Protocol};
 use crate::conformance::prepared_keys::{
     Fixture, FreshKey, MULTI_REGION, PreparedKey, SINGLE_REGION, UNKNOWN_GRANT_ID, new_key,
 };
@@ -317,8 +317,18 @@ const STABLE_STATES: [(&str, &[KeyRole]); 5] = [
 /// kind of key.
 #[tokio::test]
 async fn stable_states_match_the_table() {
+    check_stable_states(Protocol::Json).await;
+}
+
+/// Catches a result in a stable state that differs in CBOR.
+#[tokio::test]
+async fn stable_states_match_the_table_in_cbor() {
+    check_stable_states(Protocol::Cbor).await;
+}
+
+async fn check_stable_states(protocol: Protocol) {
     let dev = start_dev("0s").await;
-    let kms = KmsClient::new(&dev.ready.endpoint, &account_of("cells"), FIRST_REGION);
+    let kms = KmsClient::new(&dev.ready.endpoint, &account_of("cells"), FIRST_REGION, protocol);
     let fixture = Fixture::new(&kms).await;
     let mut results = CellResults::default();
     for kind in KINDS {
@@ -389,8 +399,18 @@ impl RemainingRows {
 /// Catches a result that differs from the table while a replica is being created or a primary key is moving.
 #[tokio::test]
 async fn transient_states_match_the_table() {
+    check_transient_states(Protocol::Json).await;
+}
+
+/// Catches a result in a transient state that differs in CBOR.
+#[tokio::test]
+async fn transient_states_match_the_table_in_cbor() {
+    check_transient_states(Protocol::Cbor).await;
+}
+
+async fn check_transient_states(protocol: Protocol) {
     let dev = start_dev("15s").await;
-    let here = KmsClient::new(&dev.ready.endpoint, &account_of("passing cells"), FIRST_REGION);
+    let here = KmsClient::new(&dev.ready.endpoint, &account_of("passing cells"), FIRST_REGION, protocol);
     // Primary keys are created `here`, and their replicas `there`.
     let there = here.in_region(SECOND_REGION);
     let (here, there) = (Fixture::new(&here).await, Fixture::new(&there).await);

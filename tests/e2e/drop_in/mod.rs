@@ -1,5 +1,6 @@
 //! End-to-end tests of `keyrum dev` as a drop-in replacement for LocalStack and local-kms.
 
+mod cbor;
 mod enforcement;
 mod fidelity;
 mod forward;

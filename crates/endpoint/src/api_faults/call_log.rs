@@ -17,7 +17,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_runtime::lock;
 use keyrum_server::decision::{CallDecision, DECISION_HEADER, truncate};
-use keyrum_server::http::{Breakage, body_of};
+use keyrum_server::http::{Breakage, json_body_of};
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::{ApiRequest, ApiService};
@@ -379,7 +379,7 @@ fn message_of(response: &Response<Full<Bytes>>) -> Option<String> {
     if response.status().is_success() {
         return None;
     }
-    let body = body_of(response);
+    let body = json_body_of(response);
     let members = json::parse_object(&body)?;
     let message = ["message", "Message"].iter().find_map(|member| as_text(json::find(&members, member)?))?;
 

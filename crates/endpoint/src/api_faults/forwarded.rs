@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use hyper::http::request::Parts;
 use keyrum_server::http::{Breakage, cancellable};
+use keyrum_server::protocol::rpc::PROTOCOL_HEADER;
 use keyrum_server::{ApiError, sts};
 use keyrum_types::Region;
 
@@ -16,7 +17,7 @@ use super::{
     OtherFailure, messages,
 };
 use crate::route::{TARGET_HEADER, is_form};
-use crate::unsupported_services::{PROTOCOL_HEADER, signed_service};
+use crate::unsupported_services::signed_service;
 
 /// The maximum length of a logged operation's name.
 const OPERATION_BYTES_MAX: usize = 128;
@@ -87,7 +88,7 @@ impl ForwardedOutage<'_> {
 fn operation_of(service: &str, parts: &Parts, body: &[u8]) -> String {
     let name = if let Some(target) = parts.headers.get(TARGET_HEADER) {
         target.to_str().ok().and_then(|target| target.rsplit('.').next()).map(str::to_owned)
-    } else if parts.headers.contains_key(PROTOCOL_HEADER) {
+    } else if parts.headers.contains_key(&PROTOCOL_HEADER) {
         parts.uri.path().rsplit('/').next().map(str::to_owned)
     } else {
         // An S3 object is the application's data, whatever its content type.
@@ -111,7 +112,7 @@ mod tests {
         let form = ("content-type", "application/x-www-form-urlencoded");
         for (service, uri, header, body, expected) in [
             ("ssm", "/", ("x-amz-target", "AmazonSSM.GetParameter"), "{}", "GetParameter"),
-            ("monitoring", "/service/a/operation/ListMetrics", (PROTOCOL_HEADER, "rpc-v2-cbor"), "", "ListMetrics"),
+            ("monitoring", "/service/a/operation/ListMetrics", ("smithy-protocol", "rpc-v2-cbor"), "", "ListMetrics"),
             ("sns", "/", form, "Message=secret&Action=Publish", "Publish"),
             ("sns", "/?Action=ListTopics", ("accept", "*/*"), "", "ListTopics"),
             ("sns", "/", form, "Action=%1B%5B2J", "POST"),

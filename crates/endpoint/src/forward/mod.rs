@@ -37,7 +37,7 @@ pub use self::identities::localstack_enforces_iam;
 pub use self::markers::Marker;
 use self::notices::Notices;
 use crate::api_faults::ApiFaults;
-use crate::route::{Route, TARGET_HEADER, has_kms_target};
+use crate::route::{Route, TARGET_HEADER, kms_target};
 use crate::unsupported_services::{error_for, signed_service};
 
 /// How long fetching the upstream's health document may take.
@@ -183,7 +183,7 @@ impl Forwarder for Upstream {
         if host.split('.').skip(1).any(is_application) {
             return Destination::Application;
         }
-        if has_kms_target(parts) || is_console_path(parts) {
+        if kms_target(parts).is_some() || is_console_path(parts) {
             return Destination::Own;
         }
         let claim = SignatureClaim::parse(parts).ok().flatten();
@@ -258,6 +258,8 @@ mod tests {
         let neutral = ("accept", "*/*");
         for (method, uri, header, expected) in [
             ("POST", "/kms", ("x-amz-target", "TrentService.Encrypt"), Own),
+            ("POST", "/service/TrentService/operation/Encrypt", ("smithy-protocol", "rpc-v2-cbor"), Own),
+            ("POST", "/service/Other/operation/Encrypt", ("smithy-protocol", "rpc-v2-cbor"), to_upstream),
             ("POST", "/", ("x-amz-target", "AmazonSQS.ListQueues"), to_upstream),
             ("GET", "/?Action=GetAccessKeyInfo", ("authorization", &sts), DependsOnBody),
             ("GET", "/health", ("host", "a.Execute-API.localhost:4566"), Destination::Application),

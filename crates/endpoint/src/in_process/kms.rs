@@ -10,7 +10,6 @@ use keyrum_consensus::ReadMode;
 use keyrum_runtime::{Span, with_request_deadline};
 use keyrum_server::decision::{CallFacts, DECISION_HEADER, Detail};
 use keyrum_server::explain::DeniedCall;
-use keyrum_server::http::{error_response, json_response};
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
@@ -52,9 +51,9 @@ impl KmsCall<'_> {
         deadline: Option<Instant>,
     ) {
         let operation = self.operation;
-        let request = self.request.http;
+        let request = self.request;
         let resolve = |name: &str| chosen.node.resolve_key(&context, name);
-        let mut facts = CallFacts::new(operation, &request.body, &trace, resolve);
+        let mut facts = CallFacts::new(operation, request, &trace, resolve);
         facts.role_from_url = role_from_url;
 
         let denied = error.filter(|error| error.code == "AccessDeniedException");
@@ -62,7 +61,7 @@ impl KmsCall<'_> {
             chosen.node.explain(DeniedCall {
                 operation,
                 caller: context.caller.clone(),
-                body: request.body.clone(),
+                body: request.json_body(),
                 error: error.clone(),
                 trace,
             })
@@ -122,10 +121,10 @@ impl LocalNodes {
         }
 
         let mut response = match result {
-            Ok(body) => json_response(body),
+            Ok(body) => request.response(body),
             Err(error) => {
                 call.span.record_error(error.code, error.status >= 500);
-                error_response(&error)
+                request.error_response(&error)
             }
         };
         if let Some(decision) = call.decision {

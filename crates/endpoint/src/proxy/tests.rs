@@ -82,13 +82,13 @@ impl Handler for FakeNode {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
             let behavior = *self.behavior.lock().unwrap();
-            if matches!(Route::from_request(&request.parts), Ok(Route::Kms(_) | Route::Query)) {
+            if matches!(Route::from_request(&request.parts), Ok(Route::Rpc(..) | Route::Query)) {
                 self.request_count.fetch_add(1, Ordering::Relaxed);
                 let left = time_left(&request.parts.headers).unwrap().unwrap();
                 let left = u64::try_from(left.as_millis()).unwrap();
                 self.time_left_ms.store(left, Ordering::Relaxed);
             }
-            let is_kms_operation = matches!(Route::from_request(&request.parts), Ok(Route::Kms(_)));
+            let is_kms_operation = matches!(Route::from_request(&request.parts), Ok(Route::Rpc(..)));
             // Act out the behavior, which determines the delay and the status.
             let status = match behavior {
                 Behavior::NotReady if !is_kms_operation => 503,

@@ -36,6 +36,7 @@ const OTHER_REGION_WAIT: Duration = Duration::from_millis(500);
 pub struct DeniedCall {
     pub operation: &'static OperationModel,
     pub caller: Caller,
+    /// The request in JSON, whichever protocol it came in.
     pub body: Bytes,
     pub error: ApiError,
     pub trace: CallTrace,

@@ -40,8 +40,9 @@ const REQUEST_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-cont
 const ALLOW_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-allow-private-network");
 
 /// The response headers that pages may read: those of AWS KMS, and Keyrum's own.
-const EXPOSED_HEADERS: HeaderValue =
-    HeaderValue::from_static("x-amzn-RequestId, x-amzn-ErrorType, x-amzn-ErrorMessage, Date, x-keyrum-outcome");
+const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
+    "x-amzn-RequestId, x-amzn-ErrorType, x-amzn-ErrorMessage, Date, x-keyrum-outcome, smithy-protocol",
+);
 
 /// The path prefixes of the routes for operators.
 const OPERATOR_PATHS: [&str; 3] = ["/_keyrum/", LOCALSTACK_RESET, METRICS_PATH];

@@ -142,7 +142,7 @@ async fn allowed_origins_get_cors_headers() {
     }
     let response = send(&world, "POST", "/", &[("origin", ALLOWED_ORIGIN)]).await;
     let exposed = response.header("access-control-expose-headers");
-    for name in ["x-amzn-RequestId", "Date", "x-keyrum-outcome"] {
+    for name in ["x-amzn-RequestId", "Date", "x-keyrum-outcome", "smithy-protocol"] {
         assert!(exposed.contains(name), "{exposed}");
     }
     // The preflight fails for another origin, and for a route for operators.

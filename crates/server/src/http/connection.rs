@@ -46,11 +46,12 @@ use super::forwarder::{Destination, Forwarder, RequestBody};
 use super::hangup::ReadAhead;
 use super::request_uid::{RequestUid, UidSource};
 use super::{
-    HEADERS_MAX, IncomingRequest, Limits, ServerStage, Shared, Tls, browser, client_info, error_response, event_stream,
-    forwarder, header_case,
+    HEADERS_MAX, IncomingRequest, Limits, ServerStage, Shared, Tls, browser, client_info, error_response_to,
+    event_stream, forwarder, header_case,
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use crate::protocol::error::ApiError;
+use crate::protocol::rpc::Protocol;
 use crate::role_url::path::route_path;
 
 /// The response header that contains the request id.
@@ -404,11 +405,12 @@ impl Triage {
 
         let forwarder = shared.forwarder.as_deref();
         let destination = forwarder.map_or(Destination::Own, |to| to.destination(parts));
-        // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, so
-        // this server responds to it if it allows the page.
+        // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, and
+        // one for CBOR does only in its path, so this server responds to them if it allows the page.
         let is_for_upstream = matches!(destination, Destination::Upstream | Destination::Application);
-        let may_be_own_preflight =
-            destination == Destination::Upstream && browser::is_preflight(parts) && route_path(&parts.uri) == "/";
+        let may_be_own_preflight = destination == Destination::Upstream
+            && browser::is_preflight(parts)
+            && (route_path(&parts.uri) == "/" || Protocol::Cbor.target(parts).is_some());
         // A trusted proxy has already checked the request's web origin.
         let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
             Ok(None)
@@ -433,11 +435,14 @@ impl Triage {
         }
     }
 
-    fn https_required_response(&self) -> Response<Full<Bytes>> {
-        let mut response = error_response(&ApiError::client(
-            "HttpsRequired",
-            "This port requires HTTPS: use an endpoint URL that starts with https://.",
-        ));
+    fn https_required_response(&self, request: &Parts) -> Response<Full<Bytes>> {
+        let mut response = error_response_to(
+            request,
+            &ApiError::client(
+                "HttpsRequired",
+                "This port requires HTTPS: use an endpoint URL that starts with https://.",
+            ),
+        );
         if self.is_http1 {
             let headers = response.headers_mut();
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -445,8 +450,8 @@ impl Triage {
         response
     }
 
-    fn over_limit_response(&self, shared: &Shared) -> Response<Full<Bytes>> {
-        let mut response = error_response(&shared.admission.reject());
+    fn over_limit_response(&self, shared: &Shared, request: &Parts) -> Response<Full<Bytes>> {
+        let mut response = error_response_to(request, &shared.admission.reject());
         if self.proxied_client.is_some() {
             // The proxy then tries another node, even for a write.
             let headers = response.headers_mut();
@@ -495,10 +500,10 @@ async fn respond(
 
     // Otherwise reject the request, or read its body and handle it.
     let mut response = match &triage.web_origin {
-        _ if triage.lacks_required_tls => triage.https_required_response().map(Either::Left),
+        _ if triage.lacks_required_tls => triage.https_required_response(&parts).map(Either::Left),
         _ if triage.is_over_limit => {
             body::discard(body, &parts.headers, &shared.limits, ());
-            triage.over_limit_response(shared).map(Either::Left)
+            triage.over_limit_response(shared, &parts).map(Either::Left)
         }
         Ok(_) if triage.is_allowed_preflight => browser::preflight_response(&parts).map(Either::Left),
         Ok(_) => match body::read(&shared.body_budget, &shared.limits, &mut body).await {
@@ -521,13 +526,13 @@ async fn respond(
             }
             Err(BodyError::TooLong) => {
                 body::discard(body, &parts.headers, &shared.limits, guard);
-                error_response(&body::too_long(&shared.limits)).map(Either::Left)
+                error_response_to(&parts, &body::too_long(&shared.limits)).map(Either::Left)
             }
-            Err(BodyError::Incomplete(error)) => error_response(&error).map(Either::Left),
+            Err(BodyError::Incomplete(error)) => error_response_to(&parts, &error).map(Either::Left),
         },
         Err(error) => {
             body::discard(body, &parts.headers, &shared.limits, guard);
-            error_response(error).map(Either::Left)
+            error_response_to(&parts, error).map(Either::Left)
         }
     };
 

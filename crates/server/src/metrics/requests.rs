@@ -18,7 +18,7 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterV
 use tokio::time::Instant;
 
 use crate::ApiAction;
-use crate::http::body_of;
+use crate::http::json_body_of;
 use crate::protocol::model::{Model, OperationModel};
 
 /// The upper bounds of the latency buckets, in seconds. They range from an Encrypt on an idle machine to a timeout.
@@ -214,7 +214,7 @@ pub fn error_of(response: &Response<Full<Bytes>>) -> Option<String> {
     if response.status().is_success() {
         return None;
     }
-    Some(error_name(&String::from_utf8_lossy(&body_of(response))).to_owned())
+    Some(error_name(&String::from_utf8_lossy(&json_body_of(response))).to_owned())
 }
 
 #[cfg(test)]

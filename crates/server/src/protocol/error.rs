@@ -1,17 +1,19 @@
-//! The error type of the KMS and STS APIs, and its JSON body.
+//! The error type of the KMS and STS APIs, and its body.
 
 use std::borrow::Cow;
 
+use crate::protocol::cbor;
 use crate::protocol::json::ObjectWriter;
 use crate::protocol::model::Model;
 
 /// The errors that a KMS call can receive although the service model lists them for no operation.
-const ERRORS_OUTSIDE_MODEL: [&str; 15] = [
+const ERRORS_OUTSIDE_MODEL: [&str; 16] = [
     "AccessDeniedException",
     "ExpiredTokenException",
     "IncompleteSignatureException",
     "InternalFailure",
     "InvalidSignatureException",
+    "MalformedHttpRequestException",
     "MissingAuthenticationTokenException",
     "NotAuthorizedException",
     "RequestEntityTooLargeException",
@@ -79,7 +81,7 @@ impl ApiError {
         Self::client("ValidationException", message)
     }
 
-    /// Returns the error for a body that is not valid JSON, or that has a value of the wrong type.
+    /// Returns the error for a body that is not valid JSON or CBOR, or that has a value of the wrong type.
     pub fn serialization(message: impl Into<Cow<'static, str>>) -> Self {
         Self::client("SerializationException", message)
     }
@@ -98,7 +100,7 @@ impl ApiError {
         )
     }
 
-    /// Returns the error for a missing or unknown `X-Amz-Target` header.
+    /// Returns the error for a request that names no operation, or an unknown one.
     pub fn unknown_operation() -> Self {
         Self::client("UnknownOperationException", "")
     }
@@ -122,15 +124,23 @@ impl ApiError {
 
     /// Returns the JSON body of the error response.
     pub fn body(&self) -> Vec<u8> {
+        // AWS KMS capitalizes the member for this error. In JSON, SDKs accept both spellings.
+        let is_capitalized = self.code == "AccessDeniedException";
+        self.to_json(self.code, if is_capitalized { "Message" } else { "message" })
+    }
+
+    /// Returns the CBOR body of the error response. `namespace` qualifies the error's name.
+    pub fn cbor_body(&self, namespace: Option<&str>) -> Vec<u8> {
+        let name = namespace.map_or_else(|| self.code.to_owned(), |namespace| format!("{namespace}#{}", self.code));
+        let shape = None;
+        cbor::from_json(&self.to_json(&name, "message"), shape)
+    }
+
+    fn to_json(&self, name: &str, message_member: &'static str) -> Vec<u8> {
         let mut body = ObjectWriter::with_capacity(64 + self.message.len());
-        body.text("__type", self.code);
+        body.text("__type", name);
         if !self.message.is_empty() {
-            // AWS KMS capitalizes the member for this error. SDKs accept both spellings.
-            let name = match self.code {
-                "AccessDeniedException" => "Message",
-                _ => "message",
-            };
-            body.text(name, &self.message);
+            body.text(message_member, &self.message);
         }
         body.finish()
     }

@@ -12,10 +12,12 @@ use std::fmt;
 use base64::Engine as _;
 use keyrum_types::UnixMillis;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::{Serialize, Serializer};
+use zeroize::Zeroizing;
 
 use crate::protocol::blob_encoding::BASE64;
 
-/// A JSON value, or a blob that the validator has decoded.
+/// A JSON value, or a blob.
 #[derive(Clone)]
 #[expect(missing_docs, reason = "the variants are JSON's types")]
 pub enum Value<'a> {
@@ -23,7 +25,7 @@ pub enum Value<'a> {
     Bool(bool),
     Number(Number),
     Text(Cow<'a, str>),
-    /// A blob member's text, decoded by the validator.
+    /// A byte string of CBOR, or Base64 text that the validator has decoded.
     Blob(Blob),
     List(Vec<Value<'a>>),
     Object(Members<'a>),
@@ -33,7 +35,7 @@ pub enum Value<'a> {
 pub type Members<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
 
 /// The decoded bytes of a blob. They are often a plaintext, so they are zeroed on drop.
-pub type Blob = zeroize::Zeroizing<Vec<u8>>;
+pub type Blob = Zeroizing<Vec<u8>>;
 
 /// A JSON number. Integers of up to 64 bits are represented exactly.
 #[derive(Clone, Copy, PartialEq)]
@@ -97,6 +99,22 @@ pub fn parse_object(bytes: &[u8]) -> Option<Members<'_>> {
 pub fn find<'v, 'a>(members: &'v [(Cow<'a, str>, Value<'a>)], name: &str) -> Option<&'v Value<'a>> {
     let (_, value) = members.iter().rev().find(|(known, _)| known == name)?;
     if matches!(value, Value::Null) { None } else { Some(value) }
+}
+
+impl Serialize for Value<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Null => serializer.serialize_unit(),
+            Self::Bool(value) => serializer.serialize_bool(*value),
+            Self::Number(Number::Int(int)) => serializer.serialize_i64(*int),
+            Self::Number(Number::Large(int)) => serializer.serialize_u64(*int),
+            Self::Number(Number::Float(float)) => serializer.serialize_f64(*float),
+            Self::Text(text) => serializer.serialize_str(text),
+            Self::Blob(blob) => serializer.serialize_str(&Zeroizing::new(BASE64.encode(blob))),
+            Self::List(values) => serializer.collect_seq(values),
+            Self::Object(members) => serializer.collect_map(members.iter().map(|(name, value)| (&**name, value))),
+        }
+    }
 }
 
 impl<'de: 'a, 'a> Deserialize<'de> for Value<'a> {

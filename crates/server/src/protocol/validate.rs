@@ -1,11 +1,10 @@
-//! Validates a request's JSON against the service model, which is AWS's machine-readable definition of the API. The
+//! Validates a request's members against the service model, which is AWS's machine-readable definition of the API. The
 //! model calls a type with its constraints a *shape*. One generic validator serves all operations.
 //!
-//! A value of the wrong JSON type stops validation immediately with a SerializationException. Constraint violations are
+//! A value of the wrong type stops validation immediately with a SerializationException. Constraint violations are
 //! collected in the model's order of members, and reported together in one ValidationException. The messages have the
 //! same wording as those of AWS KMS.
 
-use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use base64::Engine as _;
@@ -19,16 +18,16 @@ use crate::protocol::fields::Fields;
 use crate::protocol::json;
 use crate::protocol::json::{Blob, Members, Value};
 use crate::protocol::model::{Model, OperationModel, Shape, ShapeId, ShapeKind};
+use crate::protocol::rpc::Protocol;
 
 /// The maximum number of violations in one error message.
 ///
 /// Deviation: the limit of AWS KMS is not known. Without a limit, a request of 1 MB could cause a response of 60 MB.
 const VIOLATIONS_MAX: usize = 100;
 
-/// Validates a request's body, and returns the operation's fields.
+/// Validates a request's JSON body, and returns the operation's fields.
 pub fn check<'a>(operation: &OperationModel, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
-    let custom_tags = false;
-    check_members(operation, json::parse_object(body), custom_tags)
+    Validator::new(Protocol::Json).check_input(operation.input, Protocol::Json.parse_object(body)?)
 }
 
 /// Validates like [`check`]. If `custom_tags` is set, the operations that set tags accept LocalStack's tag for a key's
@@ -38,38 +37,15 @@ pub fn check_request<'a>(
     request: &ApiRequest<'a>,
     custom_tags: bool,
 ) -> Result<Fields<'a>, ApiError> {
-    check_members(operation, request.members().map(Cow::into_owned), custom_tags)
-}
-
-fn check_members<'a>(
-    operation: &OperationModel,
-    members: Option<Members<'a>>,
-    custom_tags: bool,
-) -> Result<Fields<'a>, ApiError> {
-    let mut members = members.ok_or_else(|| ApiError::serialization(""))?;
-
-    let mut validator = Validator {
-        model: Model::get(),
-        violations: Vec::new(),
-        in_secret_tag: false,
-        in_material_tag: false,
-        allows_material: custom_tags
-            && matches!(operation.id, Operation::CreateKey | Operation::ReplicateKey | Operation::TagResource),
-    };
-    validator.check_structure(operation.input, &mut members, None)?;
-    if validator.violations.is_empty() {
-        let known = validator.model.members(operation.input);
-        return Ok(Fields::new(members, known));
-    }
-
-    let count = validator.violations.len();
-    let errors = if count == 1 { "error" } else { "errors" };
-    let violations = validator.violations.join("; ");
-    Err(ApiError::validation(format!("{count} validation {errors} detected: {violations}")))
+    let allows_material =
+        custom_tags && matches!(operation.id, Operation::CreateKey | Operation::ReplicateKey | Operation::TagResource);
+    let validator = Validator { allows_material, ..Validator::new(request.protocol) };
+    validator.check_input(operation.input, request.members()?.into_owned())
 }
 
 struct Validator {
     model: &'static Model,
+    protocol: Protocol,
     violations: Vec<String>,
     /// Whether the current value belongs to a tag that may contain key material, so that errors must not show it.
     in_secret_tag: bool,
@@ -128,6 +104,30 @@ impl From<WrongType> for ApiError {
 }
 
 impl Validator {
+    fn new(protocol: Protocol) -> Self {
+        Self {
+            model: Model::get(),
+            protocol,
+            violations: Vec::new(),
+            in_secret_tag: false,
+            in_material_tag: false,
+            allows_material: false,
+        }
+    }
+
+    /// Validates the members of a request against the structure `input`.
+    fn check_input(mut self, input: ShapeId, mut members: Members<'_>) -> Result<Fields<'_>, ApiError> {
+        self.check_structure(input, &mut members, None)?;
+        if self.violations.is_empty() {
+            return Ok(Fields::new(members, self.model.members(input)));
+        }
+
+        let count = self.violations.len();
+        let errors = if count == 1 { "error" } else { "errors" };
+        let violations = self.violations.join("; ");
+        Err(ApiError::validation(format!("{count} validation {errors} detected: {violations}")))
+    }
+
     /// Validates the members of a structure in the model's order. If the structure is a tag, its key determines whether
     /// its value is treated as key material.
     fn check_structure(
@@ -162,12 +162,15 @@ impl Validator {
     }
 
     /// Validates a value against its shape, and replaces a blob's Base64 text with the decoded bytes. Constraint
-    /// violations are recorded; only a wrong JSON type returns an error.
+    /// violations are recorded; only a wrong type returns an error.
     fn check_value(&mut self, id: ShapeId, value: &mut Value<'_>, path: &Path<'_>) -> Result<(), WrongType> {
         let shape = self.model.shape(id);
         match (&shape.kind, &mut *value) {
             (ShapeKind::Text, Value::Text(text)) => self.check_text(shape, text, path),
-            (ShapeKind::Blob, Value::Text(text)) => {
+            (ShapeKind::Blob, Value::Blob(blob)) => {
+                self.check_length(shape, blob.len(), path, |out| out.push_str("Value"))
+            }
+            (ShapeKind::Blob, Value::Text(text)) if self.protocol == Protocol::Json => {
                 let decoded = BASE64.decode(text.as_bytes());
                 let blob = Blob::new(decoded.map_err(|_| WrongType("Invalid Base64 value".to_owned()))?);
                 self.check_length(shape, blob.len(), path, |out| out.push_str("Value"));
@@ -365,7 +368,7 @@ fn push_as_ascii(text: &str, out: &mut String) {
     out.extend(text.chars().map(|c| if c.is_ascii() { c } else { '?' }));
 }
 
-/// Returns the error for a value of the wrong JSON type, worded as by AWS services that use the same protocol.
+/// Returns the error for a value of the wrong type, worded as by AWS services that use the same protocol.
 #[cold]
 fn wrong_type(kind: &ShapeKind, value: &Value<'_>) -> WrongType {
     let target = match kind {
@@ -391,7 +394,8 @@ fn cannot_convert(value: &Value<'_>, target: &str) -> WrongType {
         Value::Bool(true) => "TRUE_VALUE",
         Value::Bool(false) => "FALSE_VALUE",
         Value::Number(_) => "NUMBER_VALUE",
-        Value::Text(_) | Value::Blob(_) => "STRING_VALUE",
+        Value::Text(_) => "STRING_VALUE",
+        Value::Blob(_) => "BYTE_STRING_VALUE",
     };
     WrongType(format!("{token} can not be converted to {target}"))
 }

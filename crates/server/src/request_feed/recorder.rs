@@ -57,7 +57,7 @@ impl FeedRecorder {
     /// Records what the node decided. `explanation` is set for a denial.
     pub fn set_decision(
         &mut self,
-        request: &IncomingRequest,
+        request: &ApiRequest<'_>,
         caller: Caller,
         facts: CallFacts,
         explanation: Option<BoxFuture<'static, ExplainedDenial>>,
@@ -65,7 +65,7 @@ impl FeedRecorder {
         self.explanation = explanation;
         self.entry.key = match facts.key {
             Some(key) => RequestKey::Id(key.id),
-            None => key_identifier(&request.body).map_or(RequestKey::Absent, RequestKey::Unresolved),
+            None => key_identifier(request).map_or(RequestKey::Absent, RequestKey::Unresolved),
         };
         self.entry.facts = facts;
         self.entry.via_service = condition(&caller, VIA_SERVICE);
@@ -101,9 +101,9 @@ impl FeedRecorder {
         fault: Option<u64>,
         duration: Duration,
     ) {
-        let (claim, request) = (request.claim(), request.http);
-        let agent = request.parts.headers.get("user-agent");
-        let key = key_identifier(&request.body);
+        let claim = request.claim();
+        let agent = request.http.parts.headers.get("user-agent");
+        let key = key_identifier(request);
         let entry = &mut self.entry;
         entry.principal = claim.map_or(String::new(), |claim| claim.access_key().to_owned());
         entry.user_agent = String::from_utf8_lossy(agent.map_or(&[], |agent| agent.as_bytes())).into();

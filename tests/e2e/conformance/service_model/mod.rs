@@ -25,7 +25,7 @@ use keyrum_tests::attestation::Hypervisor;
 use keyrum_tests::recipients::root_file;
 use keyrum_tests::sdk::{FIRST_REGION, SECOND_REGION, account_of};
 
-use crate::conformance::client::KmsClient;
+use crate::conformance::client::{KmsClient, Protocol};
 use crate::conformance::coverage::{Coverage, Direction, ModelElement, all_elements, operations};
 
 /// A Region in the `aws-cn` partition, which has the SM2 and SM4 algorithms.
@@ -225,6 +225,16 @@ fn assert_fully_covered(coverage: &Coverage) {
 /// the wrong type.
 #[tokio::test]
 async fn the_service_model_is_covered() {
+    cover_the_service_model(Protocol::Json).await;
+}
+
+/// Catches an element of the service model that CBOR loses, changes, or sends with the wrong type.
+#[tokio::test]
+async fn the_service_model_is_covered_in_cbor() {
+    cover_the_service_model(Protocol::Cbor).await;
+}
+
+async fn cover_the_service_model(protocol: Protocol) {
     let regions = [FIRST_REGION, SECOND_REGION, "us-west-2", CHINA].join(",");
     let hypervisor = Hypervisor::generate();
     let root = root_file(&hypervisor);
@@ -240,7 +250,7 @@ async fn the_service_model_is_covered() {
         "2s",
     ])
     .await;
-    let kms = KmsClient::new(&dev.ready.endpoint, &account_of("model"), FIRST_REGION);
+    let kms = KmsClient::new(&dev.ready.endpoint, &account_of("model"), FIRST_REGION, protocol);
     // Reaching the grant quota is slow, so run it concurrently with the other areas, which spend most of their time
     // waiting.
     let grant_quota = grants::cover_quota(&kms);

@@ -25,6 +25,11 @@ pub fn input(operation: &str) -> &'static str {
     MODEL["operations"][operation]["input"]["shape"].as_str().unwrap()
 }
 
+/// Returns the name of an operation's output shape, if it has one.
+pub fn output(operation: &str) -> Option<&'static str> {
+    MODEL["operations"][operation]["output"]["shape"].as_str()
+}
+
 /// Returns a request in which every member of the operation is present and valid.
 pub fn full_request(operation: &str) -> Value {
     valid(input(operation))
