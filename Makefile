@@ -115,7 +115,7 @@ test-forward: tools
 	$(call PIP,moto) 'moto[s3,dynamodb,sqs]==5.2.7' flask flask-cors aws-encryption-sdk pytest
 	PYTHONPATH=$(TARGET)/moto python3 tests/other_services.py $(or $(KEYRUM),$(TARGET)/debug/keyrum)
 
-# Reports how the KMS service model and the list of AWS Regions differ from those of the newest botocore.
+# Reports how the service models and the list of AWS Regions differ from those of the newest botocore.
 model-drift:
 	$(call PIP,botocore) botocore
 	PYTHONPATH=$(TARGET)/botocore python3 xtask/model_drift.py

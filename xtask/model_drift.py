@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reports how Keyrum's KMS service model and list of AWS Regions differ from botocore's: `make model-drift`.
+"""Reports how Keyrum's service models and list of AWS Regions differ from botocore's: `make model-drift`.
 
 Exits with status 1 if they differ.
 """
@@ -15,6 +15,7 @@ import botocore
 import botocore.loaders
 
 ROOT = Path(__file__).resolve().parent.parent
+MODELS = ROOT / "crates/server/model"
 
 
 def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
@@ -36,8 +37,13 @@ def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
 def main() -> int:
     """Print the differences."""
     loader = botocore.loaders.Loader()
-    model = json.loads((ROOT / "crates/server/model/kms-service-model.json").read_text())
-    found = list(differences("model", model, loader.load_service_model("kms", "service-2")))
+    kms, tagging = (json.loads((MODELS / f"{name}-service-model.json").read_text()) for name in ("kms", "tagging"))
+    found = list(differences("kms", kms, loader.load_service_model("kms", "service-2")))
+
+    # Keyrum's copy has only the operations that it serves, and their shapes.
+    whole = loader.load_service_model("resourcegroupstaggingapi", "service-2")
+    served = {part: {name: whole[part].get(name) for name in tagging[part]} for part in ("operations", "shapes")}
+    found += differences("tagging", tagging, whole | served)
 
     source = (ROOT / "crates/types/src/region.rs").read_text()
     regions = re.findall(r'"([a-z0-9-]+)"', source.split("const AWS_REGIONS")[1].split("];")[0])

@@ -185,8 +185,8 @@ fi
 if [ -z "${KEYRUM_FORWARD-}" ] && ! has_flag --forward "$@"; then
   for service in $(items "${SERVICES-}"); do
     case ${service%%:*} in
-      iam | kms | sts) ;;
-      *) say "ignoring ${service%%:*} in SERVICES; Keyrum provides only iam, kms and sts." \
+      iam | kms | resourcegroupstaggingapi | sts) ;;
+      *) say "ignoring ${service%%:*} in SERVICES; Keyrum provides only iam, kms, resourcegroupstaggingapi and sts." \
         'To send other services to another emulator, set KEYRUM_FORWARD to its URL' ;;
     esac
   done

@@ -192,13 +192,14 @@ test_size() {
 test_localstack_endpoints() {
   start plain
   for port in 4566 4599; do
-    expect '"kms": "running", "sts": "running"' "$(request plain $port /_localstack/health --fail)"
+    expect '"kms": "running", "resourcegroupstaggingapi": "running", "sts": "running"' \
+      "$(request plain $port /_localstack/health --fail)"
     expect '"kms": "running"' "$(scheme=https request plain $port /_localstack/health --fail --insecure)"
   done
   expect 200 "$(status plain 4566 /)"
   expect '"version"' "$(request plain 4566 /_localstack/info --fail)"
   expect '"completed": true' "$(request plain 4566 /_localstack/init/ready --fail)"
-  expect 'provides iam, kms, sts, but not DynamoDB' \
+  expect 'provides iam, kms, sts, tagging, but not DynamoDB' \
     "$(request plain 4566 / --header 'X-Amz-Target: DynamoDB_20120810.ListTables' --data '{}')"
   health_check plain >/dev/null || fail 'the health check failed'
   expect_no 'has no effect' "$(logs plain)"

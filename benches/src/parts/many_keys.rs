@@ -1,13 +1,14 @@
 //! Part `keys`: the cost of holding many keys, a million unless `--keys` is given.
 //!
 //! **Question.** What does a key cost in memory and on disk, how long does a restart take, and does building a snapshot
-//! slow reads down?
+//! slow reads down? Does listing an account's keys by tag take a time in proportion to their number?
 //!
 //! **Estimate.** A key with its sealed material, tags and description has about 400 bytes. The persistent maps and the
 //! allocator double that to 0.8 KB per key and node. With 100,000 keys, a restart reads a 25 MB snapshot and the log
 //! and history after it. Checking and decoding take 3 µs per key, or 0.5 s for three nodes on two cores, and electing a
 //! leader 0.5 s: about 1.2 s in all. A separate thread builds a snapshot from a constant-time clone of the state. On
-//! two cores, a reader therefore waits at most one or two of the scheduler's time slices, 1 to 3 ms.
+//! two cores, a reader therefore waits at most one or two of the scheduler's time slices, 1 to 3 ms. A page of
+//! GetResources continues where the last one ended, so ten times as many keys take ten times as long.
 
 use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt;
@@ -23,6 +24,7 @@ use crate::client::{self, Connection, KmsRequest};
 use crate::cluster::{Cluster, Node, THREE_NODES, time_to_first_success};
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
+use crate::parts::tagged_keys;
 use crate::process::{resident_bytes, wait_until_idle};
 use crate::report::Report;
 use crate::row::{Row, Unit};
@@ -133,7 +135,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     ));
     cluster.stop().await?;
     remove_dir(&dir);
-    Ok(())
+    tagged_keys::run(settings, report).await
 }
 
 /// Returns the resident memory of each node, in bytes.

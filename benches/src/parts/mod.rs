@@ -19,5 +19,6 @@ pub(crate) mod security_overhead;
 pub(crate) mod sim;
 mod sim_search;
 mod slow_leader;
+mod tagged_keys;
 pub(crate) mod test_fixture;
 mod waiting_writes;

@@ -220,7 +220,7 @@ impl Audit {
         let _ = recorded_through.wait_for(|recorded_through| *recorded_through >= applied).await;
     }
 
-    /// Writes the record of an STS or IAM request.
+    /// Writes the record of a request to another service than KMS.
     async fn record_query(&self, call: QueryCall<'_>) -> Result<(), ApiError> {
         let QueryCall { service, read_only, action, role, request, context, parameters, response, error } = call;
         let metadata = RequestMetadata::of(request);

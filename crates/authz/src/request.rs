@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, TaggingOperation};
 
 /// The kind of principal that makes a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,9 +71,13 @@ impl ConditionContext for EmptyContext {
 /// The one IAM action that a KMS operation can imply: an account's first multi-Region key needs it.
 pub const CREATE_SERVICE_LINKED_ROLE: &str = "CreateServiceLinkedRole";
 
-/// Returns the service prefix of an action that a KMS operation needs.
+/// Returns the service prefix of an action that an operation of KMS or of the tagging API needs.
 pub fn service_of(action: &str) -> &'static str {
-    if action == CREATE_SERVICE_LINKED_ROLE { "iam" } else { "kms" }
+    match action {
+        CREATE_SERVICE_LINKED_ROLE => "iam",
+        _ if TaggingOperation::from_name(action).is_some() => "tag",
+        _ => "kms",
+    }
 }
 
 /// A request to authorize: may `requester` perform `action` on `resource`?
@@ -81,7 +85,7 @@ pub fn service_of(action: &str) -> &'static str {
 pub struct AuthorizationRequest<'a> {
     /// The principal that makes the request.
     pub requester: Requester<'a>,
-    /// The service that receives the request: `kms` or `sts`.
+    /// The service that receives the request, as policy actions name it, such as `kms`.
     pub service: &'a str,
     /// The action without its service prefix, such as `Encrypt`.
     pub action: &'static str,

@@ -11,6 +11,7 @@ mod authentication;
 mod iam;
 mod kms;
 mod sts;
+mod tagging;
 
 use std::sync::Arc;
 
@@ -19,9 +20,10 @@ use keyrum_server::client_context::ClientCondition;
 use keyrum_server::http::{IncomingRequest, error_response, json_response};
 use keyrum_server::metrics::{self, NodeMetricsSource, RequestMetrics};
 use keyrum_server::paths::RESOLVE_NAMES_HEADER;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
 use keyrum_server::sigv4::{AcceptedCredentials, SignatureClaim, Verifier};
-use keyrum_server::{ApiError, ApiRequest, ApiService, RequestFeed};
+use keyrum_server::{ApiAction, ApiError, ApiRequest, ApiService, RequestFeed};
 use keyrum_types::{AccountId, Region};
 
 use crate::api_faults::KeyAndCallerNames;
@@ -51,7 +53,7 @@ pub struct EndpointSettings {
     pub is_test_cluster: bool,
 }
 
-/// The HTTP handler that serves the KMS API and subsets of the STS and IAM APIs for the nodes in this process.
+/// The HTTP handler that serves the KMS API and parts of STS, IAM and the tagging API for the nodes in this process.
 pub type Endpoint = FrontEnd<LocalNodes>;
 
 /// Executes the requests of an [`Endpoint`].
@@ -118,7 +120,7 @@ impl LocalNodes {
     async fn resolve_names(&self, request: &ApiRequest<'_>) -> Result<KeyAndCallerNames, ApiError> {
         let any_node = true;
         let chosen = match request.service {
-            ApiService::Kms | ApiService::Sts => self.choose_node(request, any_node).await?,
+            ApiService::Kms | ApiService::Sts | ApiService::Tagging => self.choose_node(request, any_node).await?,
             ApiService::Iam => self.first_region_node().await?,
         };
         let context = self.authenticate(request, &chosen, ReadMode::Local).await?.context;
@@ -165,9 +167,14 @@ impl Executor for LocalNodes {
                 Err(error) => error_response(&error),
             };
         }
-        match (request.service, request.kms_operation()) {
-            (ApiService::Kms, Some(operation)) => self.respond_to_kms(operation, request, monitors).await,
-            (ApiService::Kms, None) => error_response(&ApiError::unknown_operation()),
+        match (request.service, request.action) {
+            (_, Some(ApiAction::Kms(operation))) => {
+                self.respond_to_kms(OperationModel::of(operation), request, monitors).await
+            }
+            (_, Some(ApiAction::Tagging(operation))) => {
+                Box::pin(self.respond_to_tagging(operation, request, &monitors.metrics)).await
+            }
+            (ApiService::Kms | ApiService::Tagging, _) => request.error_response(&ApiError::unknown_operation()),
             (ApiService::Sts, _) => Box::pin(self.respond_to_sts(request, &monitors.metrics)).await,
             (ApiService::Iam, _) => Box::pin(self.respond_to_iam(request, &monitors.metrics)).await,
         }

@@ -12,7 +12,7 @@ use keyrum_server::protocol::rpc::{Protocol, RpcService};
 use keyrum_server::role_url::route_path;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiAction, ApiError, ApiRequest, iam};
-use keyrum_types::Operation;
+use keyrum_types::{Operation, TaggingOperation};
 
 /// The part of the endpoint that handles a request.
 pub(crate) enum Route {
@@ -113,11 +113,16 @@ impl Route {
         }
 
         let action = match protocol.target(parts) {
-            Some((RpcService::Kms, name)) => Operation::from_name(name).map(ApiAction::Kms),
+            Some((RpcService::Kms, name)) => {
+                ApiAction::Kms(Operation::from_name(name).ok_or_else(ApiError::unknown_operation)?)
+            }
+            Some((RpcService::Tagging, name)) => {
+                ApiAction::Tagging(TaggingOperation::from_name(name).ok_or_else(unknown_tagging_operation)?)
+            }
             None if !has_target() && is_form(&parts.headers) => return Ok(Self::Query),
-            _ => None,
+            None => return Err(ApiError::unknown_operation()),
         };
-        action.map(|action| Self::Rpc(action, protocol)).ok_or_else(ApiError::unknown_operation)
+        Ok(Self::Rpc(action, protocol))
     }
 }
 
@@ -163,6 +168,14 @@ fn may_be_for_sts(parts: &Parts) -> bool {
 /// Returns the error for a request to `/` whose method is not POST.
 pub(crate) fn post_only() -> ApiError {
     route_error(405, "Operations must be sent with POST.")
+}
+
+fn unknown_tagging_operation() -> ApiError {
+    route_error(
+        400,
+        "Keyrum has no tag policies. Of the tagging API, use GetResources, GetTagKeys, GetTagValues, TagResources or \
+         UntagResources.",
+    )
 }
 
 /// Returns whether the query string has an STS `Action`, and the request has no target header.
@@ -253,6 +266,10 @@ mod tests {
         assert_eq!(route("GET", "/", &[encrypt]), unknown(405));
         assert_eq!(route("POST", "/x", &[encrypt]), Ok("Encrypt"));
         assert_eq!(route("POST", "/x", &[form]), Ok("sts"));
+        for (operation, expected) in [("TagResources", Ok("TagResources")), ("TagResource", unknown(400))] {
+            let target = format!("ResourceGroupsTaggingAPI_20170126.{operation}");
+            assert_eq!(route("POST", "/x", &[("x-amz-target", &target)]), expected);
+        }
     }
 
     /// Catches a CBOR request that gets the wrong route, and one whose header and path may name different operations.

@@ -11,12 +11,12 @@ use hyper::http::request::Parts;
 use keyrum_server::http::{IncomingRequest, RequestUid, build_response, error_response, error_response_to};
 use keyrum_server::protocol::rpc::{Protocol, RpcService};
 use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiError, sts};
+use keyrum_server::{ApiError, ApiService, sts};
 
 use crate::route::is_form;
 
 /// The services that the endpoint provides, by their SigV4 signing names.
-pub const SERVICES: [&str; 3] = ["iam", "kms", "sts"];
+pub const SERVICES: [&str; 4] = ["iam", "kms", "sts", "tagging"];
 
 /// The maximum length of a service name that is echoed in an error message.
 const SERVICE_NAME_BYTES_MAX: usize = 64;
@@ -39,7 +39,8 @@ pub(crate) fn signed_service(parts: &Parts) -> Option<String> {
             let (api, _) = Protocol::of(&parts.headers).names(parts)?;
             match RpcService::named(api) {
                 Some(RpcService::Kms) => return None,
-                _ => api,
+                Some(RpcService::Tagging) => ApiService::Tagging.name(),
+                None => api,
             }
         }
     };

@@ -7,7 +7,7 @@
 //! A *transition* is a temporary state, such as `Creating`. The *command* is the user's program under test, and a *row*
 //! is one operation's [`Properties`]. Both differ from the glossary.
 
-use keyrum_server::ApiAction::{self, Iam, Kms, Sts};
+use keyrum_server::ApiAction::{self, Iam, Kms, Sts, Tagging};
 use keyrum_server::sts::StsAction::*;
 use keyrum_types::Operation::*;
 
@@ -129,7 +129,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         Kms(ConnectCustomKeyStore | DisconnectCustomKeyStore) => writes(Change::Background).transition(),
         Kms(CreateCustomKeyStore | DeleteCustomKeyStore | UpdateCustomKeyStore) => writes(Change::Background),
         Sts(AssumeRole | AssumeRoleWithWebIdentity) => does(Work::AssumesRole),
-        Sts(GetCallerIdentity | GetSessionToken | KeyrumCreateSession) | Iam(_) => does(Work::Unexplored),
+        Sts(GetCallerIdentity | GetSessionToken | KeyrumCreateSession) | Iam(_) | Tagging(_) => does(Work::Unexplored),
     }
 }
 

@@ -12,7 +12,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_endpoint::api_faults::FAULT_HEADER;
-use keyrum_endpoint::route::kms_target;
+use keyrum_endpoint::route::{classify, kms_target};
 use keyrum_lab::experiment::{Cause, DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
 use keyrum_lab::workload::api::outcome_of;
 use keyrum_lab::workload::recorder::{CallStart, Recorder};
@@ -22,6 +22,7 @@ use keyrum_server::http::{Handler, IncomingRequest, body_of, json_body_of};
 use keyrum_server::protocol::query_response::{account_in, member};
 use keyrum_server::protocol::rpc::Protocol;
 use keyrum_server::sigv4::SignatureClaim;
+use keyrum_server::{ApiAction, tagging};
 use keyrum_types::AccountId;
 use serde_json::Value;
 
@@ -87,6 +88,44 @@ impl RecordingEndpoint {
         response
     }
 
+    /// Records the start of a KMS call with this JSON body.
+    fn start_call(&self, parts: &Parts, operation: &str, body: &[u8]) -> InFlightCall<'_> {
+        let claim = SignatureClaim::parse(parts).ok().flatten();
+        let (caller, region) = match &claim {
+            Some(claim) => (self.account(claim.access_key()), claim.region()),
+            None => (None, self.default_region.as_str()),
+        };
+        let caller = caller.or_else(|| self.default_account.clone());
+
+        let (lane, client) = self.acquire_lane();
+        let call_number = self.recorder.start_call(CallStart {
+            client,
+            region,
+            node: None,
+            operation,
+            caller: caller.as_deref(),
+            reads: None,
+            input: &serde_json::from_slice(body).unwrap_or(Value::Null),
+            role: None,
+            is_retry: is_retry(parts),
+        });
+        InFlightCall { endpoint: self, lane, call_number, outcome: None }
+    }
+
+    /// Records the KMS calls behind a write of the tagging API, so that the checkers can explain the tags that a later
+    /// read sees. The node reports no decision for them, so they count as writes that may take effect.
+    fn record_tag_writes(&self, request: &IncomingRequest) {
+        if let Some(call) = classify(request)
+            && let Some(ApiAction::Tagging(operation)) = call.action
+            && let Ok(tagging::Request::Change(change)) = tagging::Request::parse(operation, &call)
+        {
+            for (operation, body) in change.arns().iter().filter_map(|arn| change.kms_request(arn).ok()) {
+                let mut in_flight = self.start_call(&request.parts, operation.name(), &body);
+                in_flight.outcome = Some(Outcome::Unknown(Cause::other("it went through the tagging API")));
+            }
+        }
+    }
+
     fn lanes(&self) -> std::sync::MutexGuard<'_, Vec<Lane>> {
         lock(&self.lanes)
     }
@@ -136,33 +175,13 @@ impl Handler for RecordingEndpoint {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             let Some(operation) = kms_target(&request.parts) else {
+                self.record_tag_writes(&request);
                 return self.forward_unrecorded(request).await;
             };
 
             // Record the start of the call.
-            let (lane, client) = self.acquire_lane();
-            let mut in_flight = {
-                let claim = SignatureClaim::parse(&request.parts).ok().flatten();
-                let (caller, region) = match &claim {
-                    Some(claim) => (self.account(claim.access_key()), claim.region()),
-                    None => (None, self.default_region.as_str()),
-                };
-                let caller = caller.or_else(|| self.default_account.clone());
-                let body = Protocol::of(&request.parts.headers).to_json(&request.body);
-                let input = serde_json::from_slice(&body).unwrap_or(Value::Null);
-                let call_number = self.recorder.start_call(CallStart {
-                    client,
-                    region,
-                    node: None,
-                    operation,
-                    caller: caller.as_deref(),
-                    reads: None,
-                    input: &input,
-                    role: None,
-                    is_retry: is_retry(&request.parts),
-                });
-                InFlightCall { endpoint: self, lane, call_number, outcome: None }
-            };
+            let body = Protocol::of(&request.parts.headers).to_json(&request.body);
+            let mut in_flight = self.start_call(&request.parts, operation, &body);
 
             // Forward the call and determine its outcome, which `in_flight` records when it is dropped.
             let response = self.upstream.handle(request).await;

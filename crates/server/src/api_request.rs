@@ -9,7 +9,7 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use keyrum_types::Operation;
+use keyrum_types::{Operation, TaggingOperation};
 
 use crate::http::{IncomingRequest, cbor_error_response, cbor_response, error_response, json_response};
 use crate::protocol::json::Members;
@@ -18,7 +18,7 @@ use crate::protocol::query::{self, Format};
 use crate::protocol::rpc::Protocol;
 use crate::sigv4::SignatureClaim;
 use crate::sts::{self, StsAction};
-use crate::{ApiError, iam};
+use crate::{ApiError, iam, tagging};
 
 /// An AWS service that Keyrum provides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,15 +27,17 @@ pub enum ApiService {
     Kms,
     Sts,
     Iam,
+    Tagging,
 }
 
 impl ApiService {
-    /// Returns the name that signatures and policy actions use.
+    /// Returns the name that signatures use.
     pub fn name(self) -> &'static str {
         match self {
             Self::Kms => "kms",
             Self::Sts => "sts",
             Self::Iam => "iam",
+            Self::Tagging => "tagging",
         }
     }
 
@@ -55,7 +57,7 @@ impl ApiService {
     }
 }
 
-/// An operation of KMS, STS or IAM. No two have the same name, and they are ordered by it.
+/// An operation of any [`ApiService`]. No two have the same name, and they are ordered by it.
 ///
 /// This is not an authorization action: ReEncrypt, for example, is authorized as `ReEncryptFrom` and `ReEncryptTo`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +66,7 @@ pub enum ApiAction {
     Kms(Operation),
     Sts(StsAction),
     Iam(&'static iam::Operation),
+    Tagging(TaggingOperation),
 }
 
 impl ApiAction {
@@ -71,7 +74,8 @@ impl ApiAction {
     pub fn all() -> impl Iterator<Item = Self> {
         let kms = Operation::ALL.iter().copied().map(Self::Kms);
         let sts = StsAction::ALL.iter().copied().map(Self::Sts);
-        kms.chain(sts).chain(iam::Operation::ALL.iter().map(Self::Iam))
+        let tagging = TaggingOperation::ALL.iter().copied().map(Self::Tagging);
+        kms.chain(sts).chain(iam::Operation::ALL.iter().map(Self::Iam)).chain(tagging)
     }
 
     /// Returns the action's name in its API.
@@ -80,6 +84,7 @@ impl ApiAction {
             Self::Kms(operation) => operation.name(),
             Self::Sts(action) => action.name(),
             Self::Iam(operation) => operation.name,
+            Self::Tagging(operation) => operation.name(),
         }
     }
 
@@ -89,6 +94,7 @@ impl ApiAction {
             Self::Kms(_) => ApiService::Kms,
             Self::Sts(_) => ApiService::Sts,
             Self::Iam(_) => ApiService::Iam,
+            Self::Tagging(_) => ApiService::Tagging,
         }
     }
 
@@ -98,6 +104,7 @@ impl ApiAction {
             Self::Kms(operation) => !operation.is_read_only(),
             Self::Sts(action) => action.is_write(),
             Self::Iam(operation) => operation.is_write(),
+            Self::Tagging(operation) => operation.is_write(),
         }
     }
 }
@@ -126,7 +133,7 @@ impl fmt::Display for ApiAction {
     }
 }
 
-/// A request for KMS, STS or IAM. Neither its signature nor its parameters have been checked.
+/// A request for an [`ApiService`]. Neither its signature nor its parameters have been checked.
 pub struct ApiRequest<'r> {
     /// The request as it arrived.
     pub http: &'r IncomingRequest,
@@ -186,7 +193,7 @@ impl<'r> ApiRequest<'r> {
     pub fn kms_operation(&self) -> Option<&'static OperationModel> {
         match self.action? {
             ApiAction::Kms(operation) => Some(OperationModel::of(operation)),
-            ApiAction::Sts(_) | ApiAction::Iam(_) => None,
+            ApiAction::Sts(_) | ApiAction::Iam(_) | ApiAction::Tagging(_) => None,
         }
     }
 
@@ -222,6 +229,7 @@ impl<'r> ApiRequest<'r> {
         };
         match self.service {
             ApiService::Kms => rpc_error(error),
+            ApiService::Tagging => rpc_error(&tagging::own_error(error.clone())),
             ApiService::Sts => sts::error_response(error, *id, Format::from_accept_header(&parts.headers)),
             ApiService::Iam => iam::error_response(error, *id),
         }

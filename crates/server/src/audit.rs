@@ -20,7 +20,7 @@ pub trait Auditor: Send + Sync + 'static {
         request: &'a IncomingRequest,
     ) -> Result<Box<dyn AuditedCall + 'a>, ApiError>;
 
-    /// Records an STS or IAM request.
+    /// Records a request of STS, IAM or the tagging API.
     fn query<'a>(&'a self, call: QueryCall<'a>) -> BoxFuture<'a, Result<(), ApiError>>;
 
     /// Waits briefly until the records of the completed requests and of the applied log entries are written. Returns at
@@ -44,9 +44,9 @@ pub trait AuditedCall: Send {
     fn end<'a>(&'a mut self, context: &'a RequestContext, result: CallResult) -> BoxFuture<'a, CallResult>;
 }
 
-/// A completed request of STS or IAM.
+/// A completed request of another service than KMS.
 pub struct QueryCall<'a> {
-    /// The service: `sts` or `iam`.
+    /// The service: `sts`, `iam` or `tagging`.
     pub service: &'static str,
     /// Whether the action only reads.
     pub read_only: bool,

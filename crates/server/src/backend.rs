@@ -8,7 +8,7 @@ use keyrum_service::{
     AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, Retry, TemporaryCredentials,
 };
 use keyrum_state::KeyRef;
-use keyrum_types::NodeId;
+use keyrum_types::{NodeId, TaggingOperation};
 
 use crate::explain::{DeniedCall, ExplainedDenial};
 use crate::iam;
@@ -17,6 +17,7 @@ use crate::protocol::fields::Fields;
 use crate::protocol::model::OperationModel;
 use crate::sigv4::CredentialSource;
 use crate::sts::CallerIdentity;
+use crate::tagging::Search;
 
 /// The interface through which an endpoint calls one node. Outside tests, only `Service` implements it.
 pub trait Backend: Send + Sync + 'static {
@@ -96,6 +97,24 @@ pub trait Backend: Send + Sync + 'static {
         request: &'a iam::Request,
     ) -> BoxFuture<'a, Result<iam::Output, ApiError>> {
         Box::pin(ready(Err(ApiError::unimplemented_operation(request.name()))))
+    }
+
+    /// Executes a search of the tagging API, and returns the response's body.
+    fn search_tags<'a>(
+        &'a self,
+        _context: &'a RequestContext,
+        search: &'a Search,
+    ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {
+        Box::pin(ready(Err(ApiError::unimplemented_operation(search.operation().name()))))
+    }
+
+    /// Authorizes a write of the tagging API as a whole. [`call`](Self::call) then changes each key.
+    fn permit_tagging<'a>(
+        &'a self,
+        _context: &'a RequestContext,
+        operation: TaggingOperation,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(ready(Err(ApiError::unimplemented_operation(operation.name()))))
     }
 
     /// Executes STS GetCallerIdentity.

@@ -25,6 +25,7 @@ pub mod role_url;
 pub mod service_call;
 pub mod sigv4;
 pub mod sts;
+pub mod tagging;
 
 pub use admin::{
     Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest, history,

@@ -91,6 +91,7 @@ pub use operations::sts::{
     WebIdentityClaims, is_unverified_token,
 };
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
+pub use operations::tagging::{TagFilter, TaggedKeysInput};
 pub use request::attestation::{RecipientInput, SecretOutput};
 pub use request::audit_trace::{AuditTrace, AuditTraceData};
 pub use request::authenticator::Authenticator;

@@ -70,7 +70,7 @@ pub use operations::last_use::KEY_USES_MAX;
 pub use operations::lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
 pub use operations::policy::POLICY_BYTES_MAX;
 pub use operations::rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
-pub use operations::tag::TAGS_PER_KEY_MAX;
+pub use operations::tag::{TAGS_PER_KEY_MAX, is_reserved_tag};
 pub use records::caller::{
     AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY, TRANSITIVE_TAGS,
     UNDECLARED_ROLE,

@@ -28,6 +28,7 @@ mod rpc_topic;
 mod sealed;
 mod spec;
 mod suggestion;
+mod tagging;
 mod terminal;
 pub mod text;
 mod units;
@@ -62,6 +63,7 @@ pub use spec::{
     MessageType, SigningAlgorithm, WrappingAlgorithm, WrappingKeySpec,
 };
 pub use suggestion::similar_names;
+pub use tagging::TaggingOperation;
 pub use terminal::escape_for_terminal;
 pub use units::{
     AccountId, InvalidAccountId, LogIndex, NodeId, RotationDays, RotationDaysOutOfRange, UnixMillis, WaitingDays,

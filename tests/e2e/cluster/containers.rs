@@ -48,7 +48,8 @@ async fn dev_serves_the_port_and_endpoints_of_localstack() {
     // Both ports serve LocalStack's health endpoint and the KMS API.
     for url in [&main_url, &localstack_url] {
         let health = localstack_request("health").send(url).await.unwrap();
-        let services = json!({ "iam": "running", "kms": "running", "sts": "running" });
+        let services =
+            json!({ "iam": "running", "kms": "running", "resourcegroupstaggingapi": "running", "sts": "running" });
         assert_eq!((health.status.as_u16(), &health.json()["services"]), (200, &services));
         let created = RawRequest::kms("CreateKey", "{}").send(url).await.unwrap();
         assert_eq!(created.status.as_u16(), 200, "{created:?}");

@@ -6,17 +6,10 @@ use keyrum_tests::{Cluster, ClusterSpec};
 use serde_json::{Value, json};
 
 use super::iam::create_user;
-use super::{DEFAULT_REGION, call_ok, control, small_cluster};
+use super::{DEFAULT_REGION, call_ok, control, control_at, small_cluster};
 
 async fn call(url: &str, operation: &str, input: Value) -> Value {
     RawRequest::kms_cbor(operation, &input).send(url).await.unwrap().kms_cbor(operation)
-}
-
-async fn control_at(url: &str, method: &'static str, route: &str, body: Value) -> Value {
-    let request = RawRequest { body: body.to_string().into(), ..RawRequest::keyrum_route(method, route) };
-    let response = request.header("content-type", "application/json").send(url).await.unwrap();
-    assert!(response.status.is_success(), "{route}: {}", response.text());
-    response.json()
 }
 
 /// Catches a fault that misses a call's key or responds in JSON, and a listed call without its parameters or its error.

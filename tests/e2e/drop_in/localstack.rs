@@ -33,7 +33,7 @@ async fn one_port_serves_http_and_https() {
     let url = &dev.ready.endpoint;
     for (method, path, text) in [
         ("GET", "/", r#""edition": "keyrum""#),
-        ("GET", "/health", r#""kms": "running", "sts": "running""#),
+        ("GET", "/health", r#""kms": "running", "resourcegroupstaggingapi": "running", "sts": "running""#),
         ("GET", "/_localstack/health", r#""kms": "running""#),
         ("GET", "/_localstack/init/ready", r#""completed": true"#),
         ("POST", "/_localstack/state/reset", r#""status": ""#),

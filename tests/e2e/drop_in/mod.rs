@@ -12,6 +12,7 @@ mod permission_model;
 mod principals;
 mod regions;
 pub(crate) mod roles;
+mod tagging;
 mod workloads;
 
 use keyrum_tests::Dev;
@@ -41,9 +42,14 @@ pub(crate) async fn call_ok(dev: &Dev, region: &str, operation: &str, body: Valu
 
 /// Sends a request to the control API, which must succeed. Returns the response body.
 pub(crate) async fn control(dev: &Dev, method: &'static str, route: &str, body: Value) -> Value {
+    control_at(&dev.ready.endpoint, method, route, body).await
+}
+
+/// Like [`control`], for the endpoint of any cluster.
+async fn control_at(url: &str, method: &'static str, route: &str, body: Value) -> Value {
     let request = RawRequest { body: body.to_string().into(), ..RawRequest::keyrum_route(method, route) };
     let request = request.header("content-type", "application/json");
-    let response = request.send(&dev.ready.endpoint).await.unwrap();
+    let response = request.send(url).await.unwrap();
     assert!(response.status.is_success(), "{route}: {}", response.text());
     response.json()
 }

@@ -344,6 +344,26 @@ fn harm_is_a_finding_and_its_repair_is_not() {
     }
 }
 
+/// Catches a call in CBOR that gets no fault, or whose injected error, short page or next page is in JSON.
+#[test]
+fn calls_in_cbor_are_explored() {
+    let script = r#"
+list() {
+  exec 3<>"/dev/tcp/127.0.0.1/${KEYRUM_ENDPOINT##*:}"
+  printf 'POST /service/TrentService/operation/ListKeys HTTP/1.0\r\nSmithy-Protocol: rpc-v2-cbor\r\n' >&3
+  printf 'Content-Length: %d\r\n\r\n%b' "$(printf %b "$1" | wc -c)" "$1" >&3
+  cat <&3 >response && grep -qai '^smithy-protocol' response || exit 1
+  ! grep -qa kms#Throttling response || list "$1"
+}
+list '\xa0'
+! grep -qa NextMarker response || list '\xa1\x66Marker\x78\x18keyrum-explore-next-page'
+grep -qa KeyArn response
+"#;
+    let exploration = explore_with_key(&["--fault=throttle,short-page", "--call=ListKeys", "--jobs=1"], script);
+    assert_eq!(exploration.code, 0, "{}", exploration.text);
+    assert_eq!([exploration.verdict(0, "throttle"), exploration.verdict(0, "short-page")], ["passed"; 2]);
+}
+
 /// Catches a selector that matches nothing without a word, and a warning about one that matches.
 #[test]
 fn unmatched_selectors_are_reported() {

@@ -151,7 +151,7 @@ pub(super) fn api_fault(active: &ActiveApiFault) -> String {
     text += &match fault.operations.join(", ") {
         _ if fault.all_services && active.has_upstream => " for KMS and all forwarded services".to_owned(),
         names if names.is_empty() => " for all operations".to_owned(),
-        names if names == "*" => " for all operations of KMS, STS and IAM".to_owned(),
+        names if names == "*" => " for all operations of KMS, STS, IAM and the tagging API".to_owned(),
         names => format!(" for {names}"),
     };
     for (prefix, filter) in [

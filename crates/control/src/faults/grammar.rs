@@ -70,7 +70,7 @@ enum Kind {
   # Execute the next CreateKey request, but return an error to the caller
   keyrum fault answer KMSInternalException CreateKey --after-change --times 1")]
     Answer(Box<ApiFaultArgs>),
-    /// Fail all KMS, STS and IAM requests of a Region, and partition it from the other Regions
+    /// Fail all KMS, STS, IAM and tagging requests of a Region, and partition it from the other Regions
     #[command(after_help = "Examples:
   # Make the requests of us-east-1 hang for 30 seconds
   keyrum fault outage us-east-1 --mode hanging --for 30s")]

@@ -196,7 +196,7 @@ impl CallFilter {
 impl CallLog {
     /// Logs the start of a call, and returns a ticket for [`Self::end`]. A ticket is the call's position since the
     /// endpoint started, so unlike the call's number it stays unique across resets.
-    /// Returns `None` for STS and IAM, whose calls are not logged.
+    /// Returns `None` for the services other than KMS, whose calls are not logged.
     pub fn begin(&self, request: &ApiRequest<'_>, region: Option<&Region>) -> Option<u64> {
         self.observe_client(request);
         let operation = request.kms_operation()?;

@@ -69,8 +69,8 @@ pub struct ApiFault {
     /// Whether the fault acts after the request is executed. Otherwise it acts before.
     #[serde(default)]
     pub after_change: bool,
-    /// The operations to match, by name or as `*`, `kms:*`, `sts:*` or `iam:*`. If empty, the fault matches every KMS
-    /// operation that can have this effect.
+    /// The operations to match, by name or as `*`, `kms:*`, `sts:*`, `iam:*` or `tagging:*`. If empty, the fault
+    /// matches every KMS operation that can have this effect.
     #[serde(default)]
     pub operations: Vec<String>,
     /// The Region to match. `None` matches all Regions.
@@ -152,14 +152,16 @@ pub fn operation_named(name: &str) -> Result<&'static OperationModel, InvalidApi
     })
 }
 
-/// Returns the operations of KMS, STS and IAM that a name or a pattern such as `sts:*` selects, or an error that suggests
+/// Returns the operations of any service that a name or a pattern such as `sts:*` selects, or an error that suggests
 /// similar names.
 pub fn operations_selected_by(selector: &str) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
     let all = ApiOperation::all().iter();
     let selected: Vec<_> = all.clone().filter(|operation| operation.is_selected_by(selector)).collect();
     if selected.is_empty() {
         let hint = suggestion(selector, all.map(|known| known.name));
-        return invalid(format!("KMS has no operation {selector:?}, and neither has STS or IAM{hint}"));
+        return invalid(format!(
+            "KMS has no operation {selector:?}, and neither has STS, IAM or the tagging API{hint}"
+        ));
     }
     Ok(selected)
 }
@@ -219,7 +221,7 @@ impl ApiFault {
             operations = self.operations_returning(error, operations)?;
         }
         if self.key.is_some() && operations.iter().all(|operation| operation.service != "kms") {
-            return invalid("STS and IAM requests name no KMS key; omit the key");
+            return invalid("only KMS requests are matched by their key; omit the key");
         }
 
         Ok(operations.into_iter().map(|known| known.name).collect())
@@ -238,7 +240,7 @@ impl ApiFault {
         let Some((_, status)) = known.clone().find_map(|operation| operation.error(error)) else {
             let hint = suggestion(error, known.flat_map(names_of));
             return invalid(format!(
-                "KMS has no error {error:?}{hint} (for an error of STS or IAM, name operations of theirs)"
+                "KMS has no error {error:?}{hint} (for an error of another service, name its operations)"
             ));
         };
 

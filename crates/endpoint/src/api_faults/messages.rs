@@ -28,9 +28,10 @@ pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) ->
         ("AccessDeniedException", key, Some(caller)) => {
             // Without a key, AWS blames the caller's identity-based policy instead of a resource-based one.
             let (resource, policy) = key.map_or(("*", "identity"), |key| (key, "resource"));
+            let action = format!("{}:{operation}", keyrum_authz::service_of(operation));
             format!(
-                "User: {caller} is not authorized to perform: kms:{operation} on resource: {resource} because no \
-                 {policy}-based policy allows the kms:{operation} action"
+                "User: {caller} is not authorized to perform: {action} on resource: {resource} because no \
+                 {policy}-based policy allows the {action} action"
             )
         }
         ("AccessDenied", _, Some(caller)) => {
@@ -46,7 +47,7 @@ pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) ->
         ("NotFoundException", Some(key), _) => format!("Key '{key}' does not exist"),
         ("ThrottlingException", ..) => ApiError::throttled().message.into_owned(),
         _ => match code {
-            "Throttling" => "Rate exceeded",
+            "Throttling" | "ThrottledException" => "Rate exceeded",
             "IDPCommunicationError" => "The identity provider could not be reached.",
             "UnrecognizedClientException" | "InvalidClientTokenId" => {
                 "The security token included in the request is invalid."

@@ -1,18 +1,18 @@
 //! The operations that a fault can affect, and the errors that AWS can return for each.
 //!
-//! Sources: the service model of KMS; "Common Errors" and each action's errors in the API references of KMS, STS and IAM.
+//! Sources: the service models; "Common Errors" and each action's errors in the API references of KMS, STS and IAM.
 
 use std::sync::LazyLock;
 
 use keyrum_server::ApiAction;
-use keyrum_server::protocol::model::OperationModel;
+use keyrum_server::protocol::model::{Model, ModelError, OperationModel};
 use keyrum_server::sts::StsAction;
 
 /// An error's name and its HTTP status.
 type ErrorKind = (&'static str, u16);
 
-/// The errors that every KMS operation can return although the service model does not list them.
-const KMS_ERRORS: [ErrorKind; 8] = [
+/// The errors that every operation of KMS and the tagging API can return although their models do not list them.
+const RPC_ERRORS: [ErrorKind; 8] = [
     ("AccessDeniedException", 400),
     ("ExpiredTokenException", 400),
     ("InternalFailure", 500),
@@ -42,13 +42,8 @@ const IAM_WRITE_ERRORS: [ErrorKind; 2] = [("ConcurrentModification", 409), ("Lim
 /// Returns the errors that AWS can return for an action, or `None` if no fault affects the action.
 fn errors_of(action: ApiAction) -> Option<Vec<ErrorKind>> {
     Some(match action {
-        ApiAction::Kms(operation) => {
-            let own = OperationModel::of(operation)
-                .errors
-                .iter()
-                .map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
-            KMS_ERRORS.into_iter().chain(own).collect()
-        }
+        ApiAction::Kms(operation) => with_rpc_errors(&OperationModel::of(operation).errors),
+        ApiAction::Tagging(operation) => with_rpc_errors(&Model::get().tagging_operation(operation).errors),
         ApiAction::Sts(action) => {
             let own: &[ErrorKind] = match action {
                 StsAction::AssumeRole | StsAction::GetSessionToken => &[REGION_DISABLED],
@@ -71,10 +66,15 @@ fn errors_of(action: ApiAction) -> Option<Vec<ErrorKind>> {
     })
 }
 
+fn with_rpc_errors(own: &[ModelError]) -> Vec<ErrorKind> {
+    let own = own.iter().map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
+    RPC_ERRORS.into_iter().chain(own).collect()
+}
+
 /// An [`ApiAction`] under the names by which a fault selects it.
 #[derive(Debug)]
 pub struct ApiOperation {
-    /// The service: `kms`, `sts` or `iam`.
+    /// The service: `kms`, `sts`, `iam` or `tagging`.
     pub service: &'static str,
     /// The operation's name.
     pub name: &'static str,
@@ -104,7 +104,7 @@ impl ApiOperation {
         self.errors.iter().copied().find(|(known, _)| *known == name)
     }
 
-    /// Returns whether the operation has this name, or is one of `*`, `kms:*`, `sts:*` or `iam:*`.
+    /// Returns whether the operation has this name, or a pattern such as `*` or `sts:*` covers it.
     pub(super) fn is_selected_by(&self, selector: &str) -> bool {
         selector == self.name || selector == "*" || selector.strip_suffix(":*") == Some(self.service)
     }

@@ -28,7 +28,7 @@ use keyrum_runtime::{BoxFuture, Network};
 use keyrum_server::http::{Destination, Forwarder, RelayedBody, RequestBody, RequestUid};
 use keyrum_server::paths::{LOCALSTACK_HEALTH, is_console_path};
 use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiError, ApiService};
+use keyrum_server::{ApiAction, ApiError, ApiService};
 use tokio::time::timeout;
 
 use self::connections::Connections;
@@ -91,6 +91,7 @@ pub struct Upstream {
     notices: Arc<Notices>,
     /// Present with `--enforce-iam`.
     iam: Option<IamMirror>,
+    serves_tagging: bool,
     api_faults: Option<Arc<ApiFaults>>,
 }
 
@@ -103,6 +104,7 @@ impl Upstream {
             reset_index: AtomicUsize::new(0),
             notices: Arc::new(Notices::new(data_directory)),
             iam: None,
+            serves_tagging: false,
             api_faults: None,
         }
     }
@@ -111,6 +113,17 @@ impl Upstream {
     pub fn enforcing_iam(mut self, is_enforced: bool) -> Self {
         self.iam = is_enforced.then(IamMirror::default);
         self
+    }
+
+    /// Sets whether Keyrum serves the tagging API. The upstream's resources then cannot be found or tagged through it.
+    pub fn serving_tagging(mut self, is_served: bool) -> Self {
+        self.serves_tagging = is_served;
+        self
+    }
+
+    /// Returns whether the upstream provides one of Keyrum's [`SERVICES`](crate::SERVICES) in its place.
+    pub fn replaces(&self, service: &str) -> bool {
+        service == ApiService::Iam.name() || service == ApiService::Tagging.name() && !self.serves_tagging
     }
 
     /// Fails requests instead of forwarding them, while these faults include an outage of all services.
@@ -191,6 +204,8 @@ impl Forwarder for Upstream {
             (Some("sts"), Ok(Route::Query)) => Destination::DependsOnBody,
             (Some("iam"), Ok(Route::Query)) if self.iam.is_some() => Destination::Own,
             (Some("kms" | "sts"), _) => Destination::Own,
+            (_, Ok(Route::Rpc(ApiAction::Tagging(_), _))) if self.serves_tagging => Destination::Own,
+            (_, Ok(Route::Rpc(ApiAction::Tagging(_), _))) => Destination::Upstream,
             (Some(_), _) | (None, Err(_)) => Destination::Upstream,
             // An unsigned S3 request may name its bucket in the host.
             _ if parts.headers.contains_key(TARGET_HEADER) || host.contains(".s3") => Destination::Upstream,
@@ -245,6 +260,28 @@ mod tests {
         assert_eq!(parse("http://[::1]").unwrap(), "http://[::1]:80");
         for text in ["moto:5000", "https://moto", "http://moto/x", "http://a@moto:1", "http://moto:99999", ""] {
             assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    /// Catches a request of the tagging API that stays without the flag or leaves despite it, in either protocol.
+    #[test]
+    fn the_tagging_api_stays_only_on_request() {
+        let api = "ResourceGroupsTaggingAPI_20170126";
+        for (is_served, operation, expected) in [
+            (false, "GetResources", Destination::Upstream),
+            (true, "GetResources", Destination::Own),
+            (true, "GetComplianceSummary", Destination::Upstream),
+        ] {
+            let upstream = Upstream::new("http://moto".parse().unwrap(), world().network, Path::new("unused"));
+            let upstream = upstream.serving_tagging(is_served);
+            let json = || Request::post("/").header("x-amz-target", format!("{api}.{operation}"));
+            let path = format!("/service/{api}/operation/{operation}");
+            let cbor = Request::post(path).header("smithy-protocol", "rpc-v2-cbor");
+
+            for request in [json(), json().header("authorization", signed_for("tagging")), cbor] {
+                let parts = request.body(()).unwrap().into_parts().0;
+                assert_eq!(upstream.destination(&parts), expected, "{is_served} {parts:?}");
+            }
         }
     }
 

@@ -62,7 +62,8 @@ impl Notice {
             }
             Self::Tagging => {
                 "a request for the tagging API or Resource Groups was forwarded, but the upstream (--forward) can \
-                 neither find nor tag Keyrum's keys; use KMS's ListKeys, ListResourceTags and TagResource for them"
+                 neither find nor tag Keyrum's keys; to send the tagging API to them instead of the upstream's \
+                 resources, start Keyrum with --serve-tagging (KEYRUM_SERVE_TAGGING=1)"
             }
             Self::NoUpstreamSession => {
                 "the upstream (--forward) issued no credentials for AssumeRole, so it will not know the role's \
@@ -132,7 +133,7 @@ impl Notices {
         let query = parts.uri.query().unwrap_or_default();
         let extension = parts.uri.path().rsplit('.').next().unwrap_or_default();
         let service = signed_service(parts);
-        if matches!(service.as_deref(), Some("tagging" | "ResourceGroupsTaggingAPI_20170126" | "resource-groups")) {
+        if matches!(service.as_deref(), Some("tagging" | "resource-groups")) {
             self.log(Notice::Tagging);
         }
 

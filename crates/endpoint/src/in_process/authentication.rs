@@ -1,4 +1,4 @@
-//! Authenticates KMS, STS and IAM requests, and does so again if the node's own state was stale.
+//! Authenticates the requests of every service, and does so again if the node's own state was stale.
 //!
 //! The first authentication uses the node's own state, and needs no round trip. It can be wrong in two ways:
 //!
@@ -188,6 +188,7 @@ fn needs_latest_state(error: &ApiError, request: &ApiRequest<'_>, mode: ReadMode
     let follows_read_mode = match request.action {
         Some(ApiAction::Kms(operation)) => operation.is_read_only(),
         Some(ApiAction::Sts(action)) => action == StsAction::GetCallerIdentity,
+        Some(ApiAction::Tagging(operation)) => !operation.is_write(),
         Some(ApiAction::Iam(_)) | None => false,
     };
     let is_weak_read = follows_read_mode && mode > ReadMode::Lease;

@@ -238,7 +238,7 @@ impl LocalNodes {
 }
 
 /// Awaits work whose waits must end by the request's deadline, if it has one.
-async fn by_deadline<F: Future>(deadline: Option<Instant>, work: F) -> F::Output {
+pub(super) async fn by_deadline<F: Future>(deadline: Option<Instant>, work: F) -> F::Output {
     match deadline {
         Some(deadline) => with_request_deadline(deadline, work).await,
         None => work.await,
@@ -246,7 +246,7 @@ async fn by_deadline<F: Future>(deadline: Option<Instant>, work: F) -> F::Output
 }
 
 /// Returns the read mode that a request selects, or the default. Fails if the mode is unknown or weaker than allowed.
-fn read_mode(headers: &HeaderMap, settings: &EndpointSettings) -> Result<ReadMode, ApiError> {
+pub(super) fn read_mode(headers: &HeaderMap, settings: &EndpointSettings) -> Result<ReadMode, ApiError> {
     let Some(header) = headers.get(CONSISTENCY_HEADER) else {
         return Ok(settings.consistency);
     };

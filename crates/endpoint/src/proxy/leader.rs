@@ -106,7 +106,8 @@ pub(super) fn is_decided_by_leader(request: &ApiRequest<'_>, default_mode: Optio
     }
 
     // STS and IAM take their mode from each node's own `reads` setting, which the proxy does not know.
-    request.service == ApiService::Kms && matches!(mode, Some(ReadMode::Linearizable | ReadMode::Lease))
+    matches!(request.service, ApiService::Kms | ApiService::Tagging)
+        && matches!(mode, Some(ReadMode::Linearizable | ReadMode::Lease))
 }
 
 /// The leader that one request tries first.

@@ -207,7 +207,7 @@ impl RemoteNodes {
 impl Executor for RemoteNodes {
     async fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
         let (mut timer, started_at) = (start_timer(request), Instant::now());
-        // STS and IAM requests are not traced.
+        // Only KMS requests are traced.
         let span = request
             .kms_operation()
             .map_or_else(Span::default, |operation| request_span("endpoint", operation, request.http));
@@ -296,7 +296,7 @@ fn find_region<'r>(regions: &'r [RegionNodes], claim: Option<&SignatureClaim<'_>
 fn start_timer(request: &ApiRequest<'_>) -> RequestTimer {
     match request.action {
         None => RequestTimer::unknown(),
-        Some(action @ (ApiAction::Kms(_) | ApiAction::Iam(_))) => RequestTimer::of(action),
+        Some(action @ (ApiAction::Kms(_) | ApiAction::Iam(_) | ApiAction::Tagging(_))) => RequestTimer::of(action),
         Some(ApiAction::Sts(_)) => {
             let mut timer = RequestTimer::unknown();
             if let Ok(parsed) = sts::parse(&request.http.parts, &request.http.body) {

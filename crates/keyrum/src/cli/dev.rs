@@ -61,6 +61,9 @@ pub(crate) struct Dev {
     /// services and STS actions that Keyrum lacks. With --enforce-iam, forwarded IAM changes also apply to Keyrum
     #[arg(long, value_name = "URL", help_heading = NETWORK)]
     pub(crate) forward: Option<UpstreamUrl>,
+    /// With --forward, serve the Resource Groups Tagging API for Keyrum's keys instead of forwarding it
+    #[arg(long, help_heading = NETWORK)]
+    pub(crate) serve_tagging: bool,
     /// Address that the endpoint listens on
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS", help_heading = NETWORK)]
     pub(crate) bind: IpAddr,

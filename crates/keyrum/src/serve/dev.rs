@@ -333,7 +333,8 @@ impl<'a> Assembly<'a> {
             scripts_target: OnceLock::new(),
             upstream: args.forward.clone().map(|url| {
                 let upstream = Upstream::new(url, world.network.clone(), supervisor.data_dir().root());
-                Arc::new(upstream.enforcing_iam(topology.enforce_iam).with_api_faults(self.api_faults.clone()))
+                let upstream = upstream.enforcing_iam(topology.enforce_iam).serving_tagging(args.serve_tagging);
+                Arc::new(upstream.with_api_faults(self.api_faults.clone()))
             }),
             is_disposable: args.is_ephemeral() || args.disposable,
             had_data: has_data.into(),

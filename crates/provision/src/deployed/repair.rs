@@ -10,7 +10,7 @@ use keyrum_authz::{Element, Policy, PolicyKind, RawPolicy, RawStatement, one_or_
 use serde_json::{Map, Value, json};
 
 /// The services whose requests Keyrum decides.
-const SERVICES: [&str; 3] = ["kms", "sts", "iam"];
+const SERVICES: [&str; 4] = ["kms", "sts", "iam", "tag"];
 
 /// The elements of a statement. Each has a negated form, except the first and the last.
 const ELEMENTS: [&str; 5] = ["Effect", "Principal", "Action", "Resource", "Condition"];

@@ -64,7 +64,7 @@ impl RequestTimer {
     pub fn of(action: ApiAction) -> Self {
         match action {
             ApiAction::Kms(operation) => Self::kms(OperationModel::of(operation)),
-            ApiAction::Sts(_) | ApiAction::Iam(_) => Self::other(action.name()),
+            ApiAction::Sts(_) | ApiAction::Iam(_) | ApiAction::Tagging(_) => Self::other(action.name()),
         }
     }
 

@@ -33,7 +33,7 @@ use keyrum_service::{
     TemporaryCredentials, named_key,
 };
 use keyrum_state::{Caller, IdentityName, KeyRef};
-use keyrum_types::{EncryptionAlgorithm, Operation};
+use keyrum_types::{EncryptionAlgorithm, Operation, TaggingOperation};
 
 use crate::backend::Backend;
 use crate::explain::{DeniedCall, ExplainedDenial};
@@ -44,6 +44,7 @@ use crate::protocol::json::{Blob, ObjectWriter};
 use crate::protocol::model::OperationModel;
 use crate::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey};
 use crate::sts::{self, CallerIdentity};
+use crate::tagging::Search;
 
 impl CredentialSource for Authenticator<'_> {
     fn find(&self, access_key: &str, session_token: Option<&str>) -> Result<ResolvedAccessKey, CredentialError> {
@@ -242,6 +243,30 @@ impl Backend for Service {
     ) -> BoxFuture<'a, Result<iam::Output, ApiError>> {
         let to_api_error = move |error| api_error(self, context, request.name(), error);
         Box::pin(iam::execute(self, context, request, to_api_error))
+    }
+
+    fn search_tags<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        search: &'a Search,
+    ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {
+        Box::pin(async move {
+            let to_api_error = |error| api_error(self, context, search.operation().name(), error);
+            self.identities().check_caller(context).await.map_err(to_api_error)?;
+            search.execute(self, context, to_api_error).await
+        })
+    }
+
+    fn permit_tagging<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        operation: TaggingOperation,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let to_api_error = |error| api_error(self, context, operation.name(), error);
+            self.identities().check_caller(context).await.map_err(to_api_error)?;
+            Operations::permit_tagging(self, context, operation).await.map_err(to_api_error)
+        })
     }
 
     fn get_caller_identity<'a>(

@@ -1,4 +1,4 @@
-//! The error type of the KMS and STS APIs, and its body.
+//! The error type of all APIs, and its body.
 
 use std::borrow::Cow;
 
@@ -25,6 +25,10 @@ const ERRORS_OUTSIDE_MODEL: [&str; 16] = [
     "UnrecognizedClientException",
     "ValidationException",
 ];
+
+/// The errors in the service model of the tagging API, whose message is in the member `Message`.
+const TAGGING_ERRORS: [&str; 4] =
+    ["InternalServiceException", "InvalidParameterException", "PaginationTokenExpiredException", "ThrottledException"];
 
 /// Returns the names of all errors that a KMS call can receive. A name may occur more than once.
 pub fn kms_error_names() -> impl Iterator<Item = &'static str> {
@@ -125,15 +129,18 @@ impl ApiError {
     /// Returns the JSON body of the error response.
     pub fn body(&self) -> Vec<u8> {
         // AWS KMS capitalizes the member for this error. In JSON, SDKs accept both spellings.
-        let is_capitalized = self.code == "AccessDeniedException";
-        self.to_json(self.code, if is_capitalized { "Message" } else { "message" })
+        self.to_json(self.code, if self.code == "AccessDeniedException" { "Message" } else { self.message_member() })
     }
 
     /// Returns the CBOR body of the error response. `namespace` qualifies the error's name.
     pub fn cbor_body(&self, namespace: Option<&str>) -> Vec<u8> {
         let name = namespace.map_or_else(|| self.code.to_owned(), |namespace| format!("{namespace}#{}", self.code));
         let shape = None;
-        cbor::from_json(&self.to_json(&name, "message"), shape)
+        cbor::from_json(&self.to_json(&name, self.message_member()), shape)
+    }
+
+    fn message_member(&self) -> &'static str {
+        if TAGGING_ERRORS.contains(&self.code) { "Message" } else { "message" }
     }
 
     fn to_json(&self, name: &str, message_member: &'static str) -> Vec<u8> {
@@ -170,7 +177,7 @@ mod tests {
         assert!(found.contains("NotAuthorizedException"));
         // Only STS has this error.
         found.remove("RegionDisabledException");
-        found.retain(|name| !kms_error_names().any(|known| known == name));
+        found.retain(|name| !kms_error_names().chain(TAGGING_ERRORS).any(|known| known == name));
         assert!(found.is_empty(), "add {found:?} to ERRORS_OUTSIDE_MODEL");
     }
 

@@ -346,14 +346,33 @@ impl ObjectWriter {
 
     /// Writes a map from strings to strings.
     pub fn map(&mut self, name: &'static str, pairs: &BTreeMap<String, String>) -> &mut Self {
+        self.map_with(name, pairs, |map, value| write_text(&mut map.out, value))
+    }
+
+    /// Writes a map with one object for each entry.
+    pub fn map_of_objects<'k, T>(
+        &mut self,
+        name: &'static str,
+        entries: impl IntoIterator<Item = (&'k str, T)>,
+        mut fill: impl FnMut(&mut Self, T),
+    ) -> &mut Self {
+        self.map_with(name, entries, |map, entry| map.nested(|object| fill(object, entry)))
+    }
+
+    fn map_with<T>(
+        &mut self,
+        name: &'static str,
+        entries: impl IntoIterator<Item = (impl AsRef<str>, T)>,
+        mut write: impl FnMut(&mut Self, T),
+    ) -> &mut Self {
         self.object(name, |map| {
-            for (position, (key, value)) in pairs.iter().enumerate() {
+            for (position, (key, entry)) in entries.into_iter().enumerate() {
                 if position > 0 {
                     map.out.push(b',');
                 }
-                write_text(&mut map.out, key);
+                write_text(&mut map.out, key.as_ref());
                 map.out.push(b':');
-                write_text(&mut map.out, value);
+                write(map, entry);
             }
         })
     }

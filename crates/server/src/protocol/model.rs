@@ -1,35 +1,35 @@
-//! The KMS service model, which is AWS's machine-readable definition of the API's operations and their constraints.
+//! The service models of KMS and the tagging API, which are AWS's machine-readable definitions of their operations and
+//! constraints.
 //!
-//! The file `model/kms-service-model.json` is embedded in the binary. It is parsed into tables on first use. This
-//! module adds a few facts that the model lacks, each with its source.
+//! The files in `model` are embedded in the binary, and parsed on first use. Their shapes share one table. This module
+//! adds a few facts that the models lack, each with its source.
 
 use std::sync::{LazyLock, OnceLock};
 
-use keyrum_types::Operation;
+use keyrum_types::{Operation, TaggingOperation};
 use regex::Regex;
 
 use crate::protocol::json;
 use crate::protocol::json::{Members, Value};
 
-static MODEL: LazyLock<Model> = LazyLock::new(|| {
-    Model::parse(include_bytes!("../../model/kms-service-model.json"))
-        .expect("the embedded model is valid, which a test checks")
-});
+static MODEL: LazyLock<Model> =
+    LazyLock::new(|| Model::parse().expect("the embedded models are valid, which a test checks"));
 
-/// All operations and shapes of the API.
+/// All operations and shapes of the two APIs.
 pub struct Model {
-    /// Sorted by `sort_key`.
+    /// The operations of KMS, sorted by `sort_key`.
     operations: Vec<OperationModel>,
+    tagging_operations: Vec<OperationModel<TaggingOperation>>,
     shapes: Vec<Shape>,
 }
 
 /// The request, response and errors of one API operation.
-pub struct OperationModel {
+pub struct OperationModel<Id = Operation> {
     /// The operation as an enum, for exhaustive matches.
-    pub id: Operation,
+    pub id: Id,
     /// The operation's name, such as `CreateKey`.
     pub name: &'static str,
-    /// The operation's index in [`Model::operations`].
+    /// The operation's index among those of its API, such as [`Model::operations`].
     pub(crate) number: usize,
     /// The structure of the request.
     pub input: ShapeId,
@@ -80,10 +80,12 @@ pub struct Shape {
     pub kind: ShapeKind,
     /// Whether error messages must not contain the value.
     pub sensitive: bool,
-    /// The minimum value of a number, or the minimum length in characters, blob bytes or list entries.
+    /// The minimum value of a number, or the minimum length in characters, blob bytes or the entries of a list or map.
     pub(crate) min: Option<i64>,
     /// The maximum value or length.
     pub(crate) max: Option<i64>,
+    /// The shape of the keys of a map.
+    pub(crate) key: Option<ShapeId>,
     pub(crate) pattern: Option<Pattern>,
     pub(crate) values: Option<EnumValues>,
 }
@@ -97,7 +99,7 @@ pub enum ShapeKind {
     Integer,
     Timestamp,
     List(ShapeId),
-    /// A map with values of this shape. The keys of all maps in the model are unconstrained strings.
+    /// A map with values of this shape. Its keys are strings.
     Map(ShapeId),
     Structure(Vec<Member>),
 }
@@ -206,15 +208,21 @@ impl Model {
         &MODEL
     }
 
-    /// Returns the operation called `name`.
+    /// Returns the KMS operation called `name`.
     pub fn operation(&self, name: &str) -> Option<&OperationModel> {
         let at = self.operations.binary_search_by_key(&sort_key(name), |operation| sort_key(operation.name)).ok()?;
         Some(&self.operations[at])
     }
 
-    /// Returns all operations, ordered by number.
+    /// Returns all KMS operations, ordered by number.
     pub fn operations(&self) -> &[OperationModel] {
         &self.operations
+    }
+
+    /// Returns an operation of the tagging API.
+    pub fn tagging_operation(&self, id: TaggingOperation) -> &OperationModel<TaggingOperation> {
+        let mut operations = self.tagging_operations.iter();
+        operations.find(|operation| operation.id == id).expect("the service model has every operation")
     }
 
     /// Returns the shape with this id.
@@ -227,9 +235,23 @@ impl Model {
         if let ShapeKind::Structure(members) = &self.shape(id).kind { members } else { &[] }
     }
 
-    /// Builds the tables from the model's JSON. Returns `None` if the JSON lacks the expected structure. A shape's ID
-    /// is its position among the sorted shape names.
-    fn parse(bytes: &'static [u8]) -> Option<Self> {
+    /// Builds the tables from the models' JSON. Returns `None` if the JSON lacks the expected structure.
+    fn parse() -> Option<Self> {
+        let kms = include_bytes!("../../model/kms-service-model.json");
+        let tagging = include_bytes!("../../model/tagging-service-model.json");
+
+        let mut shapes = Vec::new();
+        let operations = Self::parse_service(kms, Operation::from_name, &mut shapes)?;
+        let tagging_operations = Self::parse_service(tagging, TaggingOperation::from_name, &mut shapes)?;
+        Some(Self { operations, tagging_operations, shapes })
+    }
+
+    /// Returns the operations of one model, and appends its shapes to `table` in the order of their names.
+    fn parse_service<Id>(
+        bytes: &'static [u8],
+        operation_id: fn(&str) -> Option<Id>,
+        table: &mut Vec<Shape>,
+    ) -> Option<Vec<OperationModel<Id>>> {
         let Value::Object(model) = json::parse(bytes)? else {
             return None;
         };
@@ -238,12 +260,12 @@ impl Model {
         let shapes = object_member(&model, "shapes")?;
         let mut names: Vec<&str> = shapes.iter().map(|(name, _)| &**name).collect();
         names.sort_unstable();
+        let first_id = table.len();
         let shape_id = |value: &Value<'static>| {
             let name = text_member(as_object(value)?, "shape")?;
             let at = names.binary_search(&name).ok()?;
-            u16::try_from(at).ok().map(ShapeId)
+            u16::try_from(first_id + at).ok().map(ShapeId)
         };
-        let mut table = Vec::with_capacity(names.len());
         for name in &names {
             table.push(Shape::parse(name, object_member(shapes, name)?, shape_id)?);
         }
@@ -260,7 +282,7 @@ impl Model {
             let name = text_member(operation, "name")?;
             // The numbers are assigned below, after sorting.
             operations.push(OperationModel {
-                id: Operation::from_name(name)?,
+                id: operation_id(name)?,
                 name,
                 number: 0,
                 input: shape_id(json::find(operation, "input")?)?,
@@ -276,7 +298,7 @@ impl Model {
         for (number, operation) in operations.iter_mut().enumerate() {
             operation.number = number;
         }
-        Some(Self { operations, shapes: table })
+        Some(operations)
     }
 }
 
@@ -334,6 +356,7 @@ impl Shape {
             sensitive: matches!(json::find(shape, "sensitive"), Some(Value::Bool(true))),
             min: number("min"),
             max: number("max"),
+            key: json::find(shape, "key").and_then(id),
             pattern: pattern.map(|shown| Pattern { shown, compiled: OnceLock::new() }),
             values,
         })
@@ -356,18 +379,19 @@ impl Pattern {
 }
 
 /// Translates a pattern from Java's syntax to that of the `regex` crate. In Java, a pattern must match the whole text,
-/// and `\w`, `\d` and `\s` match only ASCII.
+/// and `\w`, `\d` and `\s` match only ASCII, so `\S` matches every other character.
 fn translate_java_pattern(pattern: &str) -> String {
     let mut out = String::from(r"\A(?:");
     let mut in_class = false;
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
-        // `\w`, `\d` and `\s` become ASCII classes. Everything else is copied.
+        // These four become ASCII classes. Everything else is copied.
         let class = match c {
             '\\' => match chars.next() {
                 Some('w') => "[:word:]",
                 Some('d') => "[:digit:]",
                 Some('s') => "[:space:]",
+                Some('S') => "[:^space:]",
                 escaped => {
                     out.push('\\');
                     out.extend(escaped);
@@ -472,16 +496,15 @@ mod tests {
         );
     }
 
-    /// Catches a map whose keys have constraints, which the validator would not check.
+    /// Catches an operation of the tagging API that its model lacks, or whose shapes are looked up among those of KMS.
     #[test]
-    fn map_keys_are_unconstrained() {
-        let bytes = include_bytes!("../../model/kms-service-model.json");
-        let model: serde_json::Value = serde_json::from_slice(bytes).unwrap();
-        let shapes = model["shapes"].as_object().unwrap();
-        for (name, shape) in shapes.iter().filter(|(_, shape)| shape["type"] == "map") {
-            let key = &shapes[shape["key"]["shape"].as_str().unwrap()];
-            assert_eq!(*key, serde_json::json!({"type": "string"}), "{name}");
-        }
+    fn the_tagging_api_has_its_own_shapes() {
+        let model = Model::get();
+        let first_member = |id: &TaggingOperation| model.members(model.tagging_operation(*id).input)[0].name;
+        assert_eq!(
+            Vec::from_iter(TaggingOperation::ALL.iter().map(first_member)),
+            ["PaginationToken", "PaginationToken", "PaginationToken", "ResourceARNList", "ResourceARNList"]
+        );
     }
 
     /// Catches a pattern that does not compile or means something else here than in Java.
@@ -503,5 +526,6 @@ mod tests {
         assert!(!matches(r"[\u0009\u000A\u000D\u0020-\u00FF]+", "\u{100}"));
         assert!(matches(r"^[a-zA-Z0-9:/_\s.-]+$", "a b\tc.d-e"));
         assert!(matches("^[a-zA-Z0-9-_.]+$", "a-b_c.9"));
+        assert!(matches(r"[\s\S]*", "a \n\u{a0}é"));
     }
 }

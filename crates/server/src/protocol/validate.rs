@@ -43,6 +43,11 @@ pub fn check_request<'a>(
     validator.check_input(operation.input, request.members()?.into_owned())
 }
 
+/// Validates a request of another API than KMS against the structure `input`.
+pub(crate) fn check_input<'a>(input: ShapeId, request: &ApiRequest<'a>) -> Result<Fields<'a>, ApiError> {
+    Validator::new(request.protocol).check_input(input, request.members()?.into_owned())
+}
+
 struct Validator {
     model: &'static Model,
     protocol: Protocol,
@@ -138,8 +143,7 @@ impl Validator {
     ) -> Result<(), WrongType> {
         let tag_key = json::find(members, "TagKey");
         let holds_material = matches!(tag_key, Some(Value::Text(key)) if key == CUSTOM_MATERIAL_TAG);
-        // An error must not repeat the material under a misspelled tag name either.
-        let is_secret = matches!(tag_key, Some(Value::Text(key)) if key.to_lowercase().contains("custom_key"));
+        let is_secret = matches!(tag_key, Some(Value::Text(key)) if may_hold_material(key));
 
         for member in self.model.members(id) {
             self.in_secret_tag = is_secret;
@@ -189,11 +193,7 @@ impl Validator {
             (ShapeKind::List(entry), Value::List(values)) => {
                 self.check_list(shape, *entry, values, path)?;
             }
-            (ShapeKind::Map(entry), Value::Object(members)) => {
-                for (key, value) in members {
-                    self.check_entry(*entry, value, &Path { parent: Some(path), step: Step::Key(key) })?;
-                }
-            }
+            (ShapeKind::Map(entry), Value::Object(members)) => self.check_map(shape, *entry, members, path)?,
             (ShapeKind::Structure(_), Value::Object(members)) => {
                 self.check_structure(id, members, Some(path))?;
             }
@@ -239,6 +239,24 @@ impl Validator {
         Ok(())
     }
 
+    /// Validates a map's size and keys against `shape`, and each of its values against the shape `entry`.
+    fn check_map(
+        &mut self,
+        shape: &Shape,
+        entry: ShapeId,
+        members: &mut Members<'_>,
+        path: &Path<'_>,
+    ) -> Result<(), WrongType> {
+        self.check_length(shape, members.len(), path, |out| out.push_str("Value"));
+
+        let key_shape = self.model.shape(shape.key.expect("every map has a shape for its keys"));
+        for (key, value) in members {
+            self.check_text(key_shape, key, path);
+            self.check_entry(entry, value, &Path { parent: Some(path), step: Step::Key(key) })?;
+        }
+        Ok(())
+    }
+
     /// Validates an entry of a list or map. Unlike a member, an entry must not be null.
     fn check_entry(&mut self, id: ShapeId, value: &mut Value<'_>, path: &Path<'_>) -> Result<(), WrongType> {
         if matches!(value, Value::Null) {
@@ -255,7 +273,8 @@ impl Validator {
 
         let is_secret = shape.sensitive || self.in_secret_tag;
         let show = |out: &mut String| {
-            if is_secret {
+            // The tagging API has its tags in a map.
+            if is_secret || matches!(path.step, Step::Key(key) if may_hold_material(key)) {
                 out.push_str("Value");
             } else {
                 out.push_str("Value '");
@@ -331,6 +350,11 @@ impl Validator {
         constraint(&mut violation);
         self.violations.push(violation);
     }
+}
+
+/// Returns whether errors must not show a tag's value. It may be key material, even if the name is misspelled.
+fn may_hold_material(tag_key: &str) -> bool {
+    tag_key.to_lowercase().contains("custom_key")
 }
 
 /// Appends a list of scalars as error messages show it.

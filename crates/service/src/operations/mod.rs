@@ -1,4 +1,4 @@
-//! The KMS and STS operations, one module per operation family, and the types that their responses share.
+//! The operations of KMS, STS and the tagging API, one module per family, and the types that their responses share.
 
 pub(crate) mod agreement;
 pub(crate) mod algorithm;
@@ -23,3 +23,4 @@ pub(crate) mod rotation;
 pub(crate) mod signing;
 pub(crate) mod sts;
 pub(crate) mod tag;
+pub(crate) mod tagging;

@@ -83,11 +83,13 @@ impl Markers<'_> {
         let truncated = items.len() > limit;
         items.truncate(limit);
         let last = items.last().filter(|_| truncated);
-        let next_marker = last.map(|item| {
-            let payload = position(item);
-            self.with_purpose(|purpose| self.key.issue(purpose, &payload))
-        });
+        let next_marker = last.map(|item| self.marker(&position(item)));
         Page { items, next_marker }
+    }
+
+    /// Returns the marker from which the list continues after this position.
+    pub(crate) fn marker(&self, position: &[u8]) -> String {
+        self.with_purpose(|purpose| self.key.issue(purpose, position))
     }
 
     /// Calls `act` with the token purpose: the byte strings that bind a marker to this list.

@@ -1,6 +1,7 @@
-//! The AWS managed policies that Keyrum evaluates, reduced to their KMS, IAM and STS actions.
+//! The AWS managed policies that Keyrum evaluates, reduced to their KMS, IAM, STS and `tag:` actions.
 //!
-//! Logged commands are authorized with these documents, so they must not change without a feature level.
+//! Logged commands are authorized with these documents, so they must not change without a feature level. Only the
+//! `tag:` actions may, because no command is authorized for one.
 //!
 //! Source: the AWS managed policies as moto 5.2.7 lists them.
 
@@ -34,6 +35,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
         let reads = "kms:Describe* kms:Get* kms:List*";
         let creation = "kms:CreateAlias kms:CreateKey kms:DeleteAlias kms:GenerateRandom";
         let iam_reads = "iam:Get* iam:List*";
+        let tag_reads = "tag:GetResources tag:GetTagKeys";
         let power_user = r#"{"Effect":"Allow","NotAction":"iam:*","Resource":"*"}"#;
         let rosa = r#"{"Effect":"Allow","Action":["kms:Encrypt","kms:Decrypt","kms:DescribeKey"],"Resource":"*","Condition":{"StringEquals":{"aws:ResourceTag/red-hat":"true"}}}"#;
         let key_power_user = allow(&[reads, creation, "kms:TagResource kms:UntagResource iam:ListRoles iam:ListUsers"]);
@@ -62,9 +64,9 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
                 "PowerUserAccess",
                 &format!("{power_user},{}", allow(&["iam:CreateServiceLinkedRole iam:ListRoles"])),
             ),
-            policy("/", "ReadOnlyAccess", &allow(&[reads, iam_reads])),
+            policy("/", "ReadOnlyAccess", &allow(&[reads, iam_reads, tag_reads, "tag:GetTagValues"])),
             policy("/service-role/", "ROSAKMSProviderPolicy", rosa),
-            policy("/", "SecurityAudit", &allow(&[reads, iam_reads])),
+            policy("/", "SecurityAudit", &allow(&[reads, iam_reads, tag_reads])),
             policy(job, "SystemAdministrator", &system_administrator),
             policy(job, "ViewOnlyAccess", &view_only),
         ];

@@ -12,9 +12,13 @@ pub const TAGS_PER_KEY_MAX: usize = 50;
 /// The prefix of tag keys that is reserved for AWS, in any combination of upper and lower case.
 const RESERVED_PREFIX: &str = "aws:";
 
+/// Returns whether a tag key is reserved for AWS, so that no caller may set or remove it.
+pub fn is_reserved_tag(name: &str) -> bool {
+    name.get(..RESERVED_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(RESERVED_PREFIX))
+}
+
 fn check_name(name: &str) -> Result<(), Refusal> {
-    let reserved = name.get(..RESERVED_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(RESERVED_PREFIX));
-    if reserved { Err(Refusal::ReservedTag) } else { Ok(()) }
+    if is_reserved_tag(name) { Err(Refusal::ReservedTag) } else { Ok(()) }
 }
 
 /// Checks that a request's tags have no reserved or duplicate keys, and returns them as a map.

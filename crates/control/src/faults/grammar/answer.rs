@@ -15,8 +15,8 @@ pub(super) struct ApiFaultArgs {
     /// for a connection reset, `truncate` for half of the response, or `slow=DURATION` to delay the normal response
     #[arg(value_name = "ERROR|silence|reset|truncate|slow=DURATION")]
     pub(super) effect: ApiFaultEffect,
-    /// Operations to affect, such as Decrypt or AssumeRole, or 'kms:*', 'sts:*' or 'iam:*' [default: all KMS operations
-    /// that can return this response]
+    /// Operations to affect, such as Decrypt or AssumeRole, or 'kms:*', 'sts:*', 'iam:*' or 'tagging:*' [default: all
+    /// KMS operations that can return this response]
     #[arg(value_name = "OPERATION")]
     pub(super) operations: Vec<String>,
     /// Fraction of the matching requests to affect, such as 10% or 0.1

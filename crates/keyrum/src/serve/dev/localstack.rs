@@ -47,8 +47,9 @@ pub(crate) async fn health(is_ready: bool, upstream: Option<&Upstream>) -> Value
             Err(cause) => document["forward"]["error"] = cause.into(),
         }
     }
-    // An upstream serves IAM in place of Keyrum.
-    for name in SERVICES.into_iter().filter(|name| upstream.is_none() || *name != "iam") {
+    for service in SERVICES.into_iter().filter(|service| upstream.is_none_or(|upstream| !upstream.replaces(service))) {
+        // LocalStack names a service as the AWS CLI does.
+        let name = if service == "tagging" { "resourcegroupstaggingapi" } else { service };
         document["services"][name] = if is_ready { "running" } else { "starting" }.into();
     }
     document
