@@ -338,7 +338,11 @@ impl RunSetup<'_> {
         }
         let certificates = Certificates::expiring(expiries, &cluster.inventory);
 
-        cluster.network.uses_tls.store(certificates.is_some(), Ordering::Relaxed);
+        if certificates.is_some() {
+            cluster.network.uses_tls.store(true, Ordering::Relaxed);
+            // A node's status describes its certificate, whose key the seed does not control.
+            keyrum_runtime::lock(&cluster.network.unseeded_hosts).push(operator::HOST.to_owned());
+        }
         certificates
     }
 

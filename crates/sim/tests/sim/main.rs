@@ -75,6 +75,13 @@ fn two_runs_of_a_seed_write_the_same_trace() {
     assert_same_trace(Run::new(seed, ONE_REGION, QUARTER_MINUTE));
 }
 
+/// Catches a traffic checksum that covers the details of certificates, which the seed does not determine.
+#[test]
+fn two_runs_with_tls_write_the_same_trace() {
+    let scenario = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/member-added-with-tls.toml");
+    assert_same_trace(Run::from_scenario(1, Path::new(scenario)));
+}
+
 /// Catches nondeterminism in the messages between Regions: in the Regions' key pairs, in key wrapping and in delivery.
 #[test]
 fn extended_two_runs_of_three_regions_write_the_same_trace() {
