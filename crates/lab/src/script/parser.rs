@@ -89,8 +89,9 @@ impl Script {
         }
         let regions = scenario.topology.regions();
         let highest_node = |region: &String| {
-            let node_adding_faults =
-                scenario.faults().filter(|fault| fault.kind.adds_node() && fault.targets.region().as_str() == region);
+            // Without a target, a fault applies to the first Region.
+            let is_in_region = |fault: &FaultPlan| fault.targets.region.as_ref().unwrap_or(&regions[0]) == region;
+            let node_adding_faults = scenario.faults().filter(|fault| fault.kind.adds_node() && is_in_region(fault));
             scenario.topology.nodes() + node_adding_faults.count() as NodeId
         };
         let mut lines = lexer::split_lines(source, first_line)?;

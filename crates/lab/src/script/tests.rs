@@ -119,6 +119,23 @@ fn mistakes_are_rejected_with_their_line() {
     }
 }
 
+/// Catches a `[[fault]]` without a Region whose new node is counted in us-east-1, and not in the first Region.
+#[test]
+fn a_listed_fault_adds_its_node_to_the_first_region() {
+    let call = |node: &str| {
+        let text = format!(
+            "title = 't'\nscript = '{node} ListKeys'\n[topology]\nregions = ['eu-west-1', 'us-east-1']\n\
+             [[fault]]\nkind = 'member-added'\nat = '1s'"
+        );
+        let scenario = Scenario::parse("s.toml".as_ref(), &text, ExecutionMode::Simulation);
+        scenario.map(drop).map_err(|error| error.to_string())
+    };
+
+    assert_eq!(call("eu-west-1/4"), Ok(()));
+    let error = call("us-east-1/4").unwrap_err();
+    assert!(error.contains("there is no node 4"), "{error}");
+}
+
 /// Catches an operation of the service model that a script cannot call.
 #[test]
 fn every_operation_can_be_called() {
