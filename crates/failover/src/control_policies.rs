@@ -55,9 +55,9 @@ impl ControlRules {
     }
 
     /// Returns the rules of one layer that the policies with these numbers have.
-    pub(crate) fn of(&self, layer: Layer, numbers: impl IntoIterator<Item = usize>) -> Vec<Rc<Rule>> {
+    pub(crate) fn of(&self, layer: Layer, numbers: impl IntoIterator<Item = usize>) -> impl Iterator<Item = &Rc<Rule>> {
         let rules = numbers.into_iter().filter_map(|number| self.rules.get(number)).flatten();
-        rules.filter(|rule| rule.layer == layer).cloned().collect()
+        rules.filter(move |rule| rule.layer == layer)
     }
 
     /// Returns all rules of the service control policies.

@@ -304,7 +304,8 @@ impl<'s> KeyCheck<'s> {
     /// Records each Allow for callers that no attempt stands for, unless a survivor provably has it too.
     fn add_unseen_callers(&self, best: Option<&Survivor<'_>>, record: &mut Record<'_>) {
         // The fix for such a cause will change what the survivors allow.
-        if record.certain_causes.iter().any(|cause| *cause <= Cause::AliasTarget || *cause == Cause::KeyPolicy) {
+        let is_in_policy = |cause: &Cause| matches!(cause, Cause::KeyPolicy | Cause::ControlPolicy);
+        if record.certain_causes.iter().any(|cause| *cause <= Cause::AliasTarget || is_in_policy(cause)) {
             return;
         }
 

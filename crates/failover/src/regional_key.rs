@@ -51,7 +51,7 @@ impl<'s> RegionalKey<'s> {
         if let Some(organization) = site.state.organization()
             && site.state.has_resource_control("Decrypt", Some(key))
         {
-            rules.extend(site.control_rules.of(Layer::ResourceControl, organization.policies_on(key.account)));
+            rules.extend(site.control_rules.of(Layer::ResourceControl, organization.policies_on(key.account)).cloned());
         }
 
         let aliases = site.aliases_of(key).map(|name| name.as_str().to_owned()).collect();

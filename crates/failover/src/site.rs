@@ -131,6 +131,7 @@ impl<'s> Site<'s> {
         let resolved = self.state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
         let control_policies = resolved.iter().flat_map(|resolved| resolved.identity_policies().control_policies);
+        let control_rules = self.control_rules.of(Layer::ServiceControl, control_policies.map(|policy| policy.number));
         let mut actor = Actor {
             name: name.to_owned(),
             id: self.interner.principal_id(name),
@@ -146,7 +147,7 @@ impl<'s> Site<'s> {
             unique_id: requester.map_or("", |requester| requester.unique_id).to_owned(),
             caller: caller.clone(),
             rules: Vec::new(),
-            control_rules: self.control_rules.of(Layer::ServiceControl, control_policies.map(|policy| policy.number)),
+            control_rules: control_rules.cloned().collect(),
             is_exempt_from_control: resolved.as_ref().is_some_and(ResolvedCaller::is_exempt_from_control_policies),
             unevaluated: Vec::new(),
             has_boundary: false,

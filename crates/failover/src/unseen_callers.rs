@@ -8,6 +8,10 @@
 //! for the audience as long as no rule tells callers apart. Otherwise an open Allow needs a proof: a surviving key must
 //! have an Allow that includes it, and no Deny that the lost key lacks. The proof compares conditions by their text, so
 //! it can miss an equivalence, but never invents one.
+//!
+//! A Deny of a service control policy counts as an open rule of every key. Its audience is the account that it limits.
+
+use std::collections::BTreeSet;
 
 use keyrum_authz::{NamedPrincipal, matches_wildcards};
 use keyrum_state::GrantPrincipal;
@@ -59,8 +63,9 @@ pub(crate) fn unproven<'m>(
     survivors: &[&'m RegionalKey<'m>],
     operations: Operations,
 ) -> Vec<Unproven<'m>> {
-    let lost = OpenRules::of(lost);
-    let survivors = Vec::from_iter(survivors.iter().map(|regional| OpenRules::of(regional)));
+    let accounts = admitted_accounts(lost);
+    let lost = OpenRules::of(lost, &accounts);
+    let survivors = Vec::from_iter(survivors.iter().map(|regional| OpenRules::of(regional, &accounts)));
 
     let mut all = Vec::new();
     for allow in lost.rules.iter().filter(|open| !open.rule.is_deny && !open.is_pinned) {
@@ -163,18 +168,27 @@ impl<'m> Claim<'_, 'm> {
 }
 
 impl<'m> OpenRules<'m> {
-    fn of(regional: &'m RegionalKey<'m>) -> Self {
-        let owner = regional.key.account;
-        let root = Side::new(regional, regional.site.actor(&regional.root_arn(owner), owner));
-        let covering = regional.rules.iter().filter(|rule| rule.may_cover(regional.key.id, &regional.arn));
-        Self { regional, rules: covering.filter_map(|rule| OpenRule::new(rule, regional, &root)).collect() }
+    /// Returns the key's own open rules, and those of the service control policies of `accounts`.
+    fn of(regional: &'m RegionalKey<'m>, accounts: &BTreeSet<AccountId>) -> Self {
+        let (site, owner) = (regional.site, regional.key.account);
+        let mut all = Vec::from_iter(regional.rules.iter().map(|rule| (rule, audiences(rule))));
+        if let Some(organization) = site.state.organization() {
+            for &account in accounts {
+                let rules = site.control_rules.of(Layer::ServiceControl, organization.policies_on(account));
+                all.extend(rules.map(|rule| (rule, vec![Some(account)])));
+            }
+        }
+
+        let root = Side::new(regional, site.actor(&regional.root_arn(owner), owner));
+        let covering = all.into_iter().filter(|(rule, _)| rule.may_cover(regional.key.id, &regional.arn));
+        let rules = covering.filter_map(|(rule, audiences)| OpenRule::new(rule, audiences, regional, &root));
+        Self { regional, rules: rules.collect() }
     }
 }
 
 impl<'m> OpenRule<'m> {
     /// Returns `None` if the rule is not open, or if a condition about the key does not hold. `root` evaluates those.
-    fn new(rule: &'m Rule, regional: &RegionalKey<'_>, root: &Side<'_>) -> Option<Self> {
-        let audiences = audiences(rule);
+    fn new(rule: &'m Rule, audiences: Vec<Audience>, regional: &RegionalKey<'_>, root: &Side<'_>) -> Option<Self> {
         if audiences.is_empty() {
             return None;
         }
@@ -185,7 +199,7 @@ impl<'m> OpenRule<'m> {
             return None;
         }
 
-        let pin = conditions.iter().find(|condition| condition.is_exact_list() && lists_callers(condition, regional));
+        let pin = conditions.iter().find(|it| it.is_exact_list() && lists_callers(rule, it, regional));
         let tells_callers_apart = match pin {
             Some(pin) => pin.values.iter().any(|arn| arn.ends_with(":root")),
             None => {
@@ -204,8 +218,9 @@ impl<'m> OpenRule<'m> {
 
     /// Returns whether this Deny applies to every request, except for those of some listed principals.
     fn spares_only_listed(&self, regional: &RegionalKey<'_>) -> bool {
-        let is_negated_list =
-            |only: &Condition| only.is_negated() && !only.operator_has("foranyvalue") && lists_callers(only, regional);
+        let is_negated_list = |only: &Condition| {
+            only.is_negated() && !only.operator_has("foranyvalue") && lists_callers(self.rule, only, regional)
+        };
         !self.rule.has_not_principal && matches!(self.conditions[..], [only] if is_negated_list(only))
     }
 
@@ -224,6 +239,25 @@ impl<'m> OpenRule<'m> {
         }
         conditions
     }
+}
+
+/// Returns the whole accounts that a key's Allows admit. The organization's sample members stand for everyone.
+fn admitted_accounts(regional: &RegionalKey<'_>) -> BTreeSet<AccountId> {
+    let lists_accounts = |condition: &&Condition| {
+        matches!(condition.key.as_str(), "kms:calleraccount" | "aws:principalaccount") && condition.is_exact_list()
+    };
+
+    let mut accounts = BTreeSet::new();
+    for rule in regional.rules.iter().filter(|rule| !rule.is_deny) {
+        for audience in audiences(rule) {
+            match (audience, rule.conditions.iter().find(lists_accounts)) {
+                (Some(account), _) => _ = accounts.insert(account),
+                (None, Some(list)) => accounts.extend(list.values.iter().filter_map(|id| id.parse::<AccountId>().ok())),
+                (None, None) => accounts.extend(regional.site.control_rules.sample_members.iter().copied()),
+            }
+        }
+    }
+    accounts
 }
 
 /// Returns the whole accounts that a rule names.
@@ -264,13 +298,15 @@ fn is_account_pattern(condition: &Condition) -> bool {
         && condition.values.iter().any(|value| value.contains(['*', '?']))
 }
 
-/// Returns whether a condition compares the caller's ARN with those of principals that can be probed.
-fn lists_callers(condition: &Condition, regional: &RegionalKey<'_>) -> bool {
+/// Returns whether a rule's condition compares the caller's ARN with those of principals that are probed. A service
+/// control policy does not add to a key's principals.
+fn lists_callers(rule: &Rule, condition: &Condition, regional: &RegionalKey<'_>) -> bool {
     let can_be_probed = |arn: &String| {
         !arn.contains(['*', '?', '$'])
             && regional.site.actor(arn, regional.key.account).policies != Policies::NoSuchPrincipal
     };
-    condition.key == "aws:principalarn"
+    rule.layer != Layer::ServiceControl
+        && condition.key == "aws:principalarn"
         && !condition.operator_has("ignorecase")
         && condition.values.iter().all(can_be_probed)
 }

@@ -131,6 +131,11 @@ pub(crate) fn unseen_callers(
     };
     let target = survivor.map_or("a replica".to_owned(), |regional| regional.title());
     let (rule, predicate, fix) = match unproven.deny {
+        Some((_, deny)) if deny.layer.is_control() => (
+            deny,
+            format!("may deny callers that the check cannot list, and that {} admits", lost.title()),
+            "Make the Deny treat both Regions alike".to_owned(),
+        ),
         Some((_, deny)) => (
             deny,
             format!("may deny callers that the check cannot list, and that {} admits", lost.title()),
