@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use aws_sdk_kms::config::Credentials;
 use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::sdk::FIRST_REGION;
 use keyrum_tests::{Dev, keyrum};
@@ -116,5 +117,57 @@ async fn the_client_can_be_in_a_vpc() {
 
     for report in [run(&dev, &["test", "calls"], 0), diagnosis(&dev).await] {
         assert!(report.contains("--client-context aws:SourceVpce="), "{report}");
+    }
+}
+
+/// Catches a GenerateRandom that skips authorization for a made-up root user, although a control policy binds it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_deny_stops_generate_random() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = small_cluster(&["--identities", &organization_file(&dir, &outside_first_region())]).await;
+    assert!(is_denied(&dev, STANDBY).await);
+
+    let request = json!({ "NumberOfBytes": 8 });
+    assert_eq!(call(&dev, FIRST_REGION, "GenerateRandom", &request).await.status, 200);
+    let denial = call(&dev, STANDBY, "GenerateRandom", &request).await.text();
+    assert!(denial.contains(BY_POLICY), "{denial}");
+}
+
+/// Catches a denial by a service control policy from which a user learns whether another account has a role.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_denial_does_not_reveal_another_accounts_role() {
+    let accounts = format!(
+        r#"
+        [[account]]
+        id = "{ACCOUNT}"
+        [[account.user]]
+        name = "ada"
+        access_keys = [{{ id = "AKIAADA0000000000001", secret = "a/secret+of=adas/0001" }}]
+        policies.own = '{{"Statement": {{"Effect": "Allow", "Action": "sts:*", "Resource": "*"}}}}'
+        [[account]]
+        id = "777788889999"
+        [[account.role]]
+        name = "present"
+        tags = {{ team = "a" }}
+        trust = '{{"Statement": {{"Effect": "Allow", "Principal": {{"AWS": "777788889999"}}, "Action": "sts:*"}}}}'
+        "#
+    );
+    let ada = Credentials::new("AKIAADA0000000000001", "a/secret+of=adas/0001", None, None, "tests");
+    let (dir, dev) = (tempfile::tempdir().unwrap(), small_cluster(&[]).await);
+    let url = dev.ready.endpoint.as_str();
+    run(&dev, &["identity", "apply", &write_file(&dir, "accounts.toml", &accounts)], 0);
+
+    // Only a Deny that applies to a role without tags may be named.
+    for is_untagged in [true, false] {
+        let condition = json!({ "Null": { "aws:ResourceTag/team": is_untagged.to_string() } });
+        run(&dev, &["identity", "apply", &organization_file(&dir, &condition)], 0);
+        for role in ["present", "missing"] {
+            let arn = format!("arn:aws:iam::777788889999:role/{role}");
+            let form = format!("Action=AssumeRole&Version=2011-06-15&RoleSessionName=build&RoleArn={arn}");
+            let response = RawRequest::sts(form).signed_with(&ada, (url, FIRST_REGION, "sts")).send(url).await.unwrap();
+            let denial = response.text();
+            assert!(denial.contains("is not authorized to perform: sts:AssumeRole"), "{denial}");
+            assert_eq!(denial.contains(BY_POLICY), is_untagged, "{denial}");
+        }
     }
 }

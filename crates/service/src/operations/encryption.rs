@@ -445,8 +445,8 @@ impl Operations {
 
     /// Generates random bytes, which needs no key.
     ///
-    /// No policy can deny this to the root user of an undeclared account (one that no operator has created), so such a
-    /// request reads no state and needs no quorum.
+    /// Only an organization can deny this to the root user of an undeclared account (one that no operator has created).
+    /// While the node knows of none, such a request reads no state and needs no quorum.
     pub async fn generate_random(
         &self,
         ctx: &RequestContext,
@@ -454,7 +454,9 @@ impl Operations {
     ) -> Result<SecretOutput, ServiceError> {
         let recipient = self.recipients().verify_recipient(ctx, input.recipient.as_ref())?;
         let mut view = None;
-        if !ctx.caller.is_root() || ctx.caller.is_declared() || input.custom_key_store_id.is_some() {
+        let is_unrestricted =
+            ctx.caller.is_root() && !ctx.caller.is_declared() && self.log().applied_state().organization().is_none();
+        if !is_unrestricted || input.custom_key_store_id.is_some() {
             let state = self.log().read(ctx).await?;
             let access =
                 KeyAccessRequest { recipient: recipient.as_ref(), ..KeyAccessRequest::new("GenerateRandom", "") };

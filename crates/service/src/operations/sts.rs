@@ -234,9 +234,8 @@ impl<'i> RoleRequest<'i> {
         let partition = state.region().partition();
         let denied = || access_denied(caller, self.input.applicant.action(), role_arn);
         let Some(role) = state.role(account, name).filter(|role| role.arn(partition) == role_arn) else {
-            // A user or role must not learn which roles another account has.
-            if caller.is_declared() && caller.account != account {
-                return Err(denied());
+            if self.hides_role_from(caller) {
+                return Err(trust::hidden_role_error(self, state, caller));
             }
 
             let why = match fallback {
@@ -251,6 +250,11 @@ impl<'i> RoleRequest<'i> {
             return Err(StsError::AccessDenied(format!("{} {why}", denied())));
         };
         Ok(role)
+    }
+
+    /// Returns whether the caller is a user or role of another account, which must not learn which roles exist.
+    fn hides_role_from(&self, caller: &Caller) -> bool {
+        caller.is_declared() && caller.account != self.account
     }
 
     fn principal(&self, role: &Role) -> SessionPrincipal {

@@ -168,9 +168,18 @@ pub(super) fn authorize_undeclared(request: &RoleRequest<'_>, state: &State, cal
     };
 
     let control_policies = resolved.identity_policies().control_policies;
+    if control_policies.is_empty() {
+        return Ok(());
+    }
     let policies = IdentitySide { control_policies, ..IdentitySide::of_root() };
     let context = AssumeRoleContext::of(request, state, caller, &BTreeMap::new());
     context.check(resolved.requester(), &policies, &ResourceSide::None).map_err(|denial| denial.error(request, caller))
+}
+
+/// Returns the one error for another account's role that is missing or does not admit the caller.
+pub(super) fn hidden_role_error(request: &RoleRequest<'_>, state: &State, caller: &Caller) -> StsError {
+    let by_organization = authorize_undeclared(request, state, caller).err();
+    by_organization.unwrap_or_else(|| access_denied(caller, request.input.applicant.action(), request.role_arn))
 }
 
 /// An action that a request needs, and that the policies do not allow.
@@ -207,9 +216,19 @@ impl TrustCheck<'_> {
         let resolved = self.state.resolve_caller(caller);
         let resolved = resolved.ok_or_else(|| access_denied(caller, "AssumeRole", self.request.role_arn))?;
         let requester = resolved.requester();
-        self.check(caller, requester, &resolved.identity_policies())
-            .map_err(|denial| denial.error(self.request, caller))?;
-        Ok(requester.kind)
+        let mut policies = resolved.identity_policies();
+        let Err(denial) = self.check(caller, requester, &policies) else {
+            return Ok(requester.kind);
+        };
+
+        // A control policy that tests the role's tags would otherwise reveal that the role exists.
+        if self.request.hides_role_from(caller) && !policies.control_policies.is_empty() {
+            policies.control_policies.clear();
+            if self.check(caller, requester, &policies).is_err_and(|denial| denial.action == "AssumeRole") {
+                return Err(hidden_role_error(self.request, self.state, caller));
+            }
+        }
+        Err(denial.error(self.request, caller))
     }
 
     /// Returns whether the role trusts its own account. `caller` only supplies the connection.
