@@ -152,6 +152,21 @@ async fn each_key_has_its_audit_record() {
     assert_eq!(summaries, [of_key(""), of_key(""), of_key("NotFoundException"), of_request]);
 }
 
+/// Catches an invalid request that leaves no record, and a record that repeats its input.
+#[tokio::test]
+async fn an_invalid_request_has_an_audit_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = small_cluster(&["--audit", dir.path().to_str().unwrap(), "--audit-required"]).await;
+
+    let input = json!({ "ResourceARNList": [MISSING_KEY], "Tags": { "owner": "unvalidated".repeat(30) } });
+    call(&dev.ready.endpoint, "TagResources", input).await;
+
+    let records = read_records(dir.path());
+    let record = records.iter().find(|record| record["eventName"] == "TagResources").expect("the request is recorded");
+    assert_eq!(record["errorCode"], "ValidationException");
+    assert!(!record.to_string().contains("unvalidated"), "{record}");
+}
+
 /// Catches a search that sees through a lag, and a request that survives its Region. `keyrum dev` and
 /// `keyrum cluster up` have different endpoints.
 #[tokio::test]

@@ -76,17 +76,20 @@ impl LocalNodes {
     ) -> Result<Vec<u8>, ApiError> {
         chosen.cross_link_to_node(request.http).await?;
         let authenticated = self.authenticate(request, chosen, mode).await?;
-        let parsed = Request::parse(operation, request)?;
+        let parsed = Request::parse(operation, request);
 
         let mut call =
             TaggingCall { nodes: self, request, chosen, authenticated, is_permitted: false, keys_written: 0 };
         let (result, parameters) = match &parsed {
-            Request::Search(search) => (call.search(search).await, Vec::new()),
-            Request::Change(change) => (call.change(change).await, change.for_audit()),
+            Ok(Request::Search(search)) => (call.search(search).await, Vec::new()),
+            Ok(Request::Change(change)) => (call.change(change).await, change.for_audit()),
+            Err(error) => (Err(error.clone()), Vec::new()),
         };
         let result = result.map_err(tagging::own_error);
 
-        let recorded = call.record(operation, &parameters, result.as_ref().err()).await;
+        // The record of an invalid request has no message, which would repeat unvalidated input.
+        let invalid = parsed.as_ref().err().map(|error| ApiError::client(error.code, ""));
+        let recorded = call.record(operation, &parameters, invalid.as_ref().or(result.as_ref().err())).await;
         let result = result.and_then(|body| recorded.map(|()| body));
         let result = result.map_err(|error| Change::interrupted(error, call.keys_written));
 
