@@ -120,8 +120,9 @@ impl InitialContents {
         match seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {
             Some(organization) => organization.warnings().iter().for_each(|warning| warn(warning)),
             None if options.load_organization => warn(
-                "--load-organization has no effect, because no seed file is a Terraform state with a complete \
-                 aws_organizations_organization",
+                "--load-organization loads nothing, because no seed file is a Terraform state with a complete \
+                 aws_organizations_organization; an organization that was loaded earlier stays until `keyrum identity \
+                 delete` removes it",
             ),
             None if identities.as_ref().is_some_and(IdentitiesFile::has_organization) => {}
             None if seeds.as_ref().is_some_and(SeedFile::is_deployed) => warn(
