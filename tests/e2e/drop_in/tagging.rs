@@ -184,8 +184,29 @@ async fn faults_reach_the_tagging_api() {
         control_at(url, "POST", "faults", throttle).await;
         assert_eq!(call(url, "GetTagKeys", json!({})).await["__type"], "ThrottledException");
 
-        control_at(url, "POST", "faults", json!({ "fault": "outage", "region": DEFAULT_REGION })).await;
         let untag = json!({ "ResourceARNList": [old], "TagKeys": ["team"] });
-        assert_eq!(call(url, "UntagResources", untag).await["__type"], "ServiceUnavailable");
+        for (kms_only, search_error) in [(true, Value::Null), (false, json!("ServiceUnavailable"))] {
+            let outage = json!({ "fault": "outage", "region": DEFAULT_REGION, "kms_only": kms_only });
+            control_at(url, "POST", "faults", outage).await;
+            assert_eq!(call(url, "UntagResources", untag.clone()).await["__type"], "ServiceUnavailable");
+            assert_eq!(call(url, "GetTagKeys", json!({})).await["__type"], search_error);
+        }
     }
+}
+
+/// Catches keys that are written one after the other, so that a request with many of them always times out.
+#[tokio::test]
+async fn twenty_keys_are_tagged_on_a_slow_disk() {
+    let cluster = Cluster::up(&ClusterSpec { test_clock: true, ..ClusterSpec::one_region(1) }).await;
+    let url = cluster.endpoint();
+    let mut keys = Vec::new();
+    for _ in 0..20 {
+        keys.push(new_key(url, "a").await);
+    }
+
+    control_at(url, "POST", "faults", json!({ "fault": "slow-disk", "node": "us-east-1/1", "by_ms": 300 })).await;
+    let response = call(url, "TagResources", json!({ "ResourceARNList": keys, "Tags": { "live": "" } })).await;
+    assert_eq!(response, json!({ "FailedResourcesMap": {} }));
+    let live = call(url, "GetResources", json!({ "TagFilters": [{ "Key": "live" }] })).await;
+    assert_eq!(arns_in(&live).len(), 20);
 }

@@ -62,8 +62,8 @@ impl Notice {
             }
             Self::Tagging => {
                 "a request for the tagging API or Resource Groups was forwarded, but the upstream (--forward) can \
-                 neither find nor tag Keyrum's keys; to send the tagging API to them instead of the upstream's \
-                 resources, start Keyrum with --serve-tagging (KEYRUM_SERVE_TAGGING=1)"
+                 neither find nor tag Keyrum's keys; with --serve-tagging (KEYRUM_SERVE_TAGGING=1), Keyrum \
+                 answers the searches and changes of tags itself, for its keys only"
             }
             Self::NoUpstreamSession => {
                 "the upstream (--forward) issued no credentials for AssumeRole, so it will not know the role's \

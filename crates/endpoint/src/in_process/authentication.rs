@@ -33,6 +33,7 @@ use crate::unverified_caller;
 const REPEAT_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The result of authenticating a request.
+#[derive(Clone)]
 pub(super) struct Authenticated {
     pub(super) context: RequestContext,
     /// Whether a role URL has replaced the root user with its role.

@@ -1,11 +1,12 @@
 //! Serves the Resource Groups Tagging API, in the Region that a request is signed for.
 //!
-//! A change writes its keys one after the other, each through KMS's own TagResource or UntagResource. Each key is thus
+//! A change writes its keys concurrently, each through KMS's own TagResource or UntagResource. Each key is thus
 //! authorized by the log, counted against KMS's quota, and recorded in the audit trail. A client error fails only its
-//! key. A server error ends the request, because a client retries a request but not a failed key.
+//! key. A server error fails the request, because a client retries a request but not a failed key.
 
 use std::ops::ControlFlow;
 
+use futures_util::future::join_all;
 use keyrum_consensus::ReadMode;
 use keyrum_server::audit::QueryCall;
 use keyrum_server::metrics::{RequestMetrics, RequestTimer};
@@ -99,7 +100,8 @@ impl LocalNodes {
     }
 }
 
-/// An authenticated request on one node.
+/// An authenticated request on one node. Each key's write has a clone, in which it can replace a stale caller.
+#[derive(Clone)]
 struct TaggingCall<'c> {
     nodes: &'c LocalNodes,
     request: &'c ApiRequest<'c>,
@@ -124,15 +126,19 @@ impl TaggingCall<'_> {
         change.check_region(&self.chosen.region)?;
         self.permit(change).await?;
 
-        let mut failures = Vec::new();
-        for arn in change.arns() {
-            match self.write_key(change, arn).await {
-                Ok(()) => self.keys_written += 1,
-                Err(error) if error.status < 500 => failures.push((arn.as_str(), error)),
-                Err(error) => return Err(error),
-            }
+        let writes = change.arns().iter().map(|arn| self.clone().write_key(change, arn));
+        let results = join_all(writes).await;
+        self.keys_written = results.iter().filter(|result| result.is_ok()).count();
+
+        let failures =
+            change.arns().iter().zip(results).filter_map(|(arn, result)| Some((arn.as_str(), result.err()?)));
+        let failures = Vec::from_iter(failures);
+        // An unknown outcome takes precedence, because another server error may say that nothing was changed.
+        let server_errors = failures.iter().map(|(_, error)| error).filter(|error| error.status >= 500);
+        match server_errors.max_by_key(|error| error.outcome_unknown) {
+            Some(error) => Err(error.clone()),
+            None => Ok(Change::response(&failures)),
         }
-        Ok(Change::response(&failures))
     }
 
     /// Checks the `tag:` permission, unless the current caller has passed that check.
@@ -148,8 +154,8 @@ impl TaggingCall<'_> {
     }
 
     /// Executes the KMS request for one key. If it finds the caller stale, only this key is repeated, so that the
-    /// response still reports what happened to the earlier ones.
-    async fn write_key(&mut self, change: &Change, arn: &str) -> Result<(), ApiError> {
+    /// response still reports what happened to the others.
+    async fn write_key(mut self, change: &Change, arn: &str) -> Result<(), ApiError> {
         let (operation, body) = change.kms_request(arn)?;
         let operation = OperationModel::of(operation);
         let (chosen, http) = (self.chosen, self.request.http);

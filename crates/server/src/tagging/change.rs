@@ -114,15 +114,14 @@ impl Change {
     }
 
     /// Returns the error of a request that a server error has ended after it had written this many keys. That error's
-    /// own message may say that nothing was changed. A repetition starts at the first key, so it may time out again.
+    /// own message may say that nothing was changed.
     pub fn interrupted(error: ApiError, written: usize) -> ApiError {
         if written == 0 {
             return error;
         }
         // Keyrum's own message.
         ApiError::outcome_unknown(format!(
-            "The request failed with {} after it had changed {written} of its resources. Send it again. If that fails \
-             too, list fewer resources in each request.",
+            "The request failed with {} after it had changed {written} of its resources. Send it again.",
             error.code
         ))
     }
@@ -139,7 +138,7 @@ fn check_names<'n>(mut names: impl Iterator<Item = &'n String>) -> Result<(), Ap
 mod tests {
     use super::*;
 
-    /// Catches a partial change that claims to have changed nothing, or whose only advice is to time out again.
+    /// Catches a partial change that claims to have changed nothing.
     #[test]
     fn an_interrupted_change_has_an_unknown_outcome() {
         let timeout = ApiError::dependency_timeout("Nothing was changed.");
@@ -147,6 +146,6 @@ mod tests {
 
         let error = Change::interrupted(timeout, 13);
         assert!(error.outcome_unknown);
-        assert!(error.message.contains("changed 13 of") && error.message.contains("fewer resources"), "{error:?}");
+        assert!(error.message.contains("changed 13 of"), "{error:?}");
     }
 }

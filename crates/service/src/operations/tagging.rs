@@ -46,6 +46,13 @@ impl Operations {
     pub async fn permit_tagging(&self, ctx: &RequestContext, operation: TaggingOperation) -> Result<(), ServiceError> {
         let state = self.log().read_for_write(ctx).await?;
         let _permit = permit_account(&state, &ctx.caller, operation.name(), "*", &NoConditions)?;
+
+        // The endpoint fails only KMS's own requests during `outage --kms-only`.
+        if self.faults.has_kms_outage() {
+            let why =
+                "KMS has an injected outage in this Region, so no tags were changed. `keyrum fault heal` ends it.";
+            return Err(ServiceError::Unavailable { why: why.to_owned() });
+        }
         Ok(())
     }
 
