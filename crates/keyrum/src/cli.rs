@@ -217,9 +217,9 @@ pub(crate) enum CliCommand {
     Lab(Lab),
     /// Inject network, disk, process and API faults into a running cluster
     ///
-    /// `kill`, `pause` and `heal` work on any cluster that `keyrum cluster up` runs. The other commands need a test
-    /// cluster: `keyrum dev`, `keyrum cluster up` without a topology file, or a cluster with `test_clock = true` in
-    /// that file. Network faults apply to a PARTY, which is a node (us-east-1/2), a Region's current leader
+    /// `kill`, `pause`, `flip`, `tear` and `heal` work on any cluster that `keyrum cluster up` runs. The other commands
+    /// need a test cluster: `keyrum dev`, `keyrum cluster up` without a topology file, or a cluster with `test_clock =
+    /// true` in that file. Network faults apply to a PARTY, which is a node (us-east-1/2), a Region's current leader
     /// (us-east-1/leader) or a whole Region (us-east-1).
     #[command(after_help = "Examples:
   # Isolate the leader of us-east-1 for 30 seconds
