@@ -7,6 +7,7 @@ use std::path::Path;
 
 use keyrum_control::controller::Controller;
 use keyrum_control::discovery::run_file::RunFile;
+use keyrum_node::deployment::ClientCondition;
 use keyrum_terminal::output;
 use keyrum_types::{Region, similar_names};
 
@@ -15,17 +16,19 @@ use crate::{Failure, selection};
 
 /// Warns about mistyped Regions in the arguments of a command that creates them.
 pub(crate) fn warn_about_regions(command: &CliCommand) {
-    let regions: Vec<&Region> = match command {
-        CliCommand::Dev(args) => args.deployment.regions.iter().chain(&args.default_region).collect(),
-        CliCommand::Lab(Lab::Explore(args)) => args.deployment.regions.iter().collect(),
-        CliCommand::Lab(Lab::Sim(args)) => args.deployment.regions.iter().collect(),
-        CliCommand::Lab(Lab::Run(args)) => args.deployment.regions.iter().collect(),
-        CliCommand::Lab(Lab::Sweep(args)) => args.deployment.regions.iter().collect(),
-        CliCommand::Lab(Lab::Compare(args)) => args.deployment.regions.iter().collect(),
-        CliCommand::Cluster(Cluster::AddRegion(args)) => vec![&args.name],
+    let (deployment, default_region) = match command {
+        CliCommand::Dev(args) => (&args.deployment, args.default_region.as_ref()),
+        CliCommand::Lab(Lab::Explore(args)) => (&args.deployment, None),
+        CliCommand::Lab(Lab::Sim(args)) => (&args.deployment, None),
+        CliCommand::Lab(Lab::Run(args)) => (&args.deployment, None),
+        CliCommand::Lab(Lab::Sweep(args)) => (&args.deployment, None),
+        CliCommand::Lab(Lab::Compare(args)) => (&args.deployment, None),
+        CliCommand::Cluster(Cluster::AddRegion(args)) => return warn_about_unknown([&args.name]),
         _ => return,
     };
-    warn_about_unknown(regions);
+
+    let client_regions = deployment.client_context.iter().filter_map(ClientCondition::region);
+    warn_about_unknown(deployment.regions.iter().chain(default_region).chain(client_regions));
 }
 
 /// Warns about each Region that AWS does not have. Such a name is allowed.

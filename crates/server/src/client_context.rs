@@ -54,6 +54,13 @@ pub struct ClientCondition {
     value: String,
 }
 
+impl ClientCondition {
+    /// Returns the Region to which the condition is limited, if any.
+    pub fn region(&self) -> Option<&Region> {
+        self.region.as_ref()
+    }
+}
+
 impl FromStr for ClientCondition {
     type Err = String;
 

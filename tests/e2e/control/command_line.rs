@@ -97,10 +97,13 @@ async fn the_banner_command_configures_a_shell() {
 /// without `Ready.`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistyped_region_gets_a_warning() {
-    let line = "dev --nodes 1 --regions us-esat-1,eu-west-1 -- true";
-    let output = Command::new(keyrum()).args(line.split(' ')).output().unwrap();
     let warning = "keyrum: warning: us-esat-1 is not an AWS Region; did you mean us-east-1?\n";
-    assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stderr)), (Some(0), warning));
+    for option in ["--regions us-esat-1,eu-west-1", "--client-context us-esat-1:aws:SecureTransport=true"] {
+        let line = format!("dev --nodes 1 {option} -- true");
+        let output = Command::new(keyrum()).args(line.split(' ')).output().unwrap();
+        assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stderr)), (Some(0), warning));
+    }
+
     let mut spec = ClusterSpec::one_region(1);
     spec.regions[0].0 = "us-esat-1";
     let cluster = Cluster::up(&spec).await;
