@@ -153,7 +153,10 @@ async fn keys_are_rotated_on_schedule() {
     let message = format!("An automatic rotation of {} is in progress or due within 20 minutes.", key.arn);
     let call = kms.rotate_key_on_demand().key_id(&key.id);
     assert_api_error(call.send().await, "ConflictException", &message);
-    assert!(advance_and_get_output(&dev, "20m").contains(", 1 key rotated"));
+    // The period of the quarterly key counts from its overdue rotation, so it ends now too.
+    assert_eq!(rotations(&account, &quarterly).await.len(), 9);
+    assert!(advance_and_get_output(&dev, "20m").contains(", 2 keys rotated"));
+    assert_eq!(rotations(&account, &quarterly).await.len(), 10);
     let entries = rotations(&account, &key).await;
     let rotation_types: Vec<_> = entries.iter().map(|entry| entry.rotation_type()).collect();
     let (on_demand, automatic) = (RotationType::OnDemand, RotationType::Automatic);
