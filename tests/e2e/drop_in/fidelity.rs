@@ -46,14 +46,14 @@ async fn the_material_tag_accepts_long_keys_and_origin_external() {
             assert!(decode_base64(&response["PublicKey"]).ends_with(public));
             let sign = json!({ "KeyId": key["KeyId"], "Message": "eA==", "SigningAlgorithm": algorithm });
             call_ok(&dev, DEFAULT_REGION, "Sign", sign).await;
-            // The tag is rejected for another key spec and on an existing key, without echoing the private key.
-            for (operation, body) in [
-                ("CreateKey", create("RSA_4096", origin)),
-                ("TagResource", json!({ "KeyId": key["KeyId"], "Tags": tags })),
-            ] {
-                let error = call(&dev, DEFAULT_REGION, operation, body).await;
-                assert!(error.status == 400 && !error.text().contains(&private[..20]), "{}", error.text());
-            }
+
+            // The tag is rejected for another key spec, without echoing the private key. An existing key drops it.
+            let error = call(&dev, DEFAULT_REGION, "CreateKey", create("RSA_4096", origin)).await;
+            assert!(error.status == 400 && !error.text().contains(&private[..20]), "{}", error.text());
+            let tagged =
+                call(&dev, DEFAULT_REGION, "TagResource", json!({ "KeyId": key["KeyId"], "Tags": tags })).await;
+            assert_eq!((tagged.status.as_u16(), tagged.text().contains(&private[..20])), (200, false));
+            assert_eq!(call_ok(&dev, DEFAULT_REGION, "ListResourceTags", key).await["Tags"], json!([]));
         }
     }
 }
