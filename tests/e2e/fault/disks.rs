@@ -177,6 +177,23 @@ async fn a_corrupted_node_serves_no_wrong_data() {
     }
 }
 
+/// The reason with which a node stops if its log has lost entries that it had acknowledged.
+const LOST_ENTRIES: &str = "is older than the node's last acknowledged write";
+
+/// Waits until a node has applied as much as any other, or has exited. Returns whether it has caught up.
+async fn catches_up(cluster: &Cluster, node: &str) -> bool {
+    let has_exited = async || cluster.status().await.iter().any(|report| report.node == node && report.pid.is_none());
+    let has_caught_up = async || {
+        let reports = cluster.status().await;
+        let applied = |report: &keyrum_tests::NodeReport| report.status.as_ref()?["applied"].as_u64();
+        reports.iter().find(|report| report.node == node).and_then(applied) == reports.iter().filter_map(applied).max()
+    };
+
+    wait::until_true("the node's recovery or exit", wait::LONG, async || has_exited().await || has_caught_up().await)
+        .await;
+    !has_exited().await
+}
+
 /// Corrupts a node of a new cluster under load, and asserts that the clients see no wrong data.
 async fn assert_corruption_does_no_harm(node: &str, corruption: &str) {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
@@ -192,14 +209,17 @@ async fn assert_corruption_does_no_harm(node: &str, corruption: &str) {
     let printed = fault(&cluster, &["error", node, corruption]).await;
     assert!(printed.contains("`keyrum fault heal` does not repair the file"), "{printed}");
 
-    // The node either recovers, or refuses to start with an error that names the file.
+    // The node refuses to start, or starts and then learns from the leader that it has lost entries, or recovers.
     let healed = cluster.run_keyrum("fault", &["heal"]).await;
     let histories = writers.stop().await;
-    if healed.status.success() {
+    if !healed.status.success() {
+        let stderr = String::from_utf8(healed.stderr).unwrap();
+        assert!(stderr.contains("store/") || stderr.contains(LOST_ENTRIES), "{corruption}: {stderr}");
+    } else if catches_up(&cluster, node).await {
         cluster.wait_for_agreement().await;
     } else {
-        let stderr = String::from_utf8(healed.stderr).unwrap();
-        assert!(stderr.contains("store/"), "{corruption}: {stderr}");
+        let output = cluster.node_output(node);
+        assert!(output.contains(LOST_ENTRIES), "{corruption}: {output}");
     }
 
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
