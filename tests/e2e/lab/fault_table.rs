@@ -175,7 +175,8 @@ fn has_stopped_node(report: &Value) -> bool {
     report["nodes"].as_array().unwrap().iter().any(|node| node["running"] == false)
 }
 
-/// Corrupts a follower, checks that it no longer runs, and replaces it with the node `new_id`.
+/// Corrupts a follower, checks that it no longer runs, and replaces it with the node `new_id`. With a damaged event
+/// history, it must start instead, and set the file aside.
 async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
     // The journal must end with an entry that the node has acknowledged.
     call(cluster, "CreateKey", json!({}), wait::LONG).await;
@@ -184,6 +185,16 @@ async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
     let node = killed["node"].as_str().unwrap();
     assert_ne!(node, cluster.leader().await);
     inject(cluster, words).await;
+
+    if words.ends_with(" history") {
+        cluster.command(&["restart", node]).await;
+        let report = cluster.status().await.into_iter().find(|report| report.node == node).unwrap();
+        let files = std::fs::read_dir(report.data.join("store/history")).unwrap();
+        let names = Vec::from_iter(files.map(|file| file.unwrap().file_name().into_string().unwrap()));
+        assert!(names.iter().any(|name| name.contains(".damaged-")), "{names:?}");
+        return;
+    }
+
     cluster.try_command(&["restart", node]).await;
     wait::until_true(words, wait::LONG, async || has_stopped_node(&fault_report(cluster).await)).await;
     cluster.command(&["remove", node]).await;
