@@ -143,7 +143,8 @@ def test_a_failure_shows_a_failed_sts_request(pytester: pytest.Pytester) -> None
                 keyrum_cluster.client("sts").get_caller_identity()
         """
     )
-    shown = ["*- keyrum ca* -*", "sts GetCallerIdentity in us-east-1 failed with ServiceUnavailable*", "*no KMS*"]
+    failure = "sts GetCallerIdentity in us-east-1 failed with ServiceUnavailable*"
+    shown = ["*- keyrum likely cause -*", failure, "*- keyrum calls -*", "*no KMS*"]
     pytester.runpytest_subprocess("--tb=short").stdout.fnmatch_lines(shown)
 
 
