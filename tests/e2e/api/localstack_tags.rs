@@ -164,6 +164,10 @@ async fn a_replica_and_a_new_key_cannot_both_get_an_id() {
     let create = |kms: &Client| with_tags(kms.create_key().multi_region(true), Some(MULTI_REGION_ID), None).send();
     create(&account.kms).await.unwrap();
     second_region.list_keys().send().await.unwrap();
+
+    // Connect the Regions first. Under the delay, the handshake would outlast ReplicateKey's check of the other Region.
+    let other = account.kms.create_key().multi_region(true).send().await.unwrap().key_metadata.unwrap().key_id;
+    account.kms.replicate_key().key_id(other).replica_region(SECOND_REGION).send().await.unwrap();
     let delay = ["fault", "delay", "400ms", FIRST_REGION, SECOND_REGION, "--data"];
     assert!(Command::new(keyrum()).args(delay).arg(dev.ready.data()).output().unwrap().status.success());
 
