@@ -19,7 +19,6 @@ use crate::animation::Animation;
 pub use crate::cause::Cause;
 use crate::finding::Finding;
 use crate::formatting::list;
-pub use crate::mismatch::Mismatch;
 use crate::space_time::SpaceTime;
 
 /// The name of the checker that verifies that a run's faults took effect.
@@ -674,6 +673,21 @@ pub struct Violation {
     /// What the offender observed, and what was allowed, if the checker knows. The finding's message says so too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mismatch: Option<Mismatch>,
+}
+
+/// How a call's result differs from the valid ones. `Display` prints the values as a sentence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mismatch {
+    pub(crate) observed: String,
+    pub(crate) allowed: String,
+    /// Whether the observed value may have been valid at an earlier time.
+    pub(crate) is_stale: bool,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Observed: {}; allowed: {}.", self.observed, self.allowed)
+    }
 }
 
 impl fmt::Display for Outcome {

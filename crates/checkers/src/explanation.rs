@@ -3,8 +3,7 @@
 
 use keyrum_types::Operation::*;
 
-use crate::experiment::{Call, Experiment, FaultWindow, Outcome};
-use crate::mismatch::Mismatch;
+use crate::experiment::{Call, Experiment, FaultWindow, Mismatch, Outcome};
 
 /// Explains why the call `offender` contradicts the other calls of a counterexample.
 pub(super) fn sentence(

@@ -362,7 +362,7 @@ impl ResultBuilder {
         message: impl fmt::Display,
         calls: Vec<usize>,
         offender: Option<usize>,
-        mismatch: Option<mismatch::Mismatch>,
+        mismatch: Option<experiment::Mismatch>,
     ) {
         let Some(offender) = offender else {
             self.report_violation(message, calls);

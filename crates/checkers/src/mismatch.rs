@@ -4,11 +4,8 @@
 //! search that found the violation thus also supplies its explanation, for every kind of object.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
-use crate::experiment::Call;
+use crate::experiment::{Call, Mismatch};
 use crate::model::{Object, ObjectId, ObjectModel, Property};
 use crate::search::{SearchEntry, SearchResult, search};
 use crate::shrink::truncate_at;
@@ -20,21 +17,6 @@ const STEPS_MAX: u64 = 300_000;
 const LISTED_MAX: usize = 4;
 /// A longer value, such as a key policy, is named after the call that wrote it.
 const VALUE_BYTES_MAX: usize = 48;
-
-/// How a call's result differs from the valid ones. `Display` prints the values as a sentence.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mismatch {
-    observed: String,
-    allowed: String,
-    /// Whether the observed value may have been valid at an earlier time.
-    pub(super) is_stale: bool,
-}
-
-impl fmt::Display for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Observed: {}; allowed: {}.", self.observed, self.allowed)
-    }
-}
 
 impl Mismatch {
     /// Describes a call that observed an outdated value.

@@ -14,10 +14,9 @@ use keyrum_types::{GrantOperation, Operation};
 use serde_json::Value;
 
 use super::linearizability::{check_objects, real_time_entry};
-use crate::experiment::{Call, Outcome};
+use crate::experiment::{Call, Mismatch, Outcome};
 use crate::formatting::count;
 use crate::key_policy::{self, Caller, Decision, Match};
-use crate::mismatch::Mismatch;
 use crate::model::call_fields::{account_of_name, is_dry_run, is_partial_dry_run, string_field};
 use crate::model::grants::{action_on_key, is_denial};
 use crate::model::{ObjectId, Property, is_weak};

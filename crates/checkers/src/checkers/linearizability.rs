@@ -10,9 +10,8 @@
 use std::collections::BTreeMap;
 
 use super::primary_order;
-use crate::experiment::{Call, Experiment, is_write};
+use crate::experiment::{Call, Experiment, Mismatch, is_write};
 use crate::formatting::count;
-use crate::mismatch::Mismatch;
 use crate::model::{Object, ObjectOp};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;

@@ -8,8 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::experiment::Call;
-use crate::mismatch::Mismatch;
+use crate::experiment::{Call, Mismatch};
 use crate::model::{ObjectHistory, ObjectId, ObjectOp, Property};
 use crate::spec::{Effect, ObjectState, Precondition, UNOBSERVED};
 use crate::{History, ResultBuilder};

@@ -21,9 +21,8 @@ use std::collections::BTreeMap;
 use keyrum_types::Operation;
 
 use super::linearizability::{call_numbers, real_time_entry};
-use crate::experiment::{Call, Experiment, FaultWindow};
+use crate::experiment::{Call, Experiment, FaultWindow, Mismatch};
 use crate::formatting::count;
-use crate::mismatch::Mismatch;
 use crate::model::{ObjectHistory, ObjectOp};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;

@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::authorization_order::Authorization;
 use super::linearizability::{call_numbers, real_time_entry};
-use crate::experiment::{Call, CheckResult, CheckVerdict, Experiment, is_write};
-use crate::mismatch::Mismatch;
+use crate::experiment::{Call, CheckResult, CheckVerdict, Experiment, Mismatch, is_write};
 use crate::model::{ObjectOp, is_weak};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;
