@@ -465,7 +465,7 @@ async fn rotate(
         }
     }
 
-    // Other commands may run while this one waits, so read the file anew each time.
+    // Other commands may run while this one waits, so reread the file each time.
     let saved = || RotationProgress::load(directory, client.world.clock.now());
     let version = match client.resumable_rotation().await? {
         Some(version) if removed.is_empty() || started_version == Some(version) => version,
