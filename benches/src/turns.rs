@@ -63,7 +63,7 @@ pub(crate) async fn compare(
     Ok(all)
 }
 
-/// The requests per second of a contestant and of its baseline in one turn.
+/// The median requests per second of a contestant and of its baseline.
 #[derive(Clone, Copy)]
 pub(crate) struct Rates {
     ours: f64,
@@ -156,16 +156,11 @@ impl Series {
         median(self.rates.clone())
     }
 
-    /// Returns this contestant's rate and the baseline's, in the turn whose ratio is the median. Each contestant's own
-    /// median could come from another turn, and their quotient would then contradict the ratio.
+    /// Compares this contestant's rate with the baseline's.
     pub(crate) fn rates_against(&self, baseline: &Self) -> Rates {
-        let ratio = |(ours, baseline): (&f64, &f64)| ours / baseline;
-        let mut turns = Vec::from_iter(self.rates.iter().zip(&baseline.rates));
-        turns.sort_by(|&a, &b| ratio(a).total_cmp(&ratio(b)));
-
-        let last = turns.len() - 1;
-        let (&ours, &baseline) = turns[last / 2];
-        Rates { ours, baseline, ratio_range: [turns[0], turns[last]].map(ratio) }
+        let mut ratios = Vec::from_iter(self.rates.iter().zip(&baseline.rates).map(|(ours, theirs)| ours / theirs));
+        ratios.sort_by(f64::total_cmp);
+        Rates { ours: self.rate(), baseline: baseline.rate(), ratio_range: [ratios[0], ratios[ratios.len() - 1]] }
     }
 
     /// Returns the responding processes' CPU time per request, in microseconds.
@@ -255,13 +250,17 @@ mod tests {
         assert_eq!(this.rates_against(&other).ratio(), 0.5);
     }
 
-    /// Catches a ratio that is not the quotient of the rates beside it, as when each is the median of its own series.
+    /// Catches a measurement that has another figure in each comparison.
     #[test]
-    fn a_comparison_shows_one_turn() {
-        let mut this = Series::new("this");
-        let mut other = Series::new("other");
-        (this.rates, other.rates) = (vec![150.0, 190.0, 100.0], vec![150.0, 200.0, 180.0]);
-        let row = this.rates_against(&other).row("", "", "other");
-        assert_eq!((row.value, row.ratio(), row.ratio_range), (190.0, Some(0.95), Some([0.5556, 1.0])));
+    fn a_series_has_one_rate_against_every_baseline() {
+        let series = |rates: [f64; 3]| Series { rates: rates.to_vec(), ..Series::new("") };
+        let ours = series([150.0, 190.0, 100.0]);
+        let [first, second] = [[150.0, 200.0, 250.0], [30.0, 50.0, 25.0]].map(|baseline| {
+            let row = ours.rates_against(&series(baseline)).row("", "", "other");
+            (row.value, row.ratio(), row.ratio_range)
+        });
+
+        assert_eq!(first, (150.0, Some(0.75), Some([0.4, 1.0])));
+        assert_eq!(second, (150.0, Some(5.0), Some([3.8, 5.0])));
     }
 }
