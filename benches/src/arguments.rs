@@ -38,7 +38,7 @@ Options:
   --keys N        number of keys for `keys` and `backup` [default: 1000000]
   --data DIR      directory for the clusters' data [default: the temporary directory]
   --keyrum FILE   the binary to measure [default: build it as `make run` does]
-  --packaged FILE the packages' binary of the same commit, for the rows in README.md
+  --packaged FILE the packages' binary of the same commit, which the part `peers` measures too
   --commit REV    the commit that --keyrum and --packaged were built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
   --emulator NAME=COMMAND
@@ -93,10 +93,6 @@ impl Part {
         Self::LargeAccount,
         Self::Sim,
     ];
-
-    /// The parts that have rows in the project's README, and therefore measure the packaged binary too.
-    pub(crate) const IN_README: [Self; 5] =
-        [Self::Create, Self::Encrypt, Self::Endpoint, Self::Failover, Self::OtherEmulators];
 }
 
 impl fmt::Display for Part {
@@ -208,8 +204,8 @@ impl Arguments {
         if arguments.parts.is_empty() {
             arguments.parts.extend(Part::ALL);
         }
-        if arguments.packaged.is_some() && !arguments.parts.iter().any(|part| Part::IN_README.contains(part)) {
-            return Err("these parts have no row in README.md, so name the packaged binary with --keyrum".to_owned());
+        if arguments.packaged.is_some() && !arguments.parts.contains(&Part::OtherEmulators) {
+            return Err("only `peers` measures --packaged; for other parts, name that binary with --keyrum".to_owned());
         }
         Ok(Some(arguments))
     }
@@ -239,7 +235,7 @@ mod tests {
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
         assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
         assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::ALL);
-        assert!(parse("create --packaged k").is_ok() && parse("keys --packaged k").is_err());
+        assert!(parse("peers --packaged k").is_ok() && parse("keys --packaged k").is_err());
         assert_eq!(parse("--emulator a=b=c").unwrap().unwrap().emulators[0].command, "b=c");
         assert!(parse("--emulator a").is_err() && parse("--emulator a=").is_err());
         assert_eq!(parse("--help").unwrap(), None);

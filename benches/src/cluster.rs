@@ -59,14 +59,6 @@ impl Cluster {
         Self::up_regions(settings, dir, &[client::REGION]).await
     }
 
-    /// Like [`Self::up`] with the packaged binary, if the run has one, in a subdirectory of `dir`.
-    pub(crate) async fn up_packaged(settings: &RunSettings, dir: &Path) -> Result<Option<Self>, Failure> {
-        match settings.for_packaged() {
-            Some(settings) => Self::up(&settings, &dir.join("packaged")).await.map(Some),
-            None => Ok(None),
-        }
-    }
-
     /// Runs `keyrum cluster up` in `dir` with one Region of one node, and waits until it is ready.
     pub(crate) async fn up_single_node(settings: &RunSettings, dir: &Path) -> Result<Self, Failure> {
         Self::up_nodes(settings, dir, &[client::REGION], "{ id = 1 }").await

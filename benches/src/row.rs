@@ -108,9 +108,13 @@ impl Row {
         Self { target: Some(target), ..self }
     }
 
+    pub(crate) fn with_packaged_ratio(self, ratio: f64) -> Self {
+        Self { packaged_ratio: Some(round(ratio)), ..self }
+    }
+
     /// Shows the row in the project's README too.
-    pub(crate) fn in_readme(self, packaged_ratio: Option<f64>) -> Self {
-        Self { is_in_readme: true, packaged_ratio: packaged_ratio.map(round), ..self }
+    pub(crate) fn in_readme(self) -> Self {
+        Self { is_in_readme: true, ..self }
     }
 
     pub(crate) fn ratio(&self) -> Option<f64> {

@@ -42,7 +42,6 @@ const SINGLE_CLIENT: Workload = Workload { label: "1 client", clients: 1, is_spr
 struct Contestants<'a> {
     keyrum: Cluster,
     etcds: Vec<(&'a str, EtcdCluster)>,
-    packaged: Option<Cluster>,
     /// The last account that was used. An account holds at most 100,000 keys, so each client has its own.
     last_account: u64,
 }
@@ -52,7 +51,6 @@ struct Outcome<'a> {
     keyrum: Series,
     /// The name and the series of the etcd with the highest rate.
     fastest_etcd: Option<(&'a str, Series)>,
-    packaged: Option<Series>,
 }
 
 impl<'a> Contestants<'a> {
@@ -68,7 +66,7 @@ impl<'a> Contestants<'a> {
             return Ok((clients, MeasuredPids::all(etcd.pids())));
         }
 
-        let cluster = self.packaged.as_ref().filter(|_| contestant > 0).unwrap_or(&self.keyrum);
+        let cluster = &self.keyrum;
         let leader = cluster.leader().await?;
         let mut clients = Vec::new();
         for node in cluster.nodes().iter().cycle().take(workload.clients) {
@@ -88,17 +86,15 @@ impl<'a> Contestants<'a> {
         report: &mut Report,
     ) -> Result<Outcome<'a>, Failure> {
         let systems = ["CreateKey"].into_iter().chain(self.etcds.iter().map(|(name, _)| *name));
-        let systems = systems.chain(self.packaged.as_ref().map(|_| "Packaged"));
         let names: Vec<_> = systems.map(|name| format!("{name}, {}", workload.label)).collect();
         let seconds = settings.slice_seconds * workload.slices;
         let connect = async |contestant| self.clients(contestant, workload).await;
         let mut all = turns::compare(&names, seconds, report, connect).await?;
 
         let keyrum = all.remove(0);
-        let packaged = all.pop_if(|_| self.packaged.is_some());
         let theirs = self.etcds.iter().map(|(name, _)| *name).zip(all);
         let fastest_etcd = theirs.max_by(|(_, a), (_, b)| a.rate().total_cmp(&b.rate()));
-        Ok(Outcome { keyrum, fastest_etcd, packaged })
+        Ok(Outcome { keyrum, fastest_etcd })
     }
 }
 
@@ -110,12 +106,8 @@ pub(crate) fn request(account: u64) -> Vec<u8> {
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("create");
-    let mut contestants = Contestants {
-        keyrum: Cluster::up(settings, &dir.join("keyrum")).await?,
-        etcds: Vec::new(),
-        packaged: Cluster::up_packaged(settings, &dir).await?,
-        last_account: 0,
-    };
+    let mut contestants =
+        Contestants { keyrum: Cluster::up(settings, &dir.join("keyrum")).await?, etcds: Vec::new(), last_account: 0 };
     for (index, program) in settings.etcds.iter().enumerate() {
         let etcd = EtcdCluster::start(program, &dir.join(format!("etcd{index}")), None).await?;
         report.baseline(&program.name);
@@ -125,10 +117,6 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     for workload in [SPREAD, ON_LEADER, SINGLE_CLIENT] {
         let outcome = contestants.measure(workload, settings, report).await?;
         report_outcome(report, workload, outcome);
-        // Only the first workload is in the README.
-        if let Some(packaged) = contestants.packaged.take() {
-            packaged.stop().await?;
-        }
     }
 
     contestants.keyrum.stop().await?;
@@ -137,7 +125,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn report_outcome(report: &mut Report, workload: Workload, Outcome { keyrum, fastest_etcd, packaged }: Outcome<'_>) {
+fn report_outcome(report: &mut Report, workload: Workload, Outcome { keyrum, fastest_etcd }: Outcome<'_>) {
     let label = &format!("CreateKey, {}", workload.label);
     let Some((etcd, baseline)) = fastest_etcd else {
         return report.skipped(label, &without_etcd(&keyrum));
@@ -152,8 +140,7 @@ fn report_outcome(report: &mut Report, workload: Workload, Outcome { keyrum, fas
 
     let rate = keyrum.rates_against(&baseline).row(label, THREE_NODES, etcd);
     if workload.is_spread {
-        let packaged = packaged.map(|series| series.rates_against(&baseline).ratio());
-        report.row(rate.with_target(Target::MinimumRatio(TARGET_RATIO)).in_readme(packaged));
+        report.row(rate.with_target(Target::MinimumRatio(TARGET_RATIO)));
         report.row(row("CPU per request, all nodes", Unit::Microseconds, Series::total_cpu_us));
     } else {
         report.row(rate);

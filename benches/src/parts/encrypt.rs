@@ -77,18 +77,14 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let cluster = Cluster::up(settings, &dir).await?;
     let bare = BareServer::start(settings, &dir.join("bare.log")).await?;
     report.baseline(&versions::of_library("hyper"));
-    let packaged = Cluster::up_packaged(settings, &dir).await?;
 
     let lease = Contestant::leader("Leader, lease", &cluster, "lease").await?;
     let pids = MeasuredPids::all(vec![bare.pid()]);
-    let mut contestants = vec![
+    let contestants = [
         Contestant { name: "Bare server", addr: bare.addr(), request: lease.request.clone(), pids },
         lease,
         Contestant::leader("Leader, linearizable", &cluster, "linearizable").await?,
     ];
-    if let Some(packaged) = &packaged {
-        contestants.push(Contestant::leader("Packaged leader, linearizable", packaged, "linearizable").await?);
-    }
 
     let names = Vec::from_iter(contestants.iter().map(|contestant| contestant.name));
     let connect = async |index: usize| {
@@ -101,13 +97,10 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         let label = format!("Encrypt on the leader's port, {mode} reads");
         series.rates_against(&all[0]).row(&label, THREE_NODES, "bare server").with_target(Target::MinimumRatio(target))
     };
-    let packaged_ratio = all.get(3).map(|series| series.rates_against(&all[0]).ratio());
     report.row(row(&all[1], "lease", LEASE_TARGET));
-    report.row(row(&all[2], "linearizable", LINEARIZABLE_TARGET).in_readme(packaged_ratio));
+    report.row(row(&all[2], "linearizable", LINEARIZABLE_TARGET));
 
-    for cluster in packaged.into_iter().chain([cluster]) {
-        cluster.stop().await?;
-    }
+    cluster.stop().await?;
     remove_dir(&dir);
     Ok(())
 }

@@ -74,136 +74,78 @@ impl Contestant {
         let pids = MeasuredPids { responding: vec![pid], all: [cluster.pids(), vec![pid]].concat() };
         Ok(Self { name, addr: addr.to_owned(), pids, key: client::create_key(addr).await? })
     }
-
-    async fn endpoint(name: &'static str, cluster: &Cluster) -> Result<Self, Failure> {
-        Self::new(name, &cluster.ready().endpoint, cluster.pid(), cluster).await
-    }
 }
 
-/// HAProxy in front of the node that led a cluster when it started.
-struct HaproxyOnLeader<'c> {
-    haproxy: Haproxy,
-    cluster: &'c Cluster,
-    leader_pid: u32,
+/// Runs a workload on the contestants in turns, and returns their series in that order. An account holds at most 100,000
+/// keys, so each client has its own, after `last_account`.
+async fn compare(
+    settings: &RunSettings,
+    workload: Workload,
+    contestants: &[Contestant],
+    last_account: &mut u64,
+    report: &mut Report,
+) -> Result<Vec<Series>, Failure> {
+    let names =
+        Vec::from_iter(contestants.iter().map(|contestant| format!("{} ({})", workload.label(), contestant.name)));
+    let connect = async |index: usize| {
+        let contestant = &contestants[index];
+        let mut clients = Vec::new();
+        for _ in 0..CLIENTS {
+            *last_account += 1;
+            let request = match workload {
+                Workload::Encrypt(mode) => encrypt::request(&contestant.key, mode),
+                Workload::CreateKey => create_key::request(*last_account),
+            };
+            clients.push(LoadClient::http(&contestant.addr, request).await?);
+        }
+        Ok((clients, contestant.pids.clone()))
+    };
+    turns::compare(&names, settings.slice_seconds, report, connect).await
 }
 
-impl<'c> HaproxyOnLeader<'c> {
-    /// Returns `None` if HAProxy is not installed.
-    async fn start(cluster: &'c Cluster, dir: &Path) -> Result<Option<Self>, Failure> {
-        let leader = cluster.leader().await?;
-        Ok(Haproxy::start(dir, leader).await?.map(|haproxy| Self { haproxy, cluster, leader_pid: leader.pid }))
+/// Compares a cluster's endpoint with `keyrum endpoint` in front of its nodes, and with HAProxy in front of its leader.
+async fn compare_throughput(settings: &RunSettings, dir: &Path, report: &mut Report) -> Result<(), Failure> {
+    let cluster = Cluster::up(settings, dir).await?;
+    let leader = cluster.leader().await?;
+    let (spreading, spreading_addr) = start_standalone_endpoint(settings, dir).await?;
+    let haproxy = Haproxy::start(dir, leader).await?;
+
+    let mut contestants = vec![
+        Contestant::new("endpoint", &cluster.ready().endpoint, cluster.pid(), &cluster).await?,
+        Contestant::new("`keyrum endpoint`", &spreading_addr, spreading.pid(), &cluster).await?,
+    ];
+    if let Some(haproxy) = &haproxy {
+        report.baseline(&haproxy.name);
+        contestants.push(Contestant::new("HAProxy", &haproxy.addr, haproxy.pid(), &cluster).await?);
     }
 
-    async fn contestant(&self, name: &'static str) -> Result<Contestant, Failure> {
-        Contestant::new(name, &self.haproxy.addr, self.haproxy.pid(), self.cluster).await
-    }
-
-    async fn check_leader(&self) -> Result<(), Failure> {
-        if self.cluster.leader().await?.pid != self.leader_pid {
+    let mut last_account = 0;
+    for workload in Workload::ALL {
+        let series = compare(settings, workload, &contestants, &mut last_account, report).await?;
+        if cluster.leader().await?.pid != leader.pid {
             return Err("the leader changed, so HAProxy called a follower; repeat the part on an idle machine".into());
         }
-        Ok(())
-    }
-}
 
-/// Compares the endpoint's throughput with that of other proxies.
-struct Throughput<'s> {
-    settings: &'s RunSettings,
-    endpoint: Contestant,
-    /// The last account that was used. An account holds at most 100,000 keys, so each client has its own.
-    last_account: u64,
-}
-
-impl Throughput<'_> {
-    /// Runs a workload on the endpoint and on the others in turns, and returns their series in that order.
-    async fn compare(
-        &mut self,
-        workload: Workload,
-        others: &[Contestant],
-        report: &mut Report,
-    ) -> Result<Vec<Series>, Failure> {
-        let contestants = Vec::from_iter([&self.endpoint].into_iter().chain(others));
-        let names =
-            Vec::from_iter(contestants.iter().map(|contestant| format!("{} ({})", workload.label(), contestant.name)));
-        let last_account = &mut self.last_account;
-        let connect = async |index: usize| {
-            let contestant = contestants[index];
-            let mut clients = Vec::new();
-            for _ in 0..CLIENTS {
-                *last_account += 1;
-                let request = match workload {
-                    Workload::Encrypt(mode) => encrypt::request(&contestant.key, mode),
-                    Workload::CreateKey => create_key::request(*last_account),
-                };
-                clients.push(LoadClient::http(&contestant.addr, request).await?);
-            }
-            Ok((clients, contestant.pids.clone()))
+        let against = |index: usize, label: String, target: f64| {
+            let row = series[0].rates_against(&series[index]).row(&label, THREE_NODES, contestants[index].name);
+            row.with_target(Target::MinimumRatio(target))
         };
-        turns::compare(&names, self.settings.slice_seconds, report, connect).await
+        report.row(against(1, workload.spreading_label(), SPREADING_TARGET));
+        if haproxy.is_some() {
+            report.row(against(2, workload.label(), HAPROXY_TARGET));
+        } else {
+            report.skipped(&workload.label(), &format!("HAProxy is not installed: {}", haproxy::INSTALL));
+        }
     }
 
-    /// Compares each workload with `keyrum endpoint` in front of the endpoint's own cluster, which runs in `dir`.
-    async fn against_spreading(&mut self, cluster: &Cluster, dir: &Path, report: &mut Report) -> Result<(), Failure> {
-        let (process, addr) = start_standalone_endpoint(self.settings, dir).await?;
-        let others = [Contestant::new("`keyrum endpoint`", &addr, process.pid(), cluster).await?];
-        for workload in Workload::ALL {
-            let series = self.compare(workload, &others, report).await?;
-            let row = series[0].rates_against(&series[1]).row(&workload.spreading_label(), THREE_NODES, others[0].name);
-            report.row(row.with_target(Target::MinimumRatio(SPREADING_TARGET)));
-        }
-        process.stop().await
-    }
-
-    /// Compares each workload with HAProxy in front of the leader of the endpoint's own cluster. HAProxy's rate depends on
-    /// the nodes behind it, so the packaged binary's cluster has its own HAProxy.
-    async fn against_haproxy(&mut self, cluster: &Cluster, dir: &Path, report: &mut Report) -> Result<(), Failure> {
-        let Some(baseline) = HaproxyOnLeader::start(cluster, dir).await? else {
-            let reason = format!("HAProxy is not installed: {}", haproxy::INSTALL);
-            Workload::ALL.iter().for_each(|workload| report.skipped(&workload.label(), &reason));
-            return Ok(());
-        };
-        report.baseline(&baseline.haproxy.name);
-
-        let mut others = vec![baseline.contestant("HAProxy").await?];
-        let mut baselines = vec![baseline];
-        let packaged = Cluster::up_packaged(self.settings, dir).await?;
-        if let Some(packaged) = &packaged
-            && let Some(baseline) = HaproxyOnLeader::start(packaged, &dir.join("packaged")).await?
-        {
-            others.push(Contestant::endpoint("packaged endpoint", packaged).await?);
-            others.push(baseline.contestant("HAProxy with packaged nodes").await?);
-            baselines.push(baseline);
-        }
-
-        for workload in Workload::ALL {
-            let is_in_readme = matches!(workload, Workload::Encrypt("linearizable"));
-            let series = self.compare(workload, if is_in_readme { &others } else { &others[..1] }, report).await?;
-            for baseline in &baselines {
-                baseline.check_leader().await?;
-            }
-
-            let rates = Vec::from_iter(series.chunks(2).map(|pair| pair[0].rates_against(&pair[1])));
-            let row = rates[0].row(&workload.label(), THREE_NODES, others[0].name);
-            let row = row.with_target(Target::MinimumRatio(HAPROXY_TARGET));
-            report.row(if is_in_readme { row.in_readme(rates.get(1).map(|packaged| packaged.ratio())) } else { row });
-        }
-
-        if let Some(packaged) = packaged {
-            packaged.stop().await?;
-        }
-        Ok(())
-    }
+    drop(haproxy);
+    spreading.stop().await?;
+    cluster.stop().await
 }
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("endpoint");
-    let cluster = Cluster::up(settings, &dir).await?;
-    let endpoint = Contestant::endpoint("endpoint", &cluster).await?;
-    let mut throughput = Throughput { settings, endpoint, last_account: 0 };
-
-    throughput.against_spreading(&cluster, &dir, report).await?;
-    throughput.against_haproxy(&cluster, &dir, report).await?;
-    cluster.stop().await?;
+    compare_throughput(settings, &dir, report).await?;
     remove_dir(&dir);
 
     for (event, signal) in [("killed", Signal::KILL), ("paused", Signal::STOP)] {

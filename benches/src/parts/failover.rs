@@ -61,14 +61,11 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 /// Compares Keyrum with etcd. Without an election timeout, each has its default.
 async fn compare(settings: &RunSettings, election_timeout_ms: Option<u64>, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("failover");
-    let binaries = Vec::from_iter([settings.clone()].into_iter().chain(settings.for_packaged()));
-    let (mut ours, mut packaged) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
     let mut theirs = vec![Vec::new(); settings.etcds.len()];
     for round in 0..ROUNDS {
-        for (settings, times) in binaries.iter().zip([&mut ours, &mut packaged]) {
-            times.push(keyrum_failover_ms(settings, &dir, Signal::KILL, Via::Followers, election_timeout_ms).await?);
-            remove_dir(&dir);
-        }
+        ours.push(keyrum_failover_ms(settings, &dir, Signal::KILL, Via::Followers, election_timeout_ms).await?);
+        remove_dir(&dir);
         if round >= ETCD_ROUNDS {
             continue;
         }
@@ -93,7 +90,7 @@ async fn compare(settings: &RunSettings, election_timeout_ms: Option<u64>, repor
         .with("max", maximum(&ours), Unit::Milliseconds)
         .with_target(Target::Limit(limit));
     if let Some(&(etcd, etcd_ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
-        row = row.against(etcd, etcd_ms).in_readme(settings.packaged.is_some().then(|| median(packaged) / etcd_ms));
+        row = row.against(etcd, etcd_ms);
     }
     report.row(row);
     Ok(())

@@ -58,6 +58,16 @@ enum Workload {
     CreateKey,
 }
 
+impl Workload {
+    /// Returns with how many of the fastest emulators the project's README compares the workload.
+    fn rows_in_readme(self) -> usize {
+        match self {
+            Self::Encrypt => 3,
+            Self::Decrypt | Self::CreateKey => 1,
+        }
+    }
+}
+
 const WORKLOADS: [(&str, Workload); 3] =
     [("Encrypt", Workload::Encrypt), ("Decrypt", Workload::Decrypt), ("CreateKey", Workload::CreateKey)];
 
@@ -166,8 +176,7 @@ async fn start_clusters(settings: &RunSettings, dir: &Path) -> Result<[Cluster; 
     ])
 }
 
-/// Compares each cluster with each other emulator, of which the fastest comes first. The README shows a test's cluster
-/// against the fastest, and Encrypt under `keyrum dev` against all.
+/// Compares each cluster with each other emulator, of which the fastest comes first. The README shows `keyrum dev`.
 fn report_workload(
     report: &mut Report,
     (label, workload): (&str, Workload),
@@ -179,13 +188,15 @@ fn report_workload(
         let label = format!("{label} on {name}, {CONNECTIONS} clients");
         for (rank, (other, theirs)) in others.iter().enumerate() {
             let mut row = from_source[index].rates_against(theirs).row(&label, setup, &other.name);
+            if let Some(packaged) = packaged.get(index) {
+                row = row.with_packaged_ratio(packaged.rates_against(theirs).ratio());
+            }
 
-            let is_closest_match = setup == FIXTURE && rank == 0;
-            if is_closest_match && workload != Workload::CreateKey {
+            if setup == FIXTURE && rank == 0 && workload != Workload::CreateKey {
                 row = row.with_target(Target::MinimumRatio(TARGET_RATIO));
             }
-            if is_closest_match || (setup != FIXTURE && workload == Workload::Encrypt) {
-                row = row.in_readme(packaged.get(index).map(|series| series.rates_against(theirs).ratio()));
+            if setup != FIXTURE && rank < workload.rows_in_readme() {
+                row = row.in_readme();
             }
             report.row(row);
         }

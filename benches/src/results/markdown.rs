@@ -28,7 +28,7 @@ pub(super) fn page(results: &Results) -> String {
     let mut text = format!(
         "# Benchmark results\n\n`make bench` generates this page from [results.json](results.json).\n\
          [Benchmarks](README.md) explains how each row is measured. The targets are the project's own goals.\n\
-         Rates come from the turn with the median ratio, which is followed by the lowest and the highest.\n\n{}\n\
+         A rate is the median of its turns. After a ratio come the lowest and the highest ratio of a single turn.\n\n{}\n\
          ## Headline figures\n\n![Each headline figure relative to its target](results.svg)\n\n{}",
         provenance(results, &Part::ALL),
         headline_table(results),
@@ -54,9 +54,7 @@ pub(crate) fn terminal_output(results: &Results, requested: &[Part]) -> String {
 /// Returns the README's comparisons with the build that they describe.
 pub(super) fn readme_table(results: &Results) -> String {
     let mut table = header(&["Measurement", "Compared with", "Binary of `make run`", "Packaged binary"]);
-    // Most readers choose between emulators, which the last of these parts measures.
-    let parts = Vec::from_iter(results.in_order());
-    for row in parts.iter().rev().flat_map(|(_, part)| &part.report.rows).filter(|row| row.is_in_readme) {
+    for row in results.rows().filter(|row| row.is_in_readme) {
         let baseline = row.baseline.as_ref().map(figure).unwrap_or_default();
         let from_source = format!("{} ({})", comparison(row.ratio(), row.unit), row.unit.format(row.value));
         table += &table_row(&[&row.label, &baseline, &from_source, &comparison(row.packaged_ratio, row.unit)]);

@@ -170,7 +170,7 @@ fn the_packaged_binary_has_the_same_commit() {
         let source = BinarySource::Stated { commit: commit.to_owned() };
         Build { packaged: Some(Binary { sha256: sha256.to_owned(), source, ..build().keyrum }), ..build() }
     };
-    let resume = |stored: &Results, build| Results::resume(Ok(stored.clone()), build, &[Part::Create]);
+    let resume = |stored: &Results, build| Results::resume(Ok(stored.clone()), build, &[Part::OtherEmulators]);
     assert!(resume(&stored(), with_packaged("bb", "decade00")).unwrap_err().contains("one commit"));
 
     let both = resume(&stored(), with_packaged("bb", "c0ffee00")).unwrap();
@@ -184,8 +184,9 @@ fn the_packaged_binary_has_the_same_commit() {
 #[test]
 fn both_pages_show_the_same_comparisons() {
     let mut part = part_result(Ending::Completed, &[("Internal", None)]);
-    part.report.row(Row::new("Rate", "", 100.0, Unit::PerSecond).against("etcd", 250.0).in_readme(Some(1.5)));
-    part.report.row(Row::new("Time", "", 50.0, Unit::Milliseconds).against("etcd", 100.0).in_readme(None));
+    let rate = Row::new("Rate", "", 100.0, Unit::PerSecond).against("etcd", 250.0);
+    part.report.row(rate.with_packaged_ratio(1.5).in_readme());
+    part.report.row(Row::new("Time", "", 50.0, Unit::Milliseconds).against("etcd", 100.0).in_readme());
     let mut results = Results::new(build());
     results.record(Part::Create, part);
 
