@@ -122,7 +122,7 @@ async fn compare_throughput(settings: &RunSettings, dir: &Path, report: &mut Rep
     let mut last_account = 0;
     for workload in Workload::ALL {
         let series = compare(settings, workload, &contestants, &mut last_account, report).await?;
-        if cluster.leader().await?.pid != leader.pid {
+        if haproxy.is_some() && cluster.leader().await?.pid != leader.pid {
             return Err("the leader changed, so HAProxy called a follower; repeat the part on an idle machine".into());
         }
 
