@@ -162,7 +162,9 @@ impl TaggingCall<'_> {
         let mut audit_record = chosen.audit.as_ref().map(|audit| audit.begin(operation, http)).transpose()?;
 
         let result = loop {
-            self.permit(change).await?;
+            if let Err(denial) = self.permit(change).await {
+                break Err(denial);
+            }
             let input = validate::check(operation, &body)?;
             if let Some(audit_record) = &mut audit_record {
                 audit_record.validated(&input, &mut self.authenticated.context);
