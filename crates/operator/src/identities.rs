@@ -33,6 +33,23 @@ pub use bootstrap::declare_initial_identities;
 /// How often a node is polled for its progress while it applies a file.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+const USER_EXAMPLE: &str = r#"a user:
+  [[account]]
+  id = "111122223333"
+  [[account.user]]
+  name = "developer""#;
+
+const ORGANIZATION_EXAMPLE: &str = r#"an organization:
+  [organization]
+  id = "o-a1b2c3d4e5"
+  root = "r-ab12"
+  management_account = "999988887777"
+  members = { "111122223333" = ["ou-ab12-11111111"] }
+  [[organization.service_control_policy]]
+  name = "no-decrypt"
+  targets = ["ou-ab12-11111111"]
+  document = '{"Statement": {"Effect": "Deny", "Action": "kms:Decrypt", "Resource": "*"}}'"#;
+
 /// An identities file that has been parsed, and validated as far as that is possible without a cluster.
 pub struct IdentitiesFile {
     file: PathBuf,
@@ -55,8 +72,7 @@ pub enum IdentitiesError {
     },
     /// The file's contents are invalid.
     #[error("the identities file {}, line {line}: {problem}; nothing was changed. Correct the file. This one \
-             declares a user:\n  [[account]]\n  id = \"111122223333\"\n  [[account.user]]\n  name = \"developer\"",
-            file.display())]
+             declares {example}", file.display())]
     Malformed {
         /// The path of the identities file.
         file: PathBuf,
@@ -64,6 +80,8 @@ pub enum IdentitiesError {
         line: usize,
         /// A description of the problem. It never contains a secret.
         problem: String,
+        /// A short valid file with the same kind of identity.
+        example: &'static str,
     },
     /// The file was not applied, or only partly.
     #[error("cannot apply the identities file {}: {cause}. Identities that were already created are kept; correct \
@@ -90,18 +108,31 @@ pub enum IdentitiesError {
     NoSuchIdentity(String),
 }
 
+impl IdentitiesError {
+    /// Returns the error for a line of a file with this text.
+    fn malformed(file: &Path, text: &str, line: usize, problem: String) -> Self {
+        let headers = text.lines().take(line).filter_map(|line| line.trim_start().strip_prefix('['));
+        let names = headers.map(|header| header.trim_start_matches(['[', ' ']));
+        let table = names.filter(|name| name.starts_with(char::is_alphabetic)).last();
+        // A misspelled or misplaced table counts too.
+        let is_in_organization = table.is_some_and(|name| name.starts_with("org") || name.contains("control_policy"));
+        let example = if is_in_organization { ORGANIZATION_EXAMPLE } else { USER_EXAMPLE };
+        Self::Malformed { file: file.to_owned(), line, problem, example }
+    }
+}
+
 impl IdentitiesFile {
     /// Reads and validates an identities file. Prints a warning if every user of the machine can read or modify it.
     pub fn read(file: &Path) -> Result<Self, IdentitiesError> {
         let bytes =
             std::fs::read(file).map_err(|cause| IdentitiesError::Unreadable { file: file.to_owned(), cause })?;
         exposure::warn_if_file_exposed(file);
-        let text = text::decode(&bytes).and_then(text::normalize_line_ends).map_err(|error| {
-            IdentitiesError::Malformed { file: file.to_owned(), line: error.line, problem: error.problem.to_owned() }
-        })?;
+        let text = text::decode(&bytes)
+            .and_then(text::normalize_line_ends)
+            .map_err(|error| IdentitiesError::malformed(file, "", error.line, error.problem.to_owned()))?;
         let mut contents = parse(file, &text)?;
 
-        let malformed = |line, problem| IdentitiesError::Malformed { file: file.to_owned(), line, problem };
+        let malformed = |line, problem| IdentitiesError::malformed(file, &text, line, problem);
         // The plan is the list of accounts to create, with their users and roles.
         let invalid =
             |error: IdentityFileError| malformed(LineIndex::build(&text).line_of_error(&error), error.to_string());
@@ -210,11 +241,8 @@ fn read_policy(file: &Path) -> Result<String, String> {
 fn parse(file: &Path, text: &str) -> Result<IdentitiesForm, IdentitiesError> {
     toml::from_str(text).map_err(|error| {
         let line = line_of(text, error.span().map_or(0, |span| span.start));
-        IdentitiesError::Malformed {
-            file: file.to_owned(),
-            line,
-            problem: parse_errors::simplify_message(&parse_errors::redact_string_value(error.message()), text, line),
-        }
+        let problem = parse_errors::simplify_message(&parse_errors::redact_string_value(error.message()), text, line);
+        IdentitiesError::malformed(file, text, line, problem)
     })
 }
 
@@ -369,6 +397,25 @@ mod tests {
         assert!(error().contains("line 6") && error().contains("must have the Effect Deny"), "{}", error());
         std::fs::write(&policy, statement).unwrap();
         assert!(IdentitiesFile::read(&file).unwrap().has_organization());
+    }
+
+    /// Catches an error whose example is invalid, or shows another kind of identity than the mistaken one.
+    #[test]
+    fn an_error_has_a_valid_example_of_its_kind() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("identities.toml");
+        let read = |text: String| {
+            std::fs::write(&file, text).unwrap();
+            IdentitiesFile::read(&file).map(drop).map_err(|error| error.to_string())
+        };
+        let [user, organization] = [USER_EXAMPLE, ORGANIZATION_EXAMPLE].map(|text| text.split_once('\n').unwrap().1);
+
+        assert_eq!(read(format!("{user}\n{organization}")), Ok(()));
+        assert!(read(format!("{user}\n{organization}\nmistake = 1")).unwrap_err().ends_with(organization));
+        for (right, wrong) in [("Deny", "Forbid"), ("[organization]", "[ organisation ]"), ("organization.", "")] {
+            assert!(read(organization.replace(right, wrong)).unwrap_err().ends_with(organization), "{wrong}");
+        }
+        assert!(read(format!("{organization}\n{user}\nmistake = 1")).unwrap_err().ends_with(user));
     }
 
     /// Catches an error that names the wrong line, or that reveals a secret.
