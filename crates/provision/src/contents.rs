@@ -126,7 +126,7 @@ impl InitialContents {
             ),
             None if identities.as_ref().is_some_and(IdentitiesFile::has_organization) => {}
             None if seeds.as_ref().is_some_and(SeedFile::is_deployed) => warn(
-                "an organization's service control and resource control policies are not included, so AWS may deny what \
+                "no service control or resource control policies are loaded from the seed files, so AWS may deny what \
                  Keyrum allows",
             ),
             None => {}

@@ -21,6 +21,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use keyrum_state::Organization;
+
 use self::creation::Creation;
 pub(crate) use self::creation::group_by_region;
 use self::difference::Notice;
@@ -128,6 +130,11 @@ pub(crate) async fn run(
     if let Some(wanted) = &description.organization {
         let installed = organization::install(wanted, regions.home, update).await;
         summary += &installed.map_err(|error| failed(error.to_string()))?;
+    } else if let Some(Organization { id, .. }) = regions.states[regions.home.region()].organization() {
+        summary += &format!(
+            "keyrum: the organization {id} applies, although the seed files did not load it; see `keyrum identity show \
+             {id}`\n"
+        );
     }
     if has_stacks {
         let name_warnings = record.finish(description, files, &regions, update, &mut notice).await.map_err(failed)?;

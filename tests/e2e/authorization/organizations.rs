@@ -105,6 +105,47 @@ async fn the_organization_is_an_identity() {
     }
 }
 
+/// Writes a Terraform state whose organization keeps the account in the first Region, and returns its path.
+fn organization_state(dir: &tempfile::TempDir) -> String {
+    let arn = |resource: &str| format!("arn:aws:organizations::999988887777:{resource}");
+    let resource = |kind: &str, attributes: Value| json!({ "mode": "managed", "type": kind, "name": "main", "instances": [{ "attributes": attributes }] });
+    let organization = json!({
+        "arn": arn("organization/o-a1b2c3d4e5"), "master_account_id": "999988887777", "roots": [{ "id": "r-ab12" }],
+        "accounts": [{ "id": ACCOUNT }],
+    });
+    let statement = json!({ "Effect": "Deny", "Action": "*", "Resource": "*", "Condition": outside_first_region() });
+    let policy = json!({
+        "arn": arn("policy/o-a1b2c3d4e5/service_control_policy/p-guardrail"),
+        "content": json!({ "Statement": statement }).to_string(),
+    });
+    let resources = [
+        resource("aws_organizations_organization", organization),
+        resource("aws_organizations_policy", policy),
+        resource("aws_organizations_policy_attachment", json!({ "policy_id": "p-guardrail", "target_id": "r-ab12" })),
+    ];
+    write_file(dir, "terraform.tfstate", &json!({ "version": 4, "lineage": "a", "resources": resources }).to_string())
+}
+
+/// Catches a state's organization that is loaded without the flag, and a start that is silent about one that still applies.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_says_whether_a_states_organization_applies() {
+    let dir = tempfile::tempdir().unwrap();
+    let (state, data) = (organization_state(&dir), dir.path().join("data"));
+    let args = ["--nodes", "1", "--data", data.to_str().unwrap(), "--seed-file", &state];
+    let [not_loaded, loaded, retained] = ["no service control", "o-a1b2c3d4e5: accounts", "o-a1b2c3d4e5 applies"];
+
+    for (flags, applies, notes) in [
+        (&[][..], false, &[not_loaded][..]),
+        (&["--load-organization"], true, &[loaded]),
+        (&[], true, &[not_loaded, retained]),
+    ] {
+        let dev = Dev::start(&[&args, flags].concat()).await;
+        assert_eq!(is_denied(&dev, STANDBY).await, applies);
+        let output = dev.output();
+        assert_eq!(Vec::from_iter([not_loaded, loaded, retained].into_iter().filter(|it| output.contains(it))), notes);
+    }
+}
+
 /// Catches a client's condition key that is not set or is set in the wrong Region, and a denial that does not name the
 /// setting.
 #[tokio::test(flavor = "multi_thread")]
