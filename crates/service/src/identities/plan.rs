@@ -326,8 +326,12 @@ impl IdentityManager {
         if plan.iter().any(|account| account.organization.is_some()) {
             self.log.wait_for_feature(Feature::Organizations).await;
         }
-        if organization.is_some() {
-            self.log.wait_for_feature(Feature::ControlPolicies).await;
+        match organization {
+            // If the level stays too low, the plan is rejected below.
+            Some(_) if replace => drop(self.log.require_feature(Feature::ControlPolicies).await),
+            // A start waits longer, because its other nodes may be starting too.
+            Some(_) => self.log.wait_for_feature(Feature::ControlPolicies).await,
+            None => {}
         }
 
         // Try the whole plan on a copy of the state first.

@@ -17,7 +17,7 @@ use keyrum_service::{
     IdentityError, IdentityReport, ListKeysInput, RequestContext, Retry, RolePlan, Service, ServiceError, Settings,
     StsError, UserPlan,
 };
-use keyrum_state::{Caller, Feature, IdentityName, Refusal};
+use keyrum_state::{Caller, Feature, IdentityName, Organization, Refusal, command};
 use keyrum_types::{AccountId, Clock, UnixMillis};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -220,6 +220,30 @@ async fn a_plan_creates_only_missing_identities() {
     // The only Region already has the identity, so no replication is pending.
     let propagation = service.identities().wait_for_identity_replication(&[ada], Instant::now()).await.unwrap();
     assert_eq!((propagation.applied.len(), propagation.pending.len()), (1, 0));
+    fixture.shutdown().await;
+}
+
+/// Catches an operator who waits for half a minute to learn that a node is too old for an organization.
+#[tokio::test(start_paused = true)]
+async fn an_organization_is_refused_quickly_at_a_low_level() {
+    let fixture = Fixture::new().await;
+    // That task would raise the feature level further.
+    fixture.clock_task.abort();
+    let raise = command::RaiseFeatureLevel { level: Feature::ControlPolicies.level() - 1 };
+    fixture.service.group().propose(None, fixture.clock.now(), raise.into()).await.unwrap();
+    let organization = Organization {
+        id: "o-a1b2c3d4e5".to_owned(),
+        root: "r-ab12".to_owned(),
+        management_account: account(),
+        members: BTreeMap::new(),
+        policies: Vec::new(),
+        attachments: BTreeMap::new(),
+    };
+
+    let start = Instant::now();
+    let rejected = fixture.service.identities().apply_identities(&[], Some(&organization), REPLACE).await.err();
+    assert!(matches!(rejected, Some(IdentityError::PlanRejected(Refusal::FeatureLevelTooLow { .. }))), "{rejected:?}");
+    assert_eq!(start.elapsed().as_secs(), 3);
     fixture.shutdown().await;
 }
 
