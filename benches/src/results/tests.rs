@@ -222,3 +222,12 @@ fn the_published_results_are_complete() {
     let table = markdown::readme_table(&results);
     assert!(table.contains("fakecloud") && !table.contains("not measured"), "see benches/README.md:\n{table}");
 }
+
+/// Catches a README whose table outgrows five rows, omits an operation, or shows a cluster that it does not start.
+#[test]
+fn the_readme_shows_only_its_own_cluster() {
+    let results = files::load(crate::binary::repository()).unwrap();
+    let rows = results.rows().filter(|row| row.is_in_readme);
+    let operations = Vec::from_iter(rows.map(|row| row.label.split_once(" on `keyrum dev`").unwrap().0));
+    assert_eq!(operations, ["Encrypt", "Encrypt", "Encrypt", "Decrypt", "CreateKey"]);
+}
