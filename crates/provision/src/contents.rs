@@ -126,8 +126,8 @@ impl InitialContents {
             ),
             None if identities.as_ref().is_some_and(IdentitiesFile::has_organization) => {}
             None if seeds.as_ref().is_some_and(SeedFile::is_deployed) => warn(
-                "no service control or resource control policies are loaded from the seed files, so AWS may deny what \
-                 Keyrum allows",
+                "an organization's service control and resource control policies are not loaded from the seed files, so \
+                 AWS may deny what Keyrum allows",
             ),
             None => {}
         }

@@ -132,7 +132,7 @@ async fn a_start_says_whether_a_states_organization_applies() {
     let dir = tempfile::tempdir().unwrap();
     let (state, data) = (organization_state(&dir), dir.path().join("data"));
     let args = ["--nodes", "1", "--data", data.to_str().unwrap(), "--seed-file", &state];
-    let [not_loaded, loaded, retained] = ["no service control", "o-a1b2c3d4e5: accounts", "o-a1b2c3d4e5 applies"];
+    let [not_loaded, loaded, retained] = ["not loaded from", "o-a1b2c3d4e5: accounts", "o-a1b2c3d4e5 applies"];
 
     for (flags, applies, notes) in [
         (&[][..], false, &[not_loaded][..]),
