@@ -458,11 +458,22 @@ export class Cluster {
      *
      * AWS client errors are retried, because requests can fail until a new leader is elected.
      * @template T
+     * @template [Wanted=T] The type that the caller assigns the result to, which need not allow null or undefined.
+     * @overload
      * @param {() => T | Promise<T>} condition
      * @param {number} [within] The timeout in milliseconds (default: 10,000).
+     * @returns {Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>}
+     */
+    waitFor<T, Wanted = T>(condition: () => T | Promise<T>, within?: number | undefined): Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>;
+    /**
+     * The signature that subclasses and mocks implement.
+     * @template T
+     * @overload
+     * @param {() => T | Promise<T>} condition
+     * @param {number} [within]
      * @returns {Promise<T>}
      */
-    waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<T>;
+    waitFor<T>(condition: () => T | Promise<T>, within?: number | undefined): Promise<T>;
     /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
     output(): string;
     /**

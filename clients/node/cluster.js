@@ -932,9 +932,22 @@ class Cluster {
    *
    * AWS client errors are retried, because requests can fail until a new leader is elected.
    * @template T
+   * @template [Wanted=T] The type that the caller assigns the result to, which need not allow null or undefined.
+   * @overload
    * @param {() => T | Promise<T>} condition
    * @param {number} [within] The timeout in milliseconds (default: 10,000).
+   * @returns {Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>}
+   */
+  /**
+   * The signature that subclasses and mocks implement.
+   * @template T
+   * @overload
+   * @param {() => T | Promise<T>} condition
+   * @param {number} [within]
    * @returns {Promise<T>}
+   */
+  /**
+   * @param {() => unknown} condition
    */
   async waitFor(condition, within = 10_000) {
     // Unlike `Date`, this clock keeps running under a test framework's fake timers.
@@ -943,7 +956,7 @@ class Cluster {
       let failed;
       try {
         const value = await condition();
-        if (value) return /** @type {any} */ (value);
+        if (value) return value;
       } catch (error) {
         // The AWS SDK adds `$metadata` to every request error.
         if (!(error instanceof Error && '$metadata' in error)) throw error;

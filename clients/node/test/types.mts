@@ -3,6 +3,19 @@ import { Cluster, KeyrumError } from '../index.js';
 
 await using cluster: Cluster = await Cluster.start();
 
+export const found: string = await cluster.waitFor(async () => ['a'].find(Boolean));
+// @ts-expect-error The condition returns no number.
+export const mistaken: number = await cluster.waitFor(() => 'a');
+
+// Without a wanted type, the result has the condition's type.
+const waited = { name: await cluster.waitFor(() => ['a'].find(Boolean)) };
+waited.name = undefined;
+export class Eager extends Cluster {
+  override async waitFor<T>(condition: () => T | Promise<T>): Promise<T> {
+    return condition();
+  }
+}
+
 export const killed: string = await cluster.kill('us-east-1/leader');
 export const results: number[] = [
   await cluster.kill('us-east-1/leader', () => 1),
