@@ -233,7 +233,7 @@ impl TrustCheck<'_> {
 
     /// Returns whether the role trusts its own account. `caller` only supplies the connection.
     ///
-    /// The root user is a placeholder for whoever will run as the role, so no service control policy applies to it.
+    /// The root user represents any caller that will run as the role, so no service control policy applies to it.
     fn admits_own_account(&self, caller: &Caller) -> bool {
         let root = Caller { details: caller.details.clone(), ..Caller::root(self.state.region(), self.role.account) };
         self.state.resolve_caller(&root).is_some_and(|resolved| {
