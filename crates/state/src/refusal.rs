@@ -270,7 +270,7 @@ pub enum Refusal {
     /// The command requires a higher feature level than the Region has.
     #[error(
         "this request needs feature level {needed} (the version of the Region's replicated rules), and the Region's \
-         level is lower; upgrade every node of the Region, and the level rises automatically"
+         level is lower; it rises automatically once every node of the Region is upgraded and running"
     )]
     FeatureLevelTooLow {
         /// The lowest level that supports the command.
