@@ -32,10 +32,10 @@ use self::staging::Staging;
 use crate::digest::RowHash;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
-use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject};
+use crate::records::family::{AwaitedImport, Family, Message, Subject};
 use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
-use crate::records::row::{DedupWindow, Registers, Row, RowName};
+use crate::records::row::{DedupWindow, MemberTombstone, Registers, Row, RowName};
 use crate::records::stack::Stacks;
 use crate::records::{import, rotation};
 use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
@@ -64,9 +64,9 @@ pub struct State {
     /// The keys with a pending on-demand rotation, by its start.
     rotations_requested: KeysByDate,
     families: Map<KeyRef, Hashed<Arc<Family>>>,
-    /// Identifies the newest multi-Region key that was deleted in this Region, by key and by the ID of its family (a
-    /// primary with its replicas). The value is its *incarnation*, the family's version number when the key joined.
-    member_tombstones: Map<(KeyRef, u64), Stamp>,
+    /// The newest multi-Region key that was deleted in this Region, by key and by the ID of its family (a primary with
+    /// its replicas).
+    member_tombstones: Map<(KeyRef, u64), MemberTombstone>,
     channels: Map<Region, Channel>,
     outbox: Map<(Region, u64), Hashed<Arc<Message>>>,
     /// The sequence number of the queued message on each subject (its kind, and its key or identity), by receiving
@@ -231,11 +231,11 @@ impl State {
                 self.families.insert_mut(*key, Hashed { value, hash });
                 previous
             }
-            Row::MemberTombstone { key, incarnation } => {
-                let name = (*key, incarnation.family_id());
-                let previous = self.member_tombstones.get(&name).copied();
-                self.member_tombstones.insert_mut(name, *incarnation);
-                previous.map(|incarnation| RowHash::of(&Row::MemberTombstone { key: *key, incarnation }))
+            &Row::MemberTombstone { key, incarnation } => {
+                self.put_member_tombstone(key, MemberTombstone { incarnation, deleted_at: None })
+            }
+            &Row::DatedMemberTombstone { key, incarnation, deleted_at } => {
+                self.put_member_tombstone(key, MemberTombstone { incarnation, deleted_at: Some(deleted_at) })
             }
             Row::Channel { with, channel } => {
                 let previous = self.channels.get(with).copied();
@@ -466,6 +466,14 @@ impl State {
             self.queued_by_subject.remove_mut(&(to.clone(), subject));
         }
         Some(message.hash)
+    }
+
+    /// Stores a tombstone, and returns the hash of the one that it replaces.
+    fn put_member_tombstone(&mut self, key: KeyRef, tombstone: MemberTombstone) -> Option<RowHash> {
+        let family_id = tombstone.incarnation.family_id();
+        let previous = self.member_tombstone(key, family_id);
+        self.member_tombstones.insert_mut((key, family_id), tombstone);
+        previous.map(|previous| RowHash::of(&previous.to_row(key)))
     }
 
     /// Updates the key state counts and the date indexes when a key's row changes from `previous` to `row`.

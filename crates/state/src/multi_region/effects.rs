@@ -9,8 +9,8 @@ use keyrum_types::{MultiRegionRole, Region};
 use crate::messaging::outbox::send;
 use crate::records::family::{Family, Subject};
 use crate::records::rotation::Rotation;
-use crate::records::row::{Row, RowName};
-use crate::{Event, KeyRef, State};
+use crate::records::row::{MemberTombstone, Row, RowName};
+use crate::{Event, Feature, KeyRef, State};
 
 /// Applies a family event to the state, and queues the messages that it carries.
 pub(crate) fn evolve_family(state: &mut State, event: &Event) {
@@ -66,7 +66,9 @@ pub(crate) fn remove_member(state: &mut State, key: KeyRef) {
     let Some(family) = state.family(key).cloned() else {
         return;
     };
-    state.put(Row::MemberTombstone { key, incarnation: family.incarnation });
+    let deleted_at = state.has(Feature::StoredDeletionTimes).then(|| state.clock());
+    state.put(MemberTombstone { incarnation: family.incarnation, deleted_at }.to_row(key));
+
     let queued: Vec<(Region, u64)> = state
         .peer_regions()
         .filter_map(|to| {

@@ -289,17 +289,18 @@ fn receive_record(
     };
 
     let incarnation = entry.incarnation;
-    let was_deleted = state
-        .member_tombstones(record.key)
-        .any(|tombstone| tombstone.family_id() == incarnation.family_id() && tombstone >= incarnation);
+    let newest_tombstone = state.member_tombstone(record.key, incarnation.family_id());
+    let tombstone = newest_tombstone.filter(|tombstone| tombstone.incarnation >= incarnation);
     let own_family = local_family(state, record);
-    if was_deleted || has_unrelated_key(state, record, entry, own_family.as_ref()) {
+    if tombstone.is_some() || has_unrelated_key(state, record, entry, own_family.as_ref()) {
         // The member is deleted or cannot be created, but the record still lists it. Report that to the primary.
         if record.primary == *state.region() {
             return Vec::new();
         }
         CodeProbe::RecordForDeletedReplica.hit();
-        let deletion_report = Message::replica_deleted(state, record.key, entry.incarnation, at);
+        // This report replaces a queued one, and may be the only one that a new primary gets.
+        let deleted_at = tombstone.and_then(|tombstone| tombstone.deleted_at).unwrap_or(at);
+        let deletion_report = Message::replica_deleted(state, record.key, incarnation, deleted_at);
         return vec![Event::MessagesSent { sent: vec![(record.primary.clone(), deletion_report)] }];
     }
 

@@ -75,9 +75,7 @@ pub(super) fn receive_contribution(
 ) -> Vec<Event> {
     let Some(key) = state.key(contribution.key) else {
         // Recreate the key, unless this Region deleted it on purpose or is not in the roster.
-        let is_deleted = state
-            .member_tombstones(contribution.key)
-            .any(|tombstone| tombstone.family_id() == contribution.stamp.family_id());
+        let is_deleted = state.member_tombstone(contribution.key, contribution.stamp.family_id()).is_some();
         let entry = contribution.roster.get(state.region()).filter(|_| !is_deleted);
         return entry.map(|entry| create_member(state, contribution, entry, materials, at)).into_iter().collect();
     };

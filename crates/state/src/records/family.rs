@@ -320,7 +320,7 @@ pub enum Message {
         key: KeyRef,
         /// The incarnation of the sending member.
         incarnation: Stamp,
-        /// The time of the deletion, or a later time, by the sending Region's clock.
+        /// The time of the deletion by the sending Region's clock. If the member's tombstone has none, a later time.
         at: UnixMillis,
     },
     /// From the primary to the Region of a new replica: a `Record` or an `ImportedRecord` with the replica's creation

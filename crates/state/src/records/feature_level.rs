@@ -120,6 +120,8 @@ pub enum Feature {
     PartialVpcServiceUpdates,
     /// An organization can be stored, and the Deny statements of its control policies are evaluated.
     ControlPolicies,
+    /// A deleted member's tombstone keeps the time of the deletion, so that every report of it carries that time.
+    StoredDeletionTimes,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -184,7 +186,8 @@ impl Feature {
             Self::OverdueRotationRestartsPeriod
             | Self::EmptyPrincipalLists
             | Self::PartialVpcServiceUpdates
-            | Self::ControlPolicies => const { supported(19) },
+            | Self::ControlPolicies
+            | Self::StoredDeletionTimes => const { supported(19) },
         }
     }
 

@@ -129,6 +129,12 @@ pub(crate) enum Row {
     /// The feature level before an upgrade, until every other Region is known to have reached this Region's level.
     UpgradedFrom(u32),
     StackResource(Box<StackResource>),
+    /// A `MemberTombstone` with the time of the deletion. Each of the two replaces the other.
+    DatedMemberTombstone {
+        key: KeyRef,
+        incarnation: Stamp,
+        deleted_at: UnixMillis,
+    },
 }
 
 impl Row {
@@ -167,6 +173,25 @@ pub(crate) enum RowName<'a> {
     StagedIdentity(&'a Region, &'a IdentityName),
     UpgradedFrom,
     StackResource(&'a str),
+}
+
+/// What remains of a deleted member of a multi-Region key's family.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemberTombstone {
+    /// The family's version number when the member joined.
+    pub(crate) incarnation: Stamp,
+    /// `None` if the member was deleted below [`Feature::StoredDeletionTimes`](crate::Feature::StoredDeletionTimes).
+    pub(crate) deleted_at: Option<UnixMillis>,
+}
+
+impl MemberTombstone {
+    pub(crate) fn to_row(self, key: KeyRef) -> Row {
+        let Self { incarnation, deleted_at } = self;
+        match deleted_at {
+            Some(deleted_at) => Row::DatedMemberTombstone { key, incarnation, deleted_at },
+            None => Row::MemberTombstone { key, incarnation },
+        }
+    }
 }
 
 /// The Region-wide values, which the state stores together in one row.

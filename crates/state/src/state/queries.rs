@@ -20,7 +20,7 @@ use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject, Transition};
 use crate::records::import;
 use crate::records::rotation::{PendingRotation, Rotation};
-use crate::records::row::{DedupWindow, Registers, Row};
+use crate::records::row::{DedupWindow, MemberTombstone, Registers, Row};
 use crate::{Alias, Digest, Feature, Imports, Key, KeyRef, LastUse, MaterialVersion, Refusal};
 
 impl State {
@@ -302,7 +302,12 @@ impl State {
     /// key's ID.
     pub fn member_tombstones(&self, key: KeyRef) -> impl Iterator<Item = Stamp> {
         let range = self.member_tombstones.range((key, 0)..=(key, u64::MAX));
-        range.map(|(_, incarnation)| *incarnation)
+        range.map(|(_, tombstone)| tombstone.incarnation)
+    }
+
+    /// Returns the tombstone of the newest member of a family that was deleted in this Region.
+    pub(crate) fn member_tombstone(&self, key: KeyRef, family_id: u64) -> Option<MemberTombstone> {
+        self.member_tombstones.get(&(key, family_id)).copied()
     }
 
     /// Returns this Region's message counters for another Region.
@@ -405,8 +410,7 @@ impl State {
             self.rotations.iter().map(|(&key, rotation)| Row::Rotation { key, rotation: Arc::clone(&rotation.value) });
         let families =
             self.families.iter().map(|(&key, family)| Row::Family { key, family: Arc::clone(&family.value) });
-        let tombstones =
-            self.member_tombstones.iter().map(|(&(key, _), &incarnation)| Row::MemberTombstone { key, incarnation });
+        let tombstones = self.member_tombstones.iter().map(|(&(key, _), tombstone)| tombstone.to_row(key));
         let channels = self.channels.iter().map(|(with, &channel)| Row::Channel { with: with.clone(), channel });
         let outbox = self.outbox.iter().map(|((to, number), message)| Row::QueuedMessage {
             to: to.clone(),
