@@ -19,7 +19,7 @@ use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::first_use::FirstUsePolicy;
-use crate::{OrganizationUse, SeedDefaults, SeedFile, SeedFileError};
+use crate::{OrganizationUse, SeedDefaults, SeedFile, SeedFileError, install};
 
 /// The flags that decide how `keyrum dev` and `keyrum cluster up` treat their seed files.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -170,7 +170,12 @@ impl InitialContents {
         let nodes = BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)));
         self.check(&Vec::from_iter(nodes.keys().cloned()))?;
 
-        let summary = seeds.apply(&nodes, self.waits_for_replicas, self.options.update_stacks).await;
+        let options = install::Options {
+            wait: self.waits_for_replicas,
+            update: self.options.update_stacks,
+            has_declared_organization: self.identities.as_ref().is_some_and(IdentitiesFile::has_organization),
+        };
+        let summary = seeds.apply(&nodes, options).await;
         let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
         self.print(&summary.or_else(|error| ignore_error(error, is_ignored))?);
         Ok(())

@@ -64,6 +64,8 @@ pub(crate) struct Options {
     pub(crate) wait: bool,
     /// Whether to change and remove the existing resources of stacks.
     pub(crate) update: bool,
+    /// Whether an identity file has just declared the cluster's organization.
+    pub(crate) has_declared_organization: bool,
 }
 
 /// The result of an installation.
@@ -130,7 +132,9 @@ pub(crate) async fn run(
     if let Some(wanted) = &description.organization {
         let installed = organization::install(wanted, regions.home, update).await;
         summary += &installed.map_err(|error| failed(error.to_string()))?;
-    } else if let Some(Organization { id, .. }) = regions.states[regions.home.region()].organization() {
+    } else if !options.has_declared_organization
+        && let Some(Organization { id, .. }) = regions.home_state().organization()
+    {
         summary += &format!(
             "keyrum: the organization {id} applies, although the seed files did not load it; see `keyrum identity show \
              {id}`\n"

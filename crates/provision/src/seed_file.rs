@@ -88,12 +88,13 @@ impl SeedFile {
             .collect()
     }
 
-    /// Creates what is missing through one node of each Region, and returns a summary for the user. With `wait`, or if
-    /// a replica has aliases or belongs to a stack, also waits until the replicas are usable.
-    ///
-    /// With `update`, the existing resources of stacks are changed to match them.
-    pub async fn apply(&self, nodes: &RegionServices<'_>, wait: bool, update: bool) -> Result<String, SeedFileError> {
-        let options = install::Options { wait, update };
+    /// Creates what is missing through one node of each Region, and returns a summary for the user. Always waits until
+    /// a replica is usable if it has aliases or belongs to a stack.
+    pub(crate) async fn apply(
+        &self,
+        nodes: &RegionServices<'_>,
+        options: install::Options,
+    ) -> Result<String, SeedFileError> {
         let outcome = install::run(&self.description, &self.stack_files, &self.names, nodes, options).await?;
         *lock(&self.installed) = outcome.stacks;
         Ok(outcome.summary)

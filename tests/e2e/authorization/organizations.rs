@@ -132,12 +132,14 @@ async fn a_start_says_whether_a_states_organization_applies() {
     let dir = tempfile::tempdir().unwrap();
     let (state, data) = (organization_state(&dir), dir.path().join("data"));
     let args = ["--nodes", "1", "--data", data.to_str().unwrap(), "--seed-file", &state];
+    let identities = organization_file(&dir, &outside_first_region());
     let [not_loaded, loaded, retained] = ["not loaded from", "o-a1b2c3d4e5: accounts", "o-a1b2c3d4e5 applies"];
 
     for (flags, applies, notes) in [
         (&[][..], false, &[not_loaded][..]),
         (&["--load-organization"], true, &[loaded]),
         (&[], true, &[not_loaded, retained]),
+        (&["--identities", &identities], true, &[]),
     ] {
         let dev = Dev::start(&[&args, flags].concat()).await;
         assert_eq!(is_denied(&dev, STANDBY).await, applies);
