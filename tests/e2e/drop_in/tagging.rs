@@ -3,12 +3,13 @@
 use aws_sdk_kms::config::Credentials;
 use keyrum_http_fixtures::cbor;
 use keyrum_tests::http::RawRequest;
-use keyrum_tests::{Cluster, ClusterSpec};
+use keyrum_tests::{Cluster, ClusterSpec, wait};
 use serde_json::{Value, json};
 
 use super::iam::{allow, create_user, iam};
 use super::{DEFAULT_REGION, control_at, small_cluster};
 use crate::audit::trail::{read_records, string_field};
+use crate::monitoring::metrics::{scrape, sum_samples};
 
 const API: &str = "ResourceGroupsTaggingAPI_20170126";
 const MISSING_KEY: &str = "arn:aws:kms:us-east-1:000000000000:key/11111111-2222-3333-4444-555555555555";
@@ -150,6 +151,42 @@ async fn each_key_has_its_audit_record() {
     let of_key = |error| ["kms.amazonaws.com", "TagResource", error];
     let of_request = ["tagging.amazonaws.com", "TagResources", ""];
     assert_eq!(summaries, [of_key(""), of_key(""), of_key("NotFoundException"), of_request]);
+}
+
+/// Catches a key that is tagged after the caller has lost the `tag:` permission, and such a denial without a record.
+#[tokio::test]
+async fn a_revocation_during_a_request_is_enforced_and_recorded() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = dir.path().to_str().unwrap();
+    let dev = small_cluster(&["--regions", DEFAULT_REGION, "--audit", audit, "--audit-required"]).await;
+    let url = &dev.ready.endpoint;
+    let (key, user) = (new_key(url, "a").await, create_user(&dev, "app").await);
+    for service in ["kms", "tag"] {
+        let policy = allow(&format!("{service}:*"), "*");
+        iam(&dev, &format!("PutUserPolicy&UserName=app&PolicyName={service}&{policy}")).await;
+    }
+
+    // A stuck disk keeps the revocation uncommitted until the request has passed its first check.
+    control_at(url, "POST", "faults", json!({ "fault": "slow-disk", "node": "us-east-1/1", "by_ms": 300_000 })).await;
+    let wait_for_stuck_writes = async |count: f64| {
+        let are_stuck = async || sum_samples(&scrape(url).await, "keyrum_proposals_pending", &[]) >= count;
+        wait::until_true("the stuck writes", wait::LONG, are_stuck).await;
+    };
+    let tag = async {
+        wait_for_stuck_writes(1.0).await;
+        call_as(url, &user, "TagResources", json!({ "ResourceARNList": [key], "Tags": { "owner": "app" } })).await
+    };
+    let heal = async {
+        wait_for_stuck_writes(2.0).await;
+        control_at(url, "DELETE", "faults", json!({})).await;
+    };
+    let (_, response, ()) = tokio::join!(iam(&dev, "DeleteUserPolicy&UserName=app&PolicyName=tag"), tag, heal);
+
+    assert_eq!(response["FailedResourcesMap"][&key]["ErrorCode"], "AccessDeniedException", "{response}");
+    assert_eq!(call(url, "GetTagKeys", json!({})).await["TagKeys"], json!(["team"]));
+    let records = read_records(dir.path());
+    let of_key = records.iter().find(|record| record["eventName"] == "TagResource").expect("the key has a record");
+    assert_eq!(of_key["errorCode"], "AccessDenied");
 }
 
 /// Catches an invalid request that leaves no record, and a record that repeats its input.

@@ -2,7 +2,7 @@
 
 mod bind_warning;
 mod fault_tolerance;
-mod metrics;
+pub(crate) mod metrics;
 mod readiness;
 mod status_watch;
 mod traces;
