@@ -7,12 +7,20 @@
 use std::collections::BTreeMap;
 
 use keyrum_consensus::HistoryEntry;
-use keyrum_state::{Event, FamilyChange, KeyRef, Stamp};
+use keyrum_state::{Event, FamilyChange, Feature, KeyRef, Message, Stamp};
 use keyrum_types::{Region, UnixMillis};
 
 use super::Finding;
 
 const CHECK: &str = "waits";
+
+/// The deletion of a key in one Region.
+struct Deletion {
+    at: UnixMillis,
+    /// When the Region reported the deletion again. `None` from [`Feature::StoredDeletionTimes`] on. Below that level,
+    /// such a report carries its own time instead of the deletion's.
+    repeated_at: Option<Vec<UnixMillis>>,
+}
 
 /// The notification to a primary key that one of its replicas was deleted.
 struct ReplicaDeletionNotice {
@@ -33,15 +41,27 @@ where
     // Collect each key's deletions, and the notices of them that its primary received. A Region can delete the same key
     // several times, if the key is replicated there again. Both maps are indexed by the Region of the deleted key, and
     // by the key.
-    let mut deletions: BTreeMap<(Region, KeyRef), Vec<UnixMillis>> = BTreeMap::new();
+    let mut deletions: BTreeMap<(Region, KeyRef), Vec<Deletion>> = BTreeMap::new();
     let mut notices: BTreeMap<(Region, KeyRef), Vec<ReplicaDeletionNotice>> = BTreeMap::new();
     for (own_region, history) in histories {
+        let mut stores_times = false;
         for entry in history {
             for event in &entry.events {
                 match event {
+                    Event::FeatureLevelRaised { level } => {
+                        stores_times = Feature::StoredDeletionTimes.applies_at(*level);
+                    }
                     Event::KeyDeleted { key, .. } => {
-                        let deletion_times = deletions.entry((own_region.clone(), *key)).or_default();
-                        deletion_times.push(entry.at);
+                        let deletion = Deletion { at: entry.at, repeated_at: (!stores_times).then(Vec::new) };
+                        deletions.entry((own_region.clone(), *key)).or_default().push(deletion);
+                    }
+                    Event::MessagesSent { sent } => {
+                        if let [(_, Message::Ended { key, .. })] = sent.as_slice()
+                            && let Some(key_deletions) = deletions.get_mut(&(own_region.clone(), *key))
+                            && let Some(Deletion { repeated_at: Some(times), .. }) = key_deletions.last_mut()
+                        {
+                            times.push(entry.at);
+                        }
                     }
                     Event::FamilyChanged { key, change: FamilyChange::ReplicaDeleted { region }, family, .. } => {
                         let due = entry.events.iter().find_map(|event| match event {
@@ -68,11 +88,13 @@ where
         // Each deletion is reported once, to the Region that has the primary at that time. The stamps order these
         // notifications across Regions.
         key_notices.sort_by_key(|notice| notice.stamp);
-        let deletion_times = deletions.remove(&(region.clone(), key)).unwrap_or_default();
-        for (ReplicaDeletionNotice { at, due, .. }, deleted_at) in key_notices.into_iter().zip(deletion_times) {
+        let key_deletions = deletions.remove(&(region.clone(), key)).unwrap_or_default();
+        for (ReplicaDeletionNotice { at, due, .. }, deletion) in key_notices.into_iter().zip(key_deletions) {
             let Some((due, days)) = due else { continue };
-            let expected = at.max(deleted_at).plus_days(days.into());
-            if due != expected {
+            let Deletion { at: deleted_at, repeated_at } = deletion;
+            let due_after = |reported: UnixMillis| at.max(reported).plus_days(days.into());
+            let expected = due_after(deleted_at);
+            if due != expected && !repeated_at.into_iter().flatten().any(|reported| due == due_after(reported)) {
                 let message = format_args!(
                     "primary key {}: its replica in {region} was deleted at {deleted_at}, and it learned of that at \
                      {at}, so its waiting period of {days} days ends at {expected}, but its deletion is due at {due}",
@@ -97,6 +119,7 @@ mod tests {
     }
 
     /// Catches a check that overlooks a waiting period that started too late, or too early by a clock that is behind.
+    /// Also catches one that accepts the time of a repeated report at the wrong feature level.
     #[test]
     fn a_waiting_period_with_a_wrong_start_is_detected() {
         let [primary_region, replica_region] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
@@ -115,7 +138,12 @@ mod tests {
             rejected_move: None,
             wait_days: None,
         };
-        let finding_count = |due: UnixMillis| {
+        let repeated_at = deleted_at.plus_days(2);
+        let report = Message::Ended { key, incarnation: stamp, at: repeated_at };
+        let repetition =
+            entry(repeated_at.0, vec![Event::MessagesSent { sent: vec![(primary_region.clone(), report)] }]);
+        let finding_count = |level: u32, due: UnixMillis| {
+            let upgrade = entry(0, vec![Event::FeatureLevelRaised { level }]);
             let notification = vec![
                 Event::FamilyChanged {
                     key,
@@ -130,12 +158,17 @@ mod tests {
             ];
             let histories = [
                 (primary_region.clone(), vec![entry(primary_now.0, notification)]),
-                (replica_region.clone(), vec![deletion.clone()]),
+                (replica_region.clone(), vec![upgrade, deletion.clone(), repetition.clone()]),
             ];
             check(histories.iter().map(|(region, history)| (region.clone(), history)).collect()).len()
         };
-        assert_eq!(finding_count(deleted_at.plus_days(7)), 0);
-        assert_eq!(finding_count(primary_now.plus_days(7)), 1);
-        assert_eq!(finding_count(deleted_at.plus_days(8)), 1);
+
+        let corrected_level = Feature::StoredDeletionTimes.level();
+        for level in [corrected_level - 1, corrected_level] {
+            assert_eq!(finding_count(level, deleted_at.plus_days(7)), 0);
+            assert_eq!(finding_count(level, primary_now.plus_days(7)), 1);
+            assert_eq!(finding_count(level, deleted_at.plus_days(8)), 1);
+            assert_eq!(finding_count(level, repeated_at.plus_days(7)), usize::from(level == corrected_level));
+        }
     }
 }
