@@ -36,7 +36,7 @@ const STATE_AFTER = { KeyReplicated: 'Creating', KeyEnabled: 'Enabled', KeyDisab
 /** Why a message that is not pending has no arrow. @type {Record<string, string>} */
 const WITHOUT_ARROW = { 'no-effect': ' (superseded, or without effect)', unknown: ' (delivery unknown)' };
 
-const BOOKKEEPING = ['MessageTaken', 'MessagesSent', 'MessagesDelivered', 'FamilyImportsKnown'];
+const BOOKKEEPING = ['MessageTaken', 'MessagesSent', 'MessagesDelivered', 'FamilyImportsKnown', 'DeletionTimeStored'];
 
 /**
  * Returns a Region's member after an event.

@@ -18,7 +18,7 @@ use keyrum_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::records::family::{AwaitedImport, Family, Message};
+use crate::records::family::{AwaitedImport, Family, Message, Stamp};
 use crate::records::rotation::Rotation;
 use crate::records::stack::StackResource;
 use crate::{
@@ -459,6 +459,14 @@ pub enum Event {
         /// The record, or `None` if the resource no longer belongs to a stack.
         resource: Option<Box<StackResource>>,
     },
+    /// The time of a replica's deletion was stored, for later reports to the primary. `KeyDeleted` follows.
+    DeletionTimeStored {
+        key: KeyRef,
+        /// The replica's incarnation.
+        incarnation: Stamp,
+        /// The time by this Region's clock.
+        at: UnixMillis,
+    },
 }
 
 impl Event {
@@ -489,6 +497,7 @@ impl Event {
             | Self::BackingKeyCleanupQueued { key }
             | Self::BackingKeyCleanupFinished { key, .. }
             | Self::MaterialsMerged { key, .. }
+            | Self::DeletionTimeStored { key, .. }
             | Self::FamilyChanged { key, .. } => vec![*key],
             Self::GrantCreated { grant } => vec![grant.key],
             Self::MessagesSent { sent } => {

@@ -322,7 +322,8 @@ fn evolve(state: &mut State, event: &Event) {
         Event::KeyReplicated { .. }
         | Event::FamilyChanged { .. }
         | Event::MessagesSent { .. }
-        | Event::MaterialsMerged { .. } => {
+        | Event::MaterialsMerged { .. }
+        | Event::DeletionTimeStored { .. } => {
             multi_region::evolve_family(state, event);
         }
         Event::MessageApplied { .. } | Event::MessagesDelivered { .. } | Event::ChannelResumed { .. } => {

@@ -34,7 +34,7 @@ use crate::operations::rotation_steps;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{Family, Message, RosterEntry, Transition, held_material_ids, held_materials};
 use crate::records::rotation::Rotation;
-use crate::{Event, Key, KeyRef, Refusal, State, evolve};
+use crate::{Event, Feature, Key, KeyRef, Refusal, State, evolve};
 
 pub(crate) use effects::{cancel_replica_wait, evolve_family, remove_member};
 pub(crate) use imports::{announce_imports, next_imported_material};
@@ -236,14 +236,19 @@ pub(crate) fn schedule_deletion_after_replicas(state: &State, target: &Permitted
     ))
 }
 
-/// Returns the event that reports a replica's deletion to the primary, or `None` if the key is not a replica.
-pub(crate) fn report_deletion(state: &State, key: KeyRef, at: UnixMillis) -> Option<Event> {
-    let family = state.family(key)?;
-    if family.is_primary_in(state.region()) {
-        return None;
+/// Returns the events that report a replica's deletion to the primary, or none if the key is not a replica.
+pub(crate) fn report_deletion(state: &State, key: KeyRef, at: UnixMillis) -> Vec<Event> {
+    let Some(family) = state.family(key).filter(|family| !family.is_primary_in(state.region())) else {
+        return Vec::new();
+    };
+
+    let incarnation = family.incarnation;
+    let ended = Message::replica_deleted(state, key, incarnation, at);
+    let mut events = vec![Event::MessagesSent { sent: vec![(family.primary.clone(), ended)] }];
+    if state.has(Feature::StoredDeletionTimes) {
+        events.push(Event::DeletionTimeStored { key, incarnation, at });
     }
-    let ended = Message::replica_deleted(state, key, family.incarnation, at);
-    Some(Event::MessagesSent { sent: vec![(family.primary.clone(), ended)] })
+    events
 }
 
 /// Returns a key and its family, if this Region is the family's primary Region.

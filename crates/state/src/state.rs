@@ -234,7 +234,7 @@ impl State {
             &Row::MemberTombstone { key, incarnation } => {
                 self.put_member_tombstone(key, MemberTombstone { incarnation, deleted_at: None })
             }
-            &Row::DatedMemberTombstone { key, incarnation, deleted_at } => {
+            &Row::MemberTombstoneWithTime { key, incarnation, deleted_at } => {
                 self.put_member_tombstone(key, MemberTombstone { incarnation, deleted_at: Some(deleted_at) })
             }
             Row::Channel { with, channel } => {

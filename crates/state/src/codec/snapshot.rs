@@ -167,7 +167,7 @@ impl StateOutline {
                 Row::Alias { .. }
                 | Row::Family { .. }
                 | Row::MemberTombstone { .. }
-                | Row::DatedMemberTombstone { .. }
+                | Row::MemberTombstoneWithTime { .. }
                 | Row::LastUse { .. }
                 | Row::Grant(_)
                 | Row::BackingKeyLink { .. } => return false,

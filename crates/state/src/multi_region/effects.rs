@@ -9,8 +9,8 @@ use keyrum_types::{MultiRegionRole, Region};
 use crate::messaging::outbox::send;
 use crate::records::family::{Family, Subject};
 use crate::records::rotation::Rotation;
-use crate::records::row::{MemberTombstone, Row, RowName};
-use crate::{Event, Feature, KeyRef, State};
+use crate::records::row::{Row, RowName};
+use crate::{Event, KeyRef, State};
 
 /// Applies a family event to the state, and queues the messages that it carries.
 pub(crate) fn evolve_family(state: &mut State, event: &Event) {
@@ -40,6 +40,9 @@ pub(crate) fn evolve_family(state: &mut State, event: &Event) {
         Event::MaterialsMerged { key, materials } => {
             return state.edit_key(*key, |key| key.materials.clone_from(materials));
         }
+        &Event::DeletionTimeStored { key, incarnation, at } => {
+            return state.put(Row::MemberTombstoneWithTime { key, incarnation, deleted_at: at });
+        }
         other => unreachable!("not a family event: {other:?}"),
     };
 
@@ -66,8 +69,13 @@ pub(crate) fn remove_member(state: &mut State, key: KeyRef) {
     let Some(family) = state.family(key).cloned() else {
         return;
     };
-    let deleted_at = state.has(Feature::StoredDeletionTimes).then(|| state.clock());
-    state.put(MemberTombstone { incarnation: family.incarnation, deleted_at }.to_row(key));
+
+    // `DeletionTimeStored` may have just written this member's tombstone.
+    let incarnation = family.incarnation;
+    let newest_tombstone = state.member_tombstone(key, incarnation.family_id());
+    if newest_tombstone.is_none_or(|tombstone| tombstone.incarnation != incarnation) {
+        state.put(Row::MemberTombstone { key, incarnation });
+    }
 
     let queued: Vec<(Region, u64)> = state
         .peer_regions()

@@ -120,7 +120,7 @@ pub enum Feature {
     PartialVpcServiceUpdates,
     /// An organization can be stored, and the Deny statements of its control policies are evaluated.
     ControlPolicies,
-    /// A deleted member's tombstone keeps the time of the deletion, so that every report of it carries that time.
+    /// A deleted replica's tombstone keeps the time of the deletion, so that every report of it carries that time.
     StoredDeletionTimes,
 }
 

@@ -129,8 +129,8 @@ pub(crate) enum Row {
     /// The feature level before an upgrade, until every other Region is known to have reached this Region's level.
     UpgradedFrom(u32),
     StackResource(Box<StackResource>),
-    /// A `MemberTombstone` with the time of the deletion. Each of the two replaces the other.
-    DatedMemberTombstone {
+    /// A `MemberTombstone` with the time of the deletion. A key and family have at most one row of either variant.
+    MemberTombstoneWithTime {
         key: KeyRef,
         incarnation: Stamp,
         deleted_at: UnixMillis,
@@ -180,7 +180,7 @@ pub(crate) enum RowName<'a> {
 pub(crate) struct MemberTombstone {
     /// The family's version number when the member joined.
     pub(crate) incarnation: Stamp,
-    /// `None` if the member was deleted below [`Feature::StoredDeletionTimes`](crate::Feature::StoredDeletionTimes).
+    /// `None` for a primary, and for a replica that was deleted below [`crate::Feature::StoredDeletionTimes`].
     pub(crate) deleted_at: Option<UnixMillis>,
 }
 
@@ -188,7 +188,7 @@ impl MemberTombstone {
     pub(crate) fn to_row(self, key: KeyRef) -> Row {
         let Self { incarnation, deleted_at } = self;
         match deleted_at {
-            Some(deleted_at) => Row::DatedMemberTombstone { key, incarnation, deleted_at },
+            Some(deleted_at) => Row::MemberTombstoneWithTime { key, incarnation, deleted_at },
             None => Row::MemberTombstone { key, incarnation },
         }
     }

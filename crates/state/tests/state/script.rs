@@ -66,8 +66,10 @@ pub(crate) struct Script {
     pub(crate) state: State,
     /// The states of the other Regions that the lines have mentioned.
     others: BTreeMap<Region, State>,
-    /// The states that `keep` lines have saved, to which `lose` lines return.
-    checkpoints: BTreeMap<Region, State>,
+    /// The events that each Region has applied.
+    histories: BTreeMap<Region, Vec<Event>>,
+    /// The states and histories that `keep` lines have saved, to which `lose` lines return.
+    checkpoints: BTreeMap<Region, (State, Vec<Event>)>,
     now: UnixMillis,
     sequence: u64,
     /// The proposals that were applied to `state`, with their results.
@@ -234,6 +236,7 @@ impl Script {
         Self {
             state,
             others: BTreeMap::new(),
+            histories: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             now: UnixMillis(0),
             sequence: 0,
@@ -270,12 +273,14 @@ impl Script {
         if line.name == "keep" {
             let region = line.region();
             let state = self.state_of(region.clone()).clone();
-            self.checkpoints.insert(region, state);
+            let history = self.history(&region).to_vec();
+            self.checkpoints.insert(region, (state, history));
             return (vec!["kept".to_owned()], false);
         }
         if line.name == "lose" {
             let region = line.region();
-            let state = self.checkpoints[&region].clone();
+            let (state, history) = self.checkpoints[&region].clone();
+            self.histories.insert(region.clone(), history);
             *self.state_of(region) = state;
             return (vec!["all since is lost".to_owned()], false);
         }
@@ -308,6 +313,11 @@ impl Script {
     /// Returns the states of all Regions.
     pub(crate) fn states(&self) -> impl Iterator<Item = &State> {
         std::iter::once(&self.state).chain(self.others.values())
+    }
+
+    /// Returns the events that a Region has applied, without those that it has lost.
+    pub(crate) fn history(&self, region: &Region) -> &[Event] {
+        self.histories.get(region).map_or(&[], Vec::as_slice)
     }
 
     /// Runs a `carry FROM TO` line, and returns the messages and the events that they caused. With `limit=N`, it
@@ -350,7 +360,9 @@ impl Script {
 
     fn apply(&mut self, region: Region, proposal: Proposal) -> Applied {
         let is_default_region = region == *self.state.region();
-        let applied = apply(self.state_of(region), &proposal);
+        let applied = apply(self.state_of(region.clone()), &proposal);
+        let new_events = applied.outcome.iter().flatten().filter(|_| !applied.repeated);
+        self.histories.entry(region).or_default().extend(new_events.cloned());
         if is_default_region {
             self.log.push((proposal, applied.clone()));
         }

@@ -10,6 +10,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use keyrum_state::Replay;
+
 use crate::script::Script;
 use crate::script::output::{EVENTS, REFUSALS};
 
@@ -44,10 +46,18 @@ fn run(text: &str, file: &Path) -> String {
         let only_comments = output.is_empty();
         blocks.push(if only_comments { input.to_owned() } else { format!("{input}\n---\n{}", output.join("\n")) });
     }
+
+    for state in script.states() {
+        let mut replay = Replay::of_region(state.region().clone());
+        script.history(state.region()).iter().for_each(|event| replay.add(event).unwrap());
+        let is_rebuilt = replay.state().replay_digests() == state.replay_digests();
+        assert!(is_rebuilt, "{}: the events do not rebuild the state of {}", file.display(), state.region());
+    }
     blocks.join("\n\n") + "\n"
 }
 
-/// Catches any change in a command's effects, in the reasons for which it is rejected, or in their wording.
+/// Catches any change in a command's effects, in the reasons for which it is rejected, or in their wording. Also
+/// catches an effect that its events do not reproduce, which `keyrum log verify` would report as damage.
 #[test]
 fn transcripts_match_their_golden_output() {
     let update = std::env::var_os("KEYRUM_UPDATE_GOLDEN").is_some_and(|value| value == "1");

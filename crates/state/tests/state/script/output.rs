@@ -271,6 +271,7 @@ pub(crate) fn event_text(event: &Event) -> String {
             let names: Vec<_> = materials.iter().map(|material| material_name(&material.id)).collect();
             format!("{name} {} {}", key.id, names.join(" "))
         }
+        Event::DeletionTimeStored { key, at, .. } => format!("{name} {} at={at}", key.id),
         Event::ChannelResumed { with, received, acknowledged } => {
             format!("{name} {with} heard={received} told={acknowledged}")
         }
@@ -458,6 +459,7 @@ variant_names!(
         RegionRemoved,
         IdentitiesMoved,
         MaterialsMerged,
+        DeletionTimeStored,
         DrainCanceled,
         LogLossRecorded,
         IdentityMerged,
