@@ -17,9 +17,23 @@ const CHECK: &str = "waits";
 /// The deletion of a key in one Region.
 struct Deletion {
     at: UnixMillis,
-    /// When the Region reported the deletion again. `None` from [`Feature::StoredDeletionTimes`] on. Below that level,
-    /// such a report carries its own time instead of the deletion's.
-    repeated_at: Option<Vec<UnixMillis>>,
+    /// The replica's incarnation, if it was deleted below [`Feature::StoredDeletionTimes`]. Each later report of such a
+    /// deletion carries its own time.
+    without_stored_time: Option<Stamp>,
+    /// The times of those reports.
+    repeated_at: Vec<UnixMillis>,
+}
+
+/// Returns the key and the incarnation of each deletion that an entry reports with the entry's own time.
+fn reports_dated_by(entry: &HistoryEntry) -> impl Iterator<Item = (KeyRef, Stamp)> {
+    let sent = entry.events.iter().flat_map(|event| match event {
+        Event::MessagesSent { sent } => sent.as_slice(),
+        _ => &[],
+    });
+    sent.filter_map(|(_, message)| match *message {
+        Message::Ended { key, incarnation, at } if at == entry.at => Some((key, incarnation)),
+        _ => None,
+    })
 }
 
 /// The notification to a primary key that one of its replicas was deleted.
@@ -46,22 +60,23 @@ where
     for (own_region, history) in histories {
         let mut stores_times = false;
         for entry in history {
+            for (key, incarnation) in reports_dated_by(entry) {
+                let earlier = deletions.get_mut(&(own_region.clone(), key)).into_iter().flatten();
+                for deletion in earlier.filter(|deletion| deletion.without_stored_time == Some(incarnation)) {
+                    deletion.repeated_at.push(entry.at);
+                }
+            }
+
             for event in &entry.events {
                 match event {
                     Event::FeatureLevelRaised { level } => {
                         stores_times = Feature::StoredDeletionTimes.applies_at(*level);
                     }
                     Event::KeyDeleted { key, .. } => {
-                        let deletion = Deletion { at: entry.at, repeated_at: (!stores_times).then(Vec::new) };
+                        let report = reports_dated_by(entry).find(|(reported, _)| reported == key);
+                        let without_stored_time = report.filter(|_| !stores_times).map(|(_, incarnation)| incarnation);
+                        let deletion = Deletion { at: entry.at, without_stored_time, repeated_at: Vec::new() };
                         deletions.entry((own_region.clone(), *key)).or_default().push(deletion);
-                    }
-                    Event::MessagesSent { sent } => {
-                        if let [(_, Message::Ended { key, .. })] = sent.as_slice()
-                            && let Some(key_deletions) = deletions.get_mut(&(own_region.clone(), *key))
-                            && let Some(Deletion { repeated_at: Some(times), .. }) = key_deletions.last_mut()
-                        {
-                            times.push(entry.at);
-                        }
                     }
                     Event::FamilyChanged { key, change: FamilyChange::ReplicaDeleted { region }, family, .. } => {
                         let due = entry.events.iter().find_map(|event| match event {
@@ -91,10 +106,10 @@ where
         let key_deletions = deletions.remove(&(region.clone(), key)).unwrap_or_default();
         for (ReplicaDeletionNotice { at, due, .. }, deletion) in key_notices.into_iter().zip(key_deletions) {
             let Some((due, days)) = due else { continue };
-            let Deletion { at: deleted_at, repeated_at } = deletion;
+            let Deletion { at: deleted_at, repeated_at, .. } = deletion;
             let due_after = |reported: UnixMillis| at.max(reported).plus_days(days.into());
             let expected = due_after(deleted_at);
-            if due != expected && !repeated_at.into_iter().flatten().any(|reported| due == due_after(reported)) {
+            if due != expected && !repeated_at.into_iter().any(|reported| due == due_after(reported)) {
                 let message = format_args!(
                     "primary key {}: its replica in {region} was deleted at {deleted_at}, and it learned of that at \
                      {at}, so its waiting period of {days} days ends at {expected}, but its deletion is due at {due}",
@@ -127,7 +142,6 @@ mod tests {
         // The primary's clock is 8 days behind the replica's.
         let primary_now = UnixMillis(5);
         let deleted_at = primary_now.plus_days(8);
-        let deletion = entry(deleted_at.0, vec![Event::KeyDeleted { key, aliases: vec![] }]);
         let stamp = Stamp::default();
         let family = Family {
             stamp,
@@ -138,10 +152,18 @@ mod tests {
             rejected_move: None,
             wait_days: None,
         };
-        let repeated_at = deleted_at.plus_days(2);
-        let report = Message::Ended { key, incarnation: stamp, at: repeated_at };
-        let repetition =
-            entry(repeated_at.0, vec![Event::MessagesSent { sent: vec![(primary_region.clone(), report)] }]);
+
+        let report = |incarnation, at| Event::MessagesSent {
+            sent: vec![(primary_region.clone(), Message::Ended { key, incarnation, at })],
+        };
+        let [repeated_at, deferred_at, other_replica_at] = [2, 3, 4].map(|days| deleted_at.plus_days(days));
+        let reports = [
+            entry(deleted_at.0, vec![report(stamp, deleted_at), Event::KeyDeleted { key, aliases: vec![] }]),
+            entry(repeated_at.0, vec![report(stamp, repeated_at)]),
+            entry(deferred_at.0, vec![report(stamp, repeated_at)]),
+            entry(other_replica_at.0, vec![report(Stamp { version: 9, ..stamp }, other_replica_at)]),
+        ];
+
         let finding_count = |level: u32, due: UnixMillis| {
             let upgrade = entry(0, vec![Event::FeatureLevelRaised { level }]);
             let notification = vec![
@@ -158,7 +180,7 @@ mod tests {
             ];
             let histories = [
                 (primary_region.clone(), vec![entry(primary_now.0, notification)]),
-                (replica_region.clone(), vec![upgrade, deletion.clone(), repetition.clone()]),
+                (replica_region.clone(), [&[upgrade], &reports[..]].concat()),
             ];
             check(histories.iter().map(|(region, history)| (region.clone(), history)).collect()).len()
         };
@@ -166,8 +188,9 @@ mod tests {
         let corrected_level = Feature::StoredDeletionTimes.level();
         for level in [corrected_level - 1, corrected_level] {
             assert_eq!(finding_count(level, deleted_at.plus_days(7)), 0);
-            assert_eq!(finding_count(level, primary_now.plus_days(7)), 1);
-            assert_eq!(finding_count(level, deleted_at.plus_days(8)), 1);
+            for wrong_start in [primary_now, deleted_at.plus_days(1), deferred_at, other_replica_at] {
+                assert_eq!(finding_count(level, wrong_start.plus_days(7)), 1);
+            }
             assert_eq!(finding_count(level, repeated_at.plus_days(7)), usize::from(level == corrected_level));
         }
     }
