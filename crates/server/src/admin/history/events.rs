@@ -319,7 +319,11 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "key": key_json(key),
             "materials": materials.iter().map(|material| material.id.to_string()).collect::<Vec<_>>(),
         }),
-        Event::DeletionTimeStored { key, .. } => json!({ "event": "DeletionTimeStored", "key": key_json(key) }),
+        Event::DeletionTimeStored { key, at, .. } => json!({
+            "event": "DeletionTimeStored",
+            "key": key_json(key),
+            "at_ms": at.0,
+        }),
         Event::ChannelResumed { with, received, acknowledged } => json!({
             "event": "RegionsReunited",
             "with": with.as_str(),
