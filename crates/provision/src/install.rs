@@ -64,7 +64,7 @@ pub(crate) struct Options {
     pub(crate) wait: bool,
     /// Whether to change and remove the existing resources of stacks.
     pub(crate) update: bool,
-    /// Whether the identity file has an organization, in which case its own summary says which one applies.
+    /// Whether the identity file has an organization, in which case the summary of that file covers it.
     pub(crate) has_declared_organization: bool,
 }
 
