@@ -2,10 +2,11 @@
 
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::FIRST_REGION;
-use keyrum_tests::wait;
+use keyrum_tests::{Dev, wait};
 use serde_json::{Value, json};
 
 use super::controlled_cluster::{ControlledCluster, RunMode};
+use crate::drop_in::control;
 
 const STANDBY: &str = "eu-west-1";
 
@@ -95,6 +96,19 @@ async fn faults_that_test_nothing_are_named() {
         .header("x-keyrum-replaced-host", "kms.us-east-1.amazonaws.com");
     assert_eq!(request.send(&cluster.endpoint).await.unwrap().status, 200);
     assert_lines(&review(&cluster).await, &["without --forward", "AWS rejects its requests"]);
+}
+
+/// Catches an idle fault without a notice, because it held a message that the Regions exchange after each reset.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fault_right_after_a_reset_is_idle() {
+    let dev = Dev::start(&["--ephemeral", "--nodes", "1"]).await;
+    control(&dev, "POST", "reset", json!({})).await;
+
+    for round in 0..200 {
+        control(&dev, "POST", "faults", json!({ "fault": "outage", "region": STANDBY })).await;
+        let response = control(&dev, "POST", "reset", json!({})).await;
+        assert!(response["notices"].to_string().contains("affected nothing"), "round {round}: {response}");
+    }
 }
 
 /// Catches a diagnosis that misses what the failed call's member lacks, or that speaks when nothing is wrong.

@@ -3,17 +3,23 @@
 //! Only a test cluster has a ledger. While the lab is attached, it has none, because the lab counts its own faults.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::FaultCount;
 use keyrum_runtime::lock;
+use tokio::time::{sleep, timeout};
 
 use super::Supervisor;
 use super::protocol::{ApiFaultRequest, LedgerRequest, Reply, Request};
 use crate::faults::MockStores;
 use crate::faults::ledger::{Collection, Ledger};
+
+/// How long the first fault waits for the couriers. A Region may not respond.
+const COURIER_WAIT: Duration = Duration::from_millis(500);
+const COURIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Supervisor {
     /// Executes a request about the ledger.
@@ -50,11 +56,27 @@ impl Supervisor {
             return;
         };
 
-        // Even with an empty ledger, the holders must forget the counts from before the last reset.
         let mut ledger = self.ledger.lock().await;
+        if precedes_injection && ledger.is_empty() {
+            self.wait_for_couriers().await;
+        }
+
+        // Even with an empty ledger, the holders must forget the counts from before the last reset.
         if precedes_injection || !ledger.is_empty() {
             self.collect_into(&mut ledger, api_faults).await;
         }
+    }
+
+    /// Waits for the messages that the Regions exchange after a start or a reset. A fault that held one of them would
+    /// seem to have affected the test.
+    async fn wait_for_couriers(&self) {
+        let services = self.host.local_services();
+        let started = async {
+            while services.iter().any(|service| service.replication().are_couriers_starting()) {
+                sleep(COURIER_POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout(COURIER_WAIT, started).await;
     }
 
     /// Returns the endpoint's faults, if the cluster has a ledger.

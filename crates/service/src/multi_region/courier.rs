@@ -105,6 +105,8 @@ pub(crate) struct Couriers {
     /// The pinned public key of each other Region, for which secrets are wrapped. Entries are added when Regions join.
     pub(crate) pinned_keys: watch::Sender<BTreeMap<Region, RegionPublicKey>>,
     statuses: Mutex<BTreeMap<Region, CourierStatus>>,
+    /// The Regions whose courier has become idle or has failed since this node became leader.
+    started: Mutex<BTreeSet<Region>>,
     receipts: Receipts,
 }
 
@@ -254,6 +256,7 @@ impl Couriers {
             check_permits: Semaphore::new(unused_channels::CHECKS_AT_ONCE),
             pinned_keys: watch::Sender::new(pinned),
             statuses: Mutex::default(),
+            started: Mutex::default(),
             receipts: Receipts::default(),
         }
     }
@@ -298,6 +301,12 @@ impl Couriers {
 }
 
 impl Replication {
+    /// Returns whether this node is a new leader that is still checking its channels or delivering their backlogs.
+    pub fn are_couriers_starting(&self) -> bool {
+        let has_started = |region: &Region| lock(&self.couriers.started).contains(region);
+        self.group.is_leader() && !self.group.remote_regions().iter().all(has_started)
+    }
+
     /// Runs the courier to one Region until the Raft group stops. It delivers messages only while this node leads.
     pub(crate) async fn deliver_forever(self: &Arc<Self>, mut route: Route) {
         let group = &self.group;
@@ -310,7 +319,12 @@ impl Replication {
             outbox.borrow_and_update();
             leader.borrow_and_update();
             if group.is_leader() {
-                match self.deliver_or_check(&mut route).await {
+                let step = self.deliver_or_check(&mut route).await;
+                if !matches!(step, Ok(true)) {
+                    lock(&self.couriers.started).insert(route.to.clone());
+                }
+
+                match step {
                     // There may be more to do, so take the next step immediately.
                     Ok(true) => {
                         pause = BACKOFF_MIN;
@@ -336,6 +350,7 @@ impl Replication {
             } else {
                 route.restart();
                 self.couriers.clear_status(&route.to);
+                lock(&self.couriers.started).remove(&route.to);
             }
 
             // Sleep until a trim is due, or until the outbox, the leader or the injected faults change.
