@@ -10,6 +10,7 @@ use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::FaultCount;
 use keyrum_runtime::lock;
+use keyrum_service::Service;
 use tokio::time::{sleep, timeout};
 
 use super::Supervisor;
@@ -71,12 +72,14 @@ impl Supervisor {
     /// seem to have affected the test.
     async fn wait_for_couriers(&self) {
         let services = self.host.local_services();
-        let started = async {
-            while services.iter().any(|service| service.replication().are_couriers_starting()) {
-                sleep(COURIER_POLL_INTERVAL).await;
-            }
+        let rest = async {
+            wait_until_couriers_rest(&services).await;
+
+            // A check fails if its Region starts first, and the injection itself would make the courier repeat it.
+            services.iter().for_each(|service| service.replication().wake_couriers());
+            wait_until_couriers_rest(&services).await;
         };
-        let _ = timeout(COURIER_WAIT, started).await;
+        let _ = timeout(COURIER_WAIT, rest).await;
     }
 
     /// Returns the endpoint's faults, if the cluster has a ledger.
@@ -108,5 +111,11 @@ impl Supervisor {
             return Vec::new();
         };
         numbers.iter().filter_map(|number| stores.count(*number).ok()).collect()
+    }
+}
+
+async fn wait_until_couriers_rest(services: &[Service]) {
+    while !services.iter().all(|service| service.replication().have_couriers_rested()) {
+        sleep(COURIER_POLL_INTERVAL).await;
     }
 }

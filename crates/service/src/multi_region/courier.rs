@@ -105,8 +105,10 @@ pub(crate) struct Couriers {
     /// The pinned public key of each other Region, for which secrets are wrapped. Entries are added when Regions join.
     pub(crate) pinned_keys: watch::Sender<BTreeMap<Region, RegionPublicKey>>,
     statuses: Mutex<BTreeMap<Region, CourierStatus>>,
-    /// The Regions whose courier has become idle or has failed since this node became leader.
-    started: Mutex<BTreeSet<Region>>,
+    /// The Regions whose courier has become idle or has failed, since it last saw this node as a follower or was woken.
+    resting: Mutex<BTreeSet<Region>>,
+    /// Makes each courier take another step.
+    wake_up: watch::Sender<()>,
     receipts: Receipts,
 }
 
@@ -256,7 +258,8 @@ impl Couriers {
             check_permits: Semaphore::new(unused_channels::CHECKS_AT_ONCE),
             pinned_keys: watch::Sender::new(pinned),
             statuses: Mutex::default(),
-            started: Mutex::default(),
+            resting: Mutex::default(),
+            wake_up: watch::Sender::new(()),
             receipts: Receipts::default(),
         }
     }
@@ -301,10 +304,17 @@ impl Couriers {
 }
 
 impl Replication {
-    /// Returns whether this node is a new leader that is still checking its channels or delivering their backlogs.
-    pub fn are_couriers_starting(&self) -> bool {
-        let has_started = |region: &Region| lock(&self.couriers.started).contains(region);
-        self.group.is_leader() && !self.group.remote_regions().iter().all(has_started)
+    /// Returns whether every courier has become idle or has failed, since this node became leader and since
+    /// [`wake_couriers`](Self::wake_couriers). A follower's couriers are always idle.
+    pub fn have_couriers_rested(&self) -> bool {
+        let has_rested = |region: &Region| lock(&self.couriers.resting).contains(region);
+        !self.group.is_leader() || self.group.remote_regions().iter().all(has_rested)
+    }
+
+    /// Makes each courier repeat a check or a delivery that has failed, as a change of the injected faults does.
+    pub fn wake_couriers(&self) {
+        lock(&self.couriers.resting).clear();
+        self.couriers.wake_up.send_replace(());
     }
 
     /// Runs the courier to one Region until the Raft group stops. It delivers messages only while this node leads.
@@ -313,6 +323,7 @@ impl Replication {
         let mut outbox = group.outbox_changed();
         let mut leader = group.leader();
         let mut faults = self.faults.fault_changes();
+        let mut wake_up = self.couriers.wake_up.subscribe();
         let mut pause = BACKOFF_MIN;
 
         loop {
@@ -321,7 +332,7 @@ impl Replication {
             if group.is_leader() {
                 let step = self.deliver_or_check(&mut route).await;
                 if !matches!(step, Ok(true)) {
-                    lock(&self.couriers.started).insert(route.to.clone());
+                    lock(&self.couriers.resting).insert(route.to.clone());
                 }
 
                 match step {
@@ -341,6 +352,7 @@ impl Replication {
                         tokio::select! {
                             biased;
                             () = faults.changed() => {}
+                            _ = wake_up.changed() => {}
                             () = sleep(pause) => {}
                         }
                         pause = (pause * 2).min(BACKOFF_MAX);
@@ -350,10 +362,10 @@ impl Replication {
             } else {
                 route.restart();
                 self.couriers.clear_status(&route.to);
-                lock(&self.couriers.started).remove(&route.to);
+                lock(&self.couriers.resting).remove(&route.to);
             }
 
-            // Sleep until a trim is due, or until the outbox, the leader or the injected faults change.
+            // Sleep until a trim or a wake-up is due, or until the outbox, the leader or the injected faults change.
             let trim_due = async {
                 match route.acknowledged {
                     Some(acknowledged) => sleep_until(acknowledged.trim_at).await,
@@ -365,6 +377,7 @@ impl Replication {
                     biased;
                     () = trim_due => {}
                     () = faults.changed() => {}
+                    _ = wake_up.changed() => {}
                 }
             };
             let changed = tokio::select! {
