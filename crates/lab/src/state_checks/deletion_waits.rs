@@ -7,34 +7,12 @@
 use std::collections::BTreeMap;
 
 use keyrum_consensus::HistoryEntry;
-use keyrum_state::{Event, FamilyChange, Feature, KeyRef, Message, Stamp};
+use keyrum_state::{Event, FamilyChange, KeyRef, Stamp};
 use keyrum_types::{Region, UnixMillis};
 
 use super::Finding;
 
 const CHECK: &str = "waits";
-
-/// The deletion of a key in one Region.
-struct Deletion {
-    at: UnixMillis,
-    /// The replica's incarnation, if it was deleted below [`Feature::StoredDeletionTimes`]. Each later report of such a
-    /// deletion carries its own time.
-    without_stored_time: Option<Stamp>,
-    /// The times of those reports.
-    repeated_at: Vec<UnixMillis>,
-}
-
-/// Returns the key and the incarnation of each deletion that an entry reports with the entry's own time.
-fn reports_dated_by(entry: &HistoryEntry) -> impl Iterator<Item = (KeyRef, Stamp)> {
-    let sent = entry.events.iter().flat_map(|event| match event {
-        Event::MessagesSent { sent } => sent.as_slice(),
-        _ => &[],
-    });
-    sent.filter_map(|(_, message)| match *message {
-        Message::Ended { key, incarnation, at } if at == entry.at => Some((key, incarnation)),
-        _ => None,
-    })
-}
 
 /// The notification to a primary key that one of its replicas was deleted.
 struct ReplicaDeletionNotice {
@@ -55,28 +33,15 @@ where
     // Collect each key's deletions, and the notices of them that its primary received. A Region can delete the same key
     // several times, if the key is replicated there again. Both maps are indexed by the Region of the deleted key, and
     // by the key.
-    let mut deletions: BTreeMap<(Region, KeyRef), Vec<Deletion>> = BTreeMap::new();
+    let mut deletions: BTreeMap<(Region, KeyRef), Vec<UnixMillis>> = BTreeMap::new();
     let mut notices: BTreeMap<(Region, KeyRef), Vec<ReplicaDeletionNotice>> = BTreeMap::new();
     for (own_region, history) in histories {
-        let mut stores_times = false;
         for entry in history {
-            for (key, incarnation) in reports_dated_by(entry) {
-                let earlier = deletions.get_mut(&(own_region.clone(), key)).into_iter().flatten();
-                for deletion in earlier.filter(|deletion| deletion.without_stored_time == Some(incarnation)) {
-                    deletion.repeated_at.push(entry.at);
-                }
-            }
-
             for event in &entry.events {
                 match event {
-                    Event::FeatureLevelRaised { level } => {
-                        stores_times = Feature::StoredDeletionTimes.applies_at(*level);
-                    }
                     Event::KeyDeleted { key, .. } => {
-                        let report = reports_dated_by(entry).find(|(reported, _)| reported == key);
-                        let without_stored_time = report.filter(|_| !stores_times).map(|(_, incarnation)| incarnation);
-                        let deletion = Deletion { at: entry.at, without_stored_time, repeated_at: Vec::new() };
-                        deletions.entry((own_region.clone(), *key)).or_default().push(deletion);
+                        let deletion_times = deletions.entry((own_region.clone(), *key)).or_default();
+                        deletion_times.push(entry.at);
                     }
                     Event::FamilyChanged { key, change: FamilyChange::ReplicaDeleted { region }, family, .. } => {
                         let due = entry.events.iter().find_map(|event| match event {
@@ -103,13 +68,11 @@ where
         // Each deletion is reported once, to the Region that has the primary at that time. The stamps order these
         // notifications across Regions.
         key_notices.sort_by_key(|notice| notice.stamp);
-        let key_deletions = deletions.remove(&(region.clone(), key)).unwrap_or_default();
-        for (ReplicaDeletionNotice { at, due, .. }, deletion) in key_notices.into_iter().zip(key_deletions) {
+        let deletion_times = deletions.remove(&(region.clone(), key)).unwrap_or_default();
+        for (ReplicaDeletionNotice { at, due, .. }, deleted_at) in key_notices.into_iter().zip(deletion_times) {
             let Some((due, days)) = due else { continue };
-            let Deletion { at: deleted_at, repeated_at, .. } = deletion;
-            let due_after = |reported: UnixMillis| at.max(reported).plus_days(days.into());
-            let expected = due_after(deleted_at);
-            if due != expected && !repeated_at.into_iter().any(|reported| due == due_after(reported)) {
+            let expected = at.max(deleted_at).plus_days(days.into());
+            if due != expected {
                 let message = format_args!(
                     "primary key {}: its replica in {region} was deleted at {deleted_at}, and it learned of that at \
                      {at}, so its waiting period of {days} days ends at {expected}, but its deletion is due at {due}",
@@ -134,7 +97,6 @@ mod tests {
     }
 
     /// Catches a check that overlooks a waiting period that started too late, or too early by a clock that is behind.
-    /// Also catches one that accepts the time of a repeated report at the wrong feature level.
     #[test]
     fn a_waiting_period_with_a_wrong_start_is_detected() {
         let [primary_region, replica_region] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
@@ -142,6 +104,7 @@ mod tests {
         // The primary's clock is 8 days behind the replica's.
         let primary_now = UnixMillis(5);
         let deleted_at = primary_now.plus_days(8);
+        let deletion = entry(deleted_at.0, vec![Event::KeyDeleted { key, aliases: vec![] }]);
         let stamp = Stamp::default();
         let family = Family {
             stamp,
@@ -152,20 +115,7 @@ mod tests {
             rejected_move: None,
             wait_days: None,
         };
-
-        let report = |incarnation, at| Event::MessagesSent {
-            sent: vec![(primary_region.clone(), Message::Ended { key, incarnation, at })],
-        };
-        let [repeated_at, deferred_at, other_replica_at] = [2, 3, 4].map(|days| deleted_at.plus_days(days));
-        let reports = [
-            entry(deleted_at.0, vec![report(stamp, deleted_at), Event::KeyDeleted { key, aliases: vec![] }]),
-            entry(repeated_at.0, vec![report(stamp, repeated_at)]),
-            entry(deferred_at.0, vec![report(stamp, repeated_at)]),
-            entry(other_replica_at.0, vec![report(Stamp { version: 9, ..stamp }, other_replica_at)]),
-        ];
-
-        let finding_count = |level: u32, due: UnixMillis| {
-            let upgrade = entry(0, vec![Event::FeatureLevelRaised { level }]);
+        let finding_count = |due: UnixMillis| {
             let notification = vec![
                 Event::FamilyChanged {
                     key,
@@ -180,18 +130,12 @@ mod tests {
             ];
             let histories = [
                 (primary_region.clone(), vec![entry(primary_now.0, notification)]),
-                (replica_region.clone(), [&[upgrade], &reports[..]].concat()),
+                (replica_region.clone(), vec![deletion.clone()]),
             ];
             check(histories.iter().map(|(region, history)| (region.clone(), history)).collect()).len()
         };
-
-        let corrected_level = Feature::StoredDeletionTimes.level();
-        for level in [corrected_level - 1, corrected_level] {
-            assert_eq!(finding_count(level, deleted_at.plus_days(7)), 0);
-            for wrong_start in [primary_now, deleted_at.plus_days(1), deferred_at, other_replica_at] {
-                assert_eq!(finding_count(level, wrong_start.plus_days(7)), 1);
-            }
-            assert_eq!(finding_count(level, repeated_at.plus_days(7)), usize::from(level == corrected_level));
-        }
+        assert_eq!(finding_count(deleted_at.plus_days(7)), 0);
+        assert_eq!(finding_count(primary_now.plus_days(7)), 1);
+        assert_eq!(finding_count(deleted_at.plus_days(8)), 1);
     }
 }
