@@ -290,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let last = snapshot.meta.last_log_id;
-        let send = transfer::send(&self.directory, self.target, &self.peer, vote, snapshot.snapshot);
+        let send = transfer::send(&self.directory, self.target, &self.peer, vote, snapshot);
         let sent = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = send => sent,

@@ -5,9 +5,9 @@
 //! cost per command. A log that grows large in bytes triggers a snapshot earlier. Callers can also request a snapshot,
 //! and a damaged one is replaced at once.
 //!
-//! While a leader sends a snapshot to a follower, it postpones its next snapshot by up to a million log entries, 1 GiB
-//! or the free disk space, whichever comes first. The follower can then catch up from the log instead of needing
-//! another snapshot.
+//! While a leader sends a snapshot to a follower, it postpones its next snapshot and its next purge by up to a million
+//! log entries, 1 GiB or the free disk space, whichever comes first. The follower can then catch up from the log instead
+//! of needing another snapshot. The purge must wait too, because a snapshot may already be under way.
 //!
 //! openraft postpones a whole purge while the leader still sends any of its entries to a follower. Two rules keep a slow
 //! follower from holding the log forever:
@@ -31,6 +31,12 @@ use crate::group::{Group, Inner};
 
 /// For how many log entries a snapshot is postponed while a follower receives the previous one.
 const POSTPONED_ENTRIES_MAX: u64 = 1_000_000;
+
+/// How long the log is kept after a transfer, so that the follower's first append can fail and be repeated.
+const CATCH_UP_GRACE: Duration = Duration::from_secs(3);
+
+/// The same for a log of many bytes. By then openraft has begun that append, which postpones the purge.
+const LARGE_LOG_GRACE: Duration = Duration::from_millis(100);
 
 /// The most entries that are kept although a snapshot covers them, so that a slightly lagging node needs no snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
@@ -60,6 +66,8 @@ pub(crate) struct Compaction {
     next_backlog_check: Option<Instant>,
     /// How much more of the log a follower may lack after a transfer, in bytes. Only a transfer raises it.
     transfer_backlog: u64,
+    /// Whether a transfer is running or recent, or has postponed the next purge.
+    follows_transfer: bool,
 }
 
 impl Compaction {
@@ -72,28 +80,38 @@ impl Compaction {
             let _ = inner.raft.trigger().snapshot().await;
         }
 
+        // A transfer counts until the compaction that it has postponed is done.
+        let is_compacting = is_due || *inner.shared.snapshot_index.borrow() > self.purged_for_snapshot.unwrap_or(0);
+        self.follows_transfer &= is_compacting;
+        self.follows_transfer |= inner.directory.snapshot_transfers.has_run_within(CATCH_UP_GRACE);
+
         if let Some(through) = self.postponed_purge(inner) {
             self.limit_backlog(inner, through);
         } else if let Some(snapshot) = latest
             && latest != self.purged_for_snapshot
+            && !inner.keeps_log_for_transfer(self.purged_for_snapshot.unwrap_or(0))
         {
-            let previous = std::mem::replace(&mut self.purged_for_snapshot, latest);
-            let written = inner.store.log_bytes_from(previous.map_or(0, |index| index + 1));
-            let transfers = &inner.directory.snapshot_transfers;
-            let follows_transfer = transfers.is_running() || transfers.has_just_ended();
-            self.transfer_backlog = if follows_transfer { written } else { written.min(self.transfer_backlog) };
-
-            // Keep the last entries that the snapshot covers, as far as they fit the disk budget.
-            let first_kept_by_count =
-                (snapshot + 1).saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
-            let first_kept = first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
-            if let Some(through) = first_kept.checked_sub(1) {
-                self.purge_through = Some(through);
-                let _ = inner.raft.trigger().purge_log(through).await;
-            }
+            self.purge(inner, snapshot).await;
         }
 
         self.next_trigger.filter(|_| is_due)
+    }
+
+    /// Triggers the purge of the log behind a new snapshot.
+    async fn purge(&mut self, inner: &Inner, snapshot: LogIndex) {
+        let previous = self.purged_for_snapshot.replace(snapshot);
+        let written = inner.store.log_bytes_from(previous.map_or(0, |index| index + 1));
+        let follows_transfer = std::mem::take(&mut self.follows_transfer);
+        self.transfer_backlog = if follows_transfer { written } else { written.min(self.transfer_backlog) };
+
+        // Keep the last entries that the snapshot covers, as far as they fit the disk budget.
+        let first_kept_by_count =
+            (snapshot + 1).saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
+        let first_kept = first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
+        if let Some(through) = first_kept.checked_sub(1) {
+            self.purge_through = Some(through);
+            let _ = inner.raft.trigger().purge_log(through).await;
+        }
     }
 
     /// Returns the last entry of the purge that this node has triggered, if it leads and has not begun that purge.
@@ -130,21 +148,29 @@ impl Inner {
             return true;
         }
 
+        let has_grown = *self.shared.applied.borrow() > snapshot;
+        let is_long = self.entries_beyond_interval(snapshot).is_some()
+            || (has_grown && self.store.log_pressure(snapshot) >= LogPressure::High);
+        is_long && !self.keeps_log_for_transfer(snapshot)
+    }
+
+    /// Returns whether a transfer needs the log after `snapshot`, and that log is still short enough to keep.
+    fn keeps_log_for_transfer(&self, snapshot: LogIndex) -> bool {
+        let grace = match self.store.log_pressure(snapshot) {
+            LogPressure::Low => CATCH_UP_GRACE,
+            LogPressure::High => LARGE_LOG_GRACE,
+            LogPressure::Critical => return false,
+        };
+        self.directory.snapshot_transfers.has_run_within(grace)
+            && self.entries_beyond_interval(snapshot).unwrap_or(0) < POSTPONED_ENTRIES_MAX
+    }
+
+    /// Returns by how many entries the log after `snapshot` exceeds the snapshot interval, or `None` if it is shorter.
+    fn entries_beyond_interval(&self, snapshot: LogIndex) -> Option<u64> {
         // A restart has to apply these entries again.
-        let entries_since_snapshot = self.shared.applied.borrow().saturating_sub(snapshot);
+        let entries = self.shared.applied.borrow().saturating_sub(snapshot);
         let keys = self.shared.key_count.load(Ordering::Relaxed);
-        let interval = self.config.snapshot_every.max(keys / 4);
-        let pressure = self.store.log_pressure(snapshot);
-
-        let is_urgent = entries_since_snapshot.saturating_sub(interval) >= POSTPONED_ENTRIES_MAX
-            || pressure == LogPressure::Critical;
-        let has_many_entries = entries_since_snapshot >= interval;
-        let has_many_bytes = entries_since_snapshot > 0 && pressure >= LogPressure::High;
-
-        // A log of many bytes does not wait after a transfer. Its purge does, while the follower catches up.
-        let transfers = &self.directory.snapshot_transfers;
-        let is_postponed = || transfers.is_running() || (transfers.has_just_ended() && !has_many_bytes);
-        (has_many_entries || has_many_bytes) && (is_urgent || !is_postponed())
+        entries.checked_sub(self.config.snapshot_every.max(keys / 4))
     }
 }
 

@@ -58,13 +58,13 @@ pub(crate) struct Piece {
     ends_chunk: bool,
 }
 
-/// Sends the latest snapshot and returns the follower's response.
+/// Sends a snapshot and returns the follower's response. Fails if a newer snapshot has replaced it meanwhile.
 pub(crate) async fn send(
     directory: &PeerDirectory,
     follower: NodeId,
     peer: &PeerClient,
     vote: Vote,
-    source: SnapshotSource,
+    snapshot: Snapshot,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     // The next transfer may have another client, which could not continue this one's connection attempt.
     peer.wait_until_connected().await?;
@@ -73,7 +73,7 @@ pub(crate) async fn send(
     let started = Instant::now();
     let latency = 4 * peer.round_trip().unwrap_or_default();
     let step_timeout = timeouts.at_least(follower, STEP_TIMEOUT + latency);
-    let sent = send_steps(directory, peer, vote, source, step_timeout).await;
+    let sent = send_steps(directory, peer, vote, snapshot, step_timeout).await;
 
     // Adapt the next transfer's timeout. Only the error of a call (`Some`) reveals something about the link.
     match sent.as_ref().map_err(|error| error.downcast_ref()) {
@@ -89,15 +89,22 @@ async fn send_steps(
     directory: &PeerDirectory,
     peer: &PeerClient,
     vote: Vote,
-    source: SnapshotSource,
+    snapshot: Snapshot,
     step_timeout: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     let long_timeout = step_timeout.max(LONG_STEP_TIMEOUT);
     let blocking = directory.world.blocking;
-    let SnapshotSource::Stored(stored) = source else {
+    let SnapshotSource::Stored(stored) = snapshot.snapshot else {
         return Err("a received snapshot can only be installed, not sent".into());
     };
+
+    // The guard postpones log compaction from here on. openraft continues after the snapshot that it has requested, so
+    // if the log was compacted while connecting, it must request the newer one.
+    let transfer = directory.snapshot_transfers.register_transfer();
     let (SnapshotHeader { meta, digest, .. }, mut reader) = stored.open(blocking).await?;
+    if meta.last_log_id > snapshot.meta.last_log_id {
+        return Err("a newer snapshot has replaced this one".into());
+    }
     let header = TransferHeader { vote, meta, digest };
 
     // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
@@ -110,8 +117,6 @@ async fn send_steps(
         Err(error) => return Err(error.into()),
     };
 
-    // The guard postpones log compaction until the transfer ends.
-    let _transfer = directory.snapshot_transfers.register_transfer();
     let mut pacer = Pacer::new();
     loop {
         let chunk;
@@ -136,6 +141,7 @@ async fn send_steps(
         response = peer.call(RpcKind::SnapshotEnd, &(), long_timeout) => response?,
         never = keep_alive(peer, long_timeout) => match never {},
     };
+    transfer.finish();
     Ok(Format::from_layout(response)?)
 }
 

@@ -1,7 +1,7 @@
 //! Counts the snapshot transfers that a leader has in progress. It sends nothing itself: the `transfer` module sends
 //! snapshots, and registers each transfer here.
 //!
-//! The `compaction` module postpones the next snapshot during a transfer and shortly after it. If the leader compacted
+//! The `compaction` module postpones snapshots and purges during a transfer and shortly after it. If the leader compacted
 //! its log during a slow transfer, the follower would need another snapshot after each one.
 
 use std::sync::Mutex;
@@ -10,9 +10,6 @@ use std::time::Duration;
 use keyrum_runtime::lock;
 use tokio::time::Instant;
 
-/// How long the log is kept after a snapshot transfer ends. By then, openraft's replication protects those entries.
-const CATCH_UP_GRACE: Duration = Duration::from_secs(3);
-
 /// Records whether this node is sending a snapshot to any follower, or has just finished.
 #[derive(Default)]
 pub(crate) struct SnapshotTransferTracker(Mutex<Transfers>);
@@ -20,7 +17,7 @@ pub(crate) struct SnapshotTransferTracker(Mutex<Transfers>);
 #[derive(Default)]
 struct Transfers {
     running: usize,
-    last_ended: Option<Instant>,
+    last_finished: Option<Instant>,
 }
 
 /// Counts as a running transfer until it is dropped.
@@ -33,20 +30,22 @@ impl SnapshotTransferTracker {
         TransferGuard(self)
     }
 
-    pub(crate) fn is_running(&self) -> bool {
-        lock(&self.0).running > 0
+    /// Returns whether a transfer is running, or has succeeded within the last `period`.
+    pub(crate) fn has_run_within(&self, period: Duration) -> bool {
+        let transfers = lock(&self.0);
+        transfers.running > 0 || transfers.last_finished.is_some_and(|at| at.elapsed() < period)
     }
+}
 
-    /// Returns whether a follower may be about to need the log after the snapshot that it has received.
-    pub(crate) fn has_just_ended(&self) -> bool {
-        lock(&self.0).last_ended.is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
+impl TransferGuard<'_> {
+    /// Ends a transfer that has succeeded.
+    pub(crate) fn finish(self) {
+        lock(&self.0.0).last_finished = Some(Instant::now());
     }
 }
 
 impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        let mut transfers = lock(&self.0.0);
-        transfers.running -= 1;
-        transfers.last_ended = Some(Instant::now());
+        lock(&self.0.0).running -= 1;
     }
 }

@@ -115,6 +115,35 @@ async fn a_follower_that_cannot_keep_up_gets_a_snapshot() {
     eventually("the follower catches up", async || followers[0].status().applied == leading.status().applied).await;
 }
 
+/// Catches a follower that needs one snapshot after the other, because the leader compacts its log while it connects, or
+/// finishes a snapshot during the transfer. Also catches a leader that keeps its log for a follower that it cannot reach.
+#[tokio::test(start_paused = true)]
+async fn a_distant_follower_returns_to_the_log_after_one_snapshot() {
+    for sync_ms in [0, 150] {
+        let (nodes, snapshot_every) = (3, 20);
+        let cluster = Cluster::new(nodes, snapshot_every);
+        let (leading, followers) = start(&cluster).await;
+        let (distant, interval) = (&followers[0], Duration::from_millis(50));
+        cluster.inject(leading.node(), Fault::SlowDisk { by_ms: sync_ms });
+
+        cluster.inject(distant.node(), cut_from(std::slice::from_ref(&leading)));
+        assert_eq!(failed_writes(&leading, 300, interval, 1).await, 0);
+        assert!(log_length(&leading) < 100, "{} entries with syncs of {sync_ms} ms", log_length(&leading));
+
+        cluster.hosts[&distant.node()].faults.clear(None);
+        cluster.inject(distant.node(), delay(300));
+        let snapshot_during_transfer = async {
+            eventually("the transfer begins", async || distant.snapshots_begun() > 0).await;
+            let begun_at = leading.status().applied.unwrap();
+            eventually("the log grows", async || leading.status().applied >= Some(begun_at + snapshot_every)).await;
+            leading.snapshot().await.unwrap();
+        };
+        assert_eq!(tokio::join!(failed_writes(&leading, 400, interval, 1), snapshot_during_transfer).0, 0);
+        assert_eq!(distant.snapshots_begun(), 1, "syncs of {sync_ms} ms");
+        distant.read(ReadMode::Linearizable).await.unwrap();
+    }
+}
+
 /// Catches a purge that a follower with a steady lag never gets past, and a needless snapshot for that follower.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {

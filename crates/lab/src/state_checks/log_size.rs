@@ -15,8 +15,8 @@ const KEPT_ENTRIES_MAX: u64 = 1_000;
 /// A node with a large state takes snapshots less often: after one log entry for every this many keys.
 const KEYS_PER_ENTRY: u64 = 4;
 
-/// How long a node may take to purge excess entries. It includes the 3 s for which a leader postpones its next snapshot
-/// after it has sent one to a follower.
+/// How long a node may take to purge excess entries. It includes the 3 s for which a leader postpones its compaction
+/// after it has sent a snapshot to a follower.
 pub(super) const PURGE_MS_MAX: u64 = 8_000;
 
 /// The number of disk latencies that are added to `PURGE_MS_MAX`, to allow for a slow disk.
