@@ -20,6 +20,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend};
+use tokio::time::{Instant, sleep_until};
 
 use crate::election::timing::Timing;
 use crate::election::vote_tracker::VoteTracker;
@@ -128,6 +129,21 @@ fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
     bytes
 }
 
+/// Waits until the leader would rather purge the entries of an append than send them. See the `compaction` module.
+async fn wait_until_too_far_behind(directory: &PeerDirectory, append: &AppendEntriesRequest<TypeConfig>) {
+    let first = append.entries.first().map(RaftEntry::index);
+    let last = append.entries.last().map(RaftEntry::index);
+
+    // This append lets the follower catch up in one round trip, whereas a snapshot takes at least six.
+    let is_complete = last >= append.leader_commit.map(|committed| committed.index);
+    let spared_until = is_complete.then(|| Instant::now() + APPEND_TIMEOUT_MIN);
+
+    let _ = directory.first_sent_index.subscribe().wait_for(|first_sent| first < Some(*first_sent)).await;
+    if let Some(deadline) = spared_until {
+        sleep_until(deadline).await;
+    }
+}
+
 impl RaftClient {
     /// Sends an election RPC on the request connection, which followers already keep open to each other.
     async fn election_call<Q: Format, A: Format>(
@@ -211,12 +227,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             tokio::time::timeout(self.timing.response_timeout(), call)
                 .await
                 .map_err(|elapsed| NetworkError::new(&elapsed))?
-        } else if let Some(first) = rpc.entries.first().map(RaftEntry::index) {
+        } else if !rpc.entries.is_empty() {
             // A call that is already running fails too, because its timeout may have grown to minutes.
-            let mut first_sent = self.directory.first_sent_index.subscribe();
             tokio::select! {
                 biased;
-                _ = first_sent.wait_for(|first_sent| first < *first_sent) => {
+                () = wait_until_too_far_behind(&self.directory, &rpc) => {
                     return Err(unreachable_error("the node is too far behind, and gets a snapshot instead").into());
                 }
                 response = call => response,

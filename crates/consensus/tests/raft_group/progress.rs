@@ -144,6 +144,25 @@ async fn a_distant_follower_returns_to_the_log_after_one_snapshot() {
     }
 }
 
+/// Catches a follower that keeps up, but gets snapshots because the writes of two round trips exceed the log's limit. Also
+/// catches a leader that waits for that follower once it is silent.
+#[tokio::test(start_paused = true)]
+async fn a_distant_follower_that_keeps_up_gets_no_snapshot() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.store.log_bytes_max = 16_384;
+    let (leading, followers) = start(&cluster).await;
+    let (distant, interval) = (&followers[0], Duration::from_millis(50));
+    cluster.inject(distant.node(), delay(300));
+
+    assert_eq!(failed_writes(&leading, 200, interval, 1).await, 0);
+    assert_eq!(distant.snapshots_begun(), 0);
+    assert!(log_length(&leading) < 60, "{} entries", log_length(&leading));
+
+    cluster.inject(distant.node(), Fault::SlowDisk { by_ms: 300_000 });
+    assert_eq!(failed_writes(&leading, 50, interval, 1).await, 0);
+    assert!(leading.status().purged > distant.status().applied);
+}
+
 /// Catches a purge that a follower with a steady lag never gets past, and a needless snapshot for that follower.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {
