@@ -4,7 +4,6 @@
 //! file, and the follower decodes them as they arrive. Each chunk travels in *pieces* that are sized for the link.
 //! Older versions reject pieces, and receive whole chunks instead.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +34,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest timeout for a whole chunk, and for the installation.
 const LONG_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often the leader writes to the connection while the follower installs the snapshot.
+/// How often the leader checks the connection while the follower installs the snapshot.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 type TransferError = Box<dyn Error + Send + Sync>;
@@ -139,24 +138,24 @@ async fn send_steps(
     let response = tokio::select! {
         biased;
         response = peer.call(RpcKind::SnapshotEnd, &(), long_timeout) => response?,
-        never = keep_alive(peer, long_timeout) => match never {},
+        error = wait_until_broken(peer, step_timeout) => return Err(error.into()),
     };
     transfer.finish();
     Ok(Format::from_layout(response)?)
 }
 
-/// Writes to the connection at intervals. A host that loses power does not close its connections, but after its restart
-/// it resets one on which data arrives.
+/// Sends a call at intervals, and returns the error of the first that fails. An installation may take long, so its own
+/// timeout would reveal only late that the connection has broken silently, or that the follower has lost power.
 ///
-/// The follower responds only after the installation. The calls must wait for that, because the client replaces a
-/// connection on which a call has timed out.
-async fn keep_alive(peer: &PeerClient, timeout: Duration) -> Infallible {
+/// An older version responds only after the installation. If that takes longer than `timeout`, the transfer is repeated
+/// with a longer one.
+async fn wait_until_broken(peer: &PeerClient, timeout: Duration) -> CallError {
     let mut calls = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             () = sleep(KEEPALIVE_INTERVAL) => calls.push(peer.call::<_, UnixMillis>(RpcKind::Clock, &(), timeout)),
-            Some(_) = calls.next() => {}
+            Some(response) = calls.next() => if let Err(error) = response { return error },
         }
     }
 }

@@ -144,6 +144,22 @@ async fn a_distant_follower_returns_to_the_log_after_one_snapshot() {
     }
 }
 
+/// Catches a transfer that starts over, because the follower does not respond while a slow disk delays the installation.
+#[tokio::test(start_paused = true)]
+async fn a_slow_installation_needs_one_transfer() {
+    let (nodes, snapshot_every) = (3, 20);
+    let cluster = Cluster::new(nodes, snapshot_every);
+    let (leading, followers) = start(&cluster).await;
+    let slow = &followers[0];
+    cluster.inject(slow.node(), cut_from(std::slice::from_ref(&leading)));
+    assert_eq!(failed_writes(&leading, 100, Duration::from_millis(50), 1).await, 0);
+
+    cluster.hosts[&slow.node()].faults.clear(None);
+    cluster.inject(slow.node(), Fault::SlowDisk { by_ms: 1500 });
+    eventually("the follower catches up", async || slow.status().applied == leading.status().applied).await;
+    assert_eq!(slow.snapshots_begun(), 1);
+}
+
 /// Catches a follower that keeps up, but gets snapshots because the writes of two round trips exceed the log's limit. Also
 /// catches a leader that waits for that follower once it is silent.
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ pub trait RpcHandler: Send + Sync + 'static {
 }
 
 /// Serves one incoming connection until it closes. With `in_order`, its RPCs run one after another instead of
-/// concurrently.
+/// concurrently. The exception is a snapshot's installation, during which the leader checks the connection.
 ///
 /// `credentials_changed` completes when the connection's TLS credentials are outdated. The peer is then asked to
 /// reconnect, and the connection is closed after 10 seconds at the latest.
@@ -98,7 +98,7 @@ async fn serve_calls<H: RpcHandler>(
             let _ = frames.send(frame).await;
         };
 
-        if in_order {
+        if in_order && kind != RpcKind::SnapshotEnd {
             respond.await;
         } else if kind == RpcKind::ReadIndex {
             // Each read sends this RPC, which usually completes from memory. Spawn a task only if it has to wait.
