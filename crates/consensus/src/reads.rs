@@ -127,6 +127,8 @@ pub(crate) enum ReadRequest {
     ProbeWithout(NodeId),
     /// Queries the leader for receipts from another Region that go beyond this progress.
     DeliveryProgress(Region, DeliveryProgress),
+    /// Makes a node measure how fast it can transmit a batch to a quorum of these nodes.
+    TransmitTime(BTreeSet<NodeId>),
 }
 
 /// The response to a [`ReadRequest`].
@@ -139,6 +141,7 @@ pub(crate) enum ReadResponse {
     Quorum(Option<BTreeSet<NodeId>>),
     Probed(ProbedNode),
     DeliveryProgress(DeliveryProgress),
+    TransmitTime(Option<Duration>),
 }
 
 impl Group {
@@ -501,6 +504,9 @@ impl Inner {
             }
             ReadRequest::ProbeWithout(leader) => {
                 return ReadResponse::Probed(Box::pin(self.probe_without(leader)).await);
+            }
+            ReadRequest::TransmitTime(nodes) => {
+                return ReadResponse::TransmitTime(Box::pin(self.quorum_transmit_time(nodes)).await);
             }
             ReadRequest::DeliveryProgress(to, known) => {
                 let Some(receiver) = self.remote_regions.receiver() else {

@@ -33,7 +33,7 @@ const STALL_MAX: Duration = Duration::from_secs(15);
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a node waits for a peer's probe.
-const PEER_PROBE_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(INTERVAL);
+pub(super) const PEER_PROBE_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(INTERVAL);
 
 /// Watches this node's disk until the node closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {

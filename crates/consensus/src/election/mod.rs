@@ -9,6 +9,7 @@ pub(crate) mod heartbeat;
 pub(crate) mod hung_disk;
 pub(crate) mod leader_change;
 pub(crate) mod leader_contact;
+mod link_width;
 #[cfg(test)]
 mod restart_tests;
 pub(crate) mod stalled_commits;

@@ -3,21 +3,22 @@
 //! A follower answers heartbeats even if its disk hangs, or if its link is too narrow for entries. A leader whose quorum
 //! needs such a follower keeps its office, and every write times out. So once its entries have been late for a while, the
 //! leader asks its followers for a quorum that works without it. It stays if there is none, or if it can use that quorum
-//! itself: the nodes are then overloaded or installing a snapshot, and another leader would do no better.
+//! itself: the nodes are then overloaded or installing a snapshot, and another leader would do no better. It cannot use a
+//! link that is narrow, or much narrower than those within the quorum. With slow disks, the batches that such a
+//! link allows can be too small.
 //!
 //! Otherwise it *falls silent*: it sends neither heartbeats nor entries, until its followers have elected a successor. A
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
 //! silence from lost messages, so only liveness depends on this module. The leader's lease expires as in a partition.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_peers::{Purpose, RpcKind};
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{LogIndex, NodeId, UnixMillis};
+use keyrum_types::{LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,25 +26,27 @@ use tokio::time::{Instant, sleep, timeout};
 use super::hung_disk::ask_for_quorum;
 use crate::group::Inner;
 use crate::membership::probed_node::ProbedNode;
-use crate::rpc::pacer::transmit_allowance;
 
 /// How often a leader checks its commit index. Counting checks, and not time, makes a paused process harmless.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of checks after which an uncommitted entry is *late*, because its request has timed out.
-const LATE_CHECKS: usize = 5;
+/// The number of checks after which an uncommitted entry is *late*. With more, every request could time out unnoticed.
+const LATE_CHECKS: usize = 4;
 
 /// The number of consecutive checks with a late entry after which the leader looks for a successor.
-const STALLED_CHECKS: u32 = 10;
+const STALLED_CHECKS: u32 = 11;
 
 /// The length of the first silence, in election timeouts. It covers the messages in flight and two elections.
 const SILENT_TIMEOUTS: u32 = 6;
 
-/// The size of the request that tests a link's bandwidth. It passes at 1 Mbit/s, and fails at 128 kbit/s.
-const TEST_BATCH_BYTES: usize = 16 << 10;
+/// The most that slow disks add to a silence: two saves of a vote at the slowest supported syncs.
+const SLOW_ELECTION_MAX: Duration = Duration::from_secs(9);
 
-/// The longest supported round trip, whatever the election timeout.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// How many times as wide as the leader's links a successor's must be. Entries in flight take a smaller share of them.
+const SPEEDUP_MIN: u32 = 8;
+
+/// A link that transmits the test batch within this time is wide enough, however wide other links are.
+const WIDE_LINK_TIME: Duration = Duration::from_millis(50);
 
 /// Watches this node's commits until the node closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
@@ -107,9 +110,13 @@ async fn give_way_when_stalled(inner: &Inner) {
 
         if detector.is_stalled(progress) && !planted::is(Bug::StalledLeaderStays) {
             detector = StallDetector::default();
+            let asked_at = Instant::now();
+
             // The fault may end while the nodes probe their links.
             if others_do_better(inner).await && Progress::of(inner).still_awaits(progress) {
-                fall_silent(inner, progress.term, silence).await;
+                // Slow disks delay an election about twice as much as the probes.
+                let slow_election = SLOW_ELECTION_MAX.min(2 * asked_at.elapsed());
+                fall_silent(inner, progress.term, silence.saturating_add(slow_election)).await;
                 // The followers may have a longer election timeout.
                 silence = silence.saturating_mul(2);
             }
@@ -129,23 +136,19 @@ async fn others_do_better(inner: &Inner) -> bool {
         return false;
     };
 
-    let test_link = |node| async move { carries_entries(inner, node).await.then_some(node) };
-    let mut usable = BTreeSet::from_iter(join_all(quorum.into_iter().map(test_link)).await.into_iter().flatten());
-    if ProbedNode::from(own_probe).can_acknowledge {
-        usable.insert(me);
+    let test_link = |node| async move { Some((node, inner.transmit_time(node).await?)) };
+    let mut usable = BTreeMap::from_iter(join_all(quorum.iter().copied().map(test_link)).await.into_iter().flatten());
+    let has_disk = ProbedNode::from(own_probe).can_acknowledge;
+    let can_commit = |usable: &BTreeMap<NodeId, Duration>| {
+        inner.voter_sets().is_quorum(|node| if node == me { has_disk } else { usable.contains_key(&node) })
+    };
+
+    if can_commit(&usable)
+        && let Some(their_time) = inner.ask_for_transmit_time(usable.keys().copied(), &quorum).await
+    {
+        usable.retain(|_, own_time| *own_time <= their_time.saturating_mul(SPEEDUP_MIN).max(WIDE_LINK_TIME));
     }
-    !inner.voter_sets().is_quorum(|node| usable.contains(&node))
-}
-
-/// Returns whether the link to a node is wide enough for a batch of entries, beside those that are in flight.
-async fn carries_entries(inner: &Inner, node: NodeId) -> bool {
-    let peer = inner.directory.dedicated_client(node, Purpose::Requests);
-    let limit = inner.config.timing.response_timeout().min(ROUND_TRIP_MAX) + transmit_allowance(TEST_BATCH_BYTES);
-
-    // Every version ignores the body of this request.
-    let padding = vec![0_u8; TEST_BATCH_BYTES];
-    let call = peer.call::<_, UnixMillis>(RpcKind::Clock, &padding, limit);
-    peer.ensure_connected().await.is_ok() && call.await.is_ok()
+    !can_commit(&usable)
 }
 
 /// Sends no heartbeats or entries of `term`, until this node learns of another election or `limit` has passed.
@@ -183,7 +186,8 @@ mod tests {
     #[test]
     fn only_entries_that_stay_late_are_a_stall() {
         assert_eq!(stalls_at(|_| (1, 0)), Some(15));
-        assert_eq!(stalls_at(|check| (1, check / 2)), Some(20));
+        assert_eq!(stalls_at(|check| (1, check / 2)), Some(19));
+        assert_eq!(stalls_at(|check| (1, check.saturating_sub(5))), Some(15));
         assert_eq!(stalls_at(|check| (1, check.saturating_sub(4))), None);
         assert_eq!(stalls_at(|check| (1, check / 12 * 12)), None);
         assert_eq!(stalls_at(|check| (check / 12, 0)), None);

@@ -41,6 +41,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
             | ReadRequest::VoteHold
             | ReadRequest::QuorumWithout(_)
             | ReadRequest::ProbeWithout(_)
+            | ReadRequest::TransmitTime(_)
             | ReadRequest::DeliveryProgress(..) => None,
         },
         RpcKind::Propose => {

@@ -244,6 +244,36 @@ async fn a_leader_with_narrow_links_gives_way() {
     write(&followers[0], 4000).await.unwrap();
 }
 
+/// Catches a leader that stays because its links would do with fast disks, although slow syncs need larger batches. Also
+/// catches a leader that ends its silence before those disks have saved the votes, and so is elected again.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_links_are_much_narrower_than_the_others_gives_way() {
+    for (rate, interval_ms) in [("500kbit", 200), ("1Mbit", 100)] {
+        let cluster = Cluster::with_nodes(3);
+        let (old_leader, followers) = start(&cluster).await;
+        cluster.inject(old_leader.node(), bandwidth(rate));
+        followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1100 }));
+
+        let (count, interval) = (45_000 / interval_ms, Duration::from_millis(interval_ms.into()));
+        assert!(failed_writes(&followers[0], count, interval, 4000).await > 0, "{rate}");
+        assert!(followers.iter().any(Group::is_leader), "{rate}");
+        assert_eq!(failed_writes(&followers[0], 50, interval, 4000).await, 0, "{rate}");
+    }
+}
+
+/// Catches a leader's latency that counts as a narrow link, although only the disks are overloaded.
+#[tokio::test(start_paused = true)]
+async fn a_distant_leader_with_wide_links_stays() {
+    let cluster = Cluster::with_nodes(3);
+    let (leading, followers) = start(&cluster).await;
+    let term = leading.term();
+    cluster.inject(leading.node(), delay(60));
+    followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1100 }));
+
+    assert!(failed_writes(&leading, 1200, Duration::from_millis(25), 40_000).await > 900);
+    assert!(leading.is_leader() && followers.iter().all(|group| group.term() == term));
+}
+
 /// Catches a leader that gives way although no other would do better: all links are overloaded, or all disks hang.
 #[tokio::test(start_paused = true)]
 async fn a_leader_stays_if_every_node_is_as_slow() {

@@ -1,0 +1,82 @@
+//! Measures how wide a link is, as the time that it takes to transmit a *test batch*.
+//!
+//! A leader that cannot commit compares its links with those of its followers; see the `stalled_commits` module.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_peers::{PeerClient, Purpose, RpcKind};
+use keyrum_types::{NodeId, UnixMillis};
+use tokio::time::Instant;
+
+use super::hung_disk::PEER_PROBE_TIMEOUT;
+use crate::group::Inner;
+use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::pacer::transmit_allowance;
+
+/// The size of the test batch. It arrives in time at 1 Mbit/s, and not at 128 kbit/s.
+const TEST_BATCH_BYTES: usize = 16 << 10;
+
+/// How many test batches are sent. The first one waits for TCP to widen its window.
+const SAMPLES: usize = 2;
+
+/// The longest supported round trip, whatever the election timeout.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+impl Inner {
+    /// Returns how long the link to a node takes to transmit the test batch, beside the entries that are in flight.
+    /// Returns `None` if the link is too narrow for it.
+    pub(super) async fn transmit_time(&self, node: NodeId) -> Option<Duration> {
+        // On one connection, both calls could share a TLS record, and so arrive together.
+        let [empty, full] = [(); 2].map(|()| self.directory.dedicated_client(node, Purpose::Requests));
+        tokio::try_join!(biased; empty.ensure_connected(), full.ensure_connected()).ok()?;
+        let limit = self.config.timing.response_timeout().min(ROUND_TRIP_MAX) + transmit_allowance(TEST_BATCH_BYTES);
+
+        // An empty call at the same moment meets the same latency and the same queue.
+        let mut shortest = Duration::MAX;
+        for _ in 0..SAMPLES {
+            let (empty_at, full_at) =
+                tokio::join!(biased; answered_at(&empty, 0, limit), answered_at(&full, TEST_BATCH_BYTES, limit));
+            shortest = shortest.min(full_at?.saturating_duration_since(empty_at?));
+        }
+        Some(shortest)
+    }
+
+    /// Returns the time in which this node transmits the test batch to enough of `nodes` for a quorum, if it can.
+    pub(crate) async fn quorum_transmit_time(&self, mut nodes: BTreeSet<NodeId>) -> Option<Duration> {
+        let me = self.config.node;
+        nodes.remove(&me);
+        let test_link = |node| async move { Some((node, self.transmit_time(node).await?)) };
+        let times = BTreeMap::from_iter(join_all(nodes.into_iter().map(test_link)).await.into_iter().flatten());
+
+        let voters = self.voter_sets();
+        let reaches_quorum = |limit: &Duration| {
+            voters.is_quorum(|node| node == me || times.get(&node).is_some_and(|time| time <= limit))
+        };
+        times.values().copied().filter(reaches_quorum).min()
+    }
+
+    /// Returns the shortest such time that one of `followers` reports. Older versions report none.
+    pub(super) async fn ask_for_transmit_time(
+        &self,
+        followers: impl Iterator<Item = NodeId>,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<Duration> {
+        let request = &ReadRequest::TransmitTime(nodes.clone());
+        let ask = |follower| async move {
+            match self.directory.request_client(follower).call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT).await {
+                Ok(ReadResponse::TransmitTime(time)) => time,
+                Ok(_) | Err(_) => None,
+            }
+        };
+        join_all(followers.map(ask)).await.into_iter().flatten().min()
+    }
+}
+
+/// Sends a request of this size, and returns when its response arrived.
+async fn answered_at(peer: &PeerClient, bytes: usize, timeout: Duration) -> Option<Instant> {
+    // Every version ignores the body of this request.
+    peer.call::<_, UnixMillis>(RpcKind::Clock, &vec![0_u8; bytes], timeout).await.ok()?;
+    Some(Instant::now())
+}
