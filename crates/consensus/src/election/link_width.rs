@@ -18,11 +18,23 @@ use crate::rpc::pacer::transmit_allowance;
 /// The size of the test batch. It arrives in time at 1 Mbit/s, and not at 128 kbit/s.
 const TEST_BATCH_BYTES: usize = 16 << 10;
 
-/// How many test batches are sent. The first one waits for TCP to widen its window.
-const SAMPLES: usize = 2;
-
 /// The longest supported round trip, whatever the election timeout.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// The durations of two calls that began together.
+#[derive(Clone, Copy)]
+struct Sample {
+    empty: Duration,
+    /// The call with the test batch.
+    full: Duration,
+}
+
+impl Sample {
+    /// Returns the transmit time that this sample and another one show. A single delayed call does not change it.
+    fn transmit_time(self, other: Self) -> Duration {
+        self.full.min(other.full).saturating_sub(self.empty.min(other.empty))
+    }
+}
 
 impl Inner {
     /// Returns how long the link to a node takes to transmit the test batch, beside the entries that are in flight.
@@ -34,13 +46,15 @@ impl Inner {
         let limit = self.config.timing.response_timeout().min(ROUND_TRIP_MAX) + transmit_allowance(TEST_BATCH_BYTES);
 
         // An empty call at the same moment meets the same latency and the same queue.
-        let mut shortest = Duration::MAX;
-        for _ in 0..SAMPLES {
-            let (empty_at, full_at) =
-                tokio::join!(biased; answered_at(&empty, 0, limit), answered_at(&full, TEST_BATCH_BYTES, limit));
-            shortest = shortest.min(full_at?.saturating_duration_since(empty_at?));
-        }
-        Some(shortest)
+        let sample = || async {
+            let (empty, full) =
+                tokio::join!(biased; time_call(&empty, 0, limit), time_call(&full, TEST_BATCH_BYTES, limit));
+            Some(Sample { empty: empty?, full: full? })
+        };
+
+        // The first sample waits for TCP to widen its window.
+        let first = sample().await?;
+        Some(first.transmit_time(sample().await.unwrap_or(first)))
     }
 
     /// Returns the time in which this node transmits the test batch to enough of `nodes` for a quorum, if it can.
@@ -74,9 +88,26 @@ impl Inner {
     }
 }
 
-/// Sends a request of this size, and returns when its response arrived.
-async fn answered_at(peer: &PeerClient, bytes: usize, timeout: Duration) -> Option<Instant> {
+/// Sends a request of this size, and returns how long its response took.
+async fn time_call(peer: &PeerClient, bytes: usize, timeout: Duration) -> Option<Duration> {
+    let started = Instant::now();
     // Every version ignores the body of this request.
     peer.call::<_, UnixMillis>(RpcKind::Clock, &vec![0_u8; bytes], timeout).await.ok()?;
-    Some(Instant::now())
+    Some(started.elapsed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a retransmitted call that makes a link seem wider or narrower than it is.
+    #[test]
+    fn one_delayed_call_does_not_change_the_result() {
+        let sample = |empty, full| Sample { empty: Duration::from_millis(empty), full: Duration::from_millis(full) };
+        let usual = sample(10, 140);
+        for delayed in [sample(210, 140), sample(10, 340)] {
+            assert_eq!(usual.transmit_time(delayed), Duration::from_millis(130));
+            assert_eq!(delayed.transmit_time(usual), Duration::from_millis(130));
+        }
+    }
 }
