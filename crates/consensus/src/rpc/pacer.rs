@@ -48,6 +48,8 @@ pub(crate) struct Pacer {
     slow_call_at: Option<Instant>,
     /// Whether the last batch took long enough to affect the batch size.
     was_batch_slow: bool,
+    /// Whether the link had time to spare for the last batch.
+    was_link_fast: bool,
     rejects_timed_appends: bool,
 }
 
@@ -59,6 +61,7 @@ impl Pacer {
             timeout_factor: 1,
             slow_call_at: None,
             was_batch_slow: false,
+            was_link_fast: true,
             rejects_timed_appends: false,
         }
     }
@@ -66,6 +69,11 @@ impl Pacer {
     /// Returns how many bytes the next batch should have.
     pub(crate) fn batch_bytes(&self) -> usize {
         self.batch_bytes
+    }
+
+    /// Returns whether later batches can be larger, as far as the link has shown.
+    pub(crate) fn can_grow(&self) -> bool {
+        self.was_link_fast && self.batch_bytes < BATCH_BYTES_MAX
     }
 
     /// Sends a batch of `bytes` and adapts to the result. `timeout` excludes the time on the link.
@@ -158,10 +166,11 @@ impl Pacer {
 
         // If the batch was too slow, shrink to the size that fits the target, and at least by half. If it was fast,
         // double.
+        self.was_link_fast = transmit < TRANSMIT_TARGET / 2;
         let next = if transmit > TRANSMIT_TARGET {
             let fits = bytes as u128 * TRANSMIT_TARGET.as_micros() / transmit.as_micros();
             (fits as usize).min(self.batch_bytes / 2)
-        } else if transmit < TRANSMIT_TARGET / 2 {
+        } else if self.was_link_fast {
             self.batch_bytes.max(2 * bytes)
         } else {
             self.batch_bytes

@@ -130,13 +130,17 @@ fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
 }
 
 /// Waits until the leader would rather purge the entries of an append than send them. See the `compaction` module.
-async fn wait_until_too_far_behind(directory: &PeerDirectory, append: &AppendEntriesRequest<TypeConfig>) {
+async fn wait_until_too_far_behind(
+    directory: &PeerDirectory,
+    append: &AppendEntriesRequest<TypeConfig>,
+    can_batches_grow: bool,
+) {
     let first = append.entries.first().map(RaftEntry::index);
     let last = append.entries.last().map(RaftEntry::index);
 
-    // This append lets the follower catch up in one round trip, whereas a snapshot takes at least six.
+    // Such a follower catches up in a few appends, whereas a snapshot takes six round trips and a dozen syncs.
     let is_complete = last >= append.leader_commit.map(|committed| committed.index);
-    let spared_until = is_complete.then(|| Instant::now() + APPEND_TIMEOUT_MIN);
+    let spared_until = (is_complete || can_batches_grow).then(|| Instant::now() + APPEND_TIMEOUT_MIN);
 
     let _ = directory.first_sent_index.subscribe().wait_for(|first_sent| first < Some(*first_sent)).await;
     if let Some(deadline) = spared_until {
@@ -220,6 +224,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let acknowledged_prev = prev.filter(|prev| acknowledged.has(self.target, term, *prev));
 
         let request = rpc.to_layout();
+        let can_batches_grow = self.pacer.can_grow();
         let call = self.pacer.append(&self.peer, &request, bytes, timeout);
         let response = if self.purpose == Purpose::Heartbeat {
             // openraft sends the next heartbeat only after this one, which must therefore end before the follower's
@@ -231,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             // A call that is already running fails too, because its timeout may have grown to minutes.
             tokio::select! {
                 biased;
-                () = wait_until_too_far_behind(&self.directory, &rpc) => {
+                () = wait_until_too_far_behind(&self.directory, &rpc, can_batches_grow) => {
                     return Err(unreachable_error("the node is too far behind, and gets a snapshot instead").into());
                 }
                 response = call => response,

@@ -179,6 +179,19 @@ async fn a_distant_follower_that_keeps_up_gets_no_snapshot() {
     assert!(leading.status().purged > distant.status().applied);
 }
 
+/// Catches a follower with a slow disk that gets a snapshot before its batches have grown to carry the writes of one sync.
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_batches_can_grow_gets_no_snapshot() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.store.log_bytes_max = 32_768;
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(followers[0].node(), Fault::SlowDisk { by_ms: 200 });
+
+    assert_eq!(failed_writes(&leading, 400, Duration::from_millis(25), 4000).await, 0);
+    assert_eq!(followers[0].snapshots_begun(), 0);
+    followers[0].read(ReadMode::Linearizable).await.unwrap();
+}
+
 /// Catches a purge that a follower with a steady lag never gets past, and a needless snapshot for that follower.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {
