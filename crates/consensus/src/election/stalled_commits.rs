@@ -136,11 +136,15 @@ async fn others_do_better(inner: &Inner) -> bool {
         return false;
     };
 
+    // Without a working disk, this node may be unable to read the entries that its followers lack.
+    if !ProbedNode::from(own_probe).can_acknowledge {
+        return true;
+    }
+
     let test_link = |node| async move { Some((node, inner.transmit_time(node).await?)) };
     let mut usable = BTreeMap::from_iter(join_all(quorum.iter().copied().map(test_link)).await.into_iter().flatten());
-    let has_disk = ProbedNode::from(own_probe).can_acknowledge;
     let can_commit = |usable: &BTreeMap<NodeId, Duration>| {
-        inner.voter_sets().is_quorum(|node| if node == me { has_disk } else { usable.contains_key(&node) })
+        inner.voter_sets().is_quorum(|node| node == me || usable.contains_key(&node))
     };
 
     if can_commit(&usable)
