@@ -18,8 +18,8 @@ use super::protocol::{ApiFaultRequest, LedgerRequest, Reply, Request};
 use crate::faults::MockStores;
 use crate::faults::ledger::{Collection, Ledger};
 
-/// How long the first fault waits for the couriers. A Region may not respond.
-const COURIER_WAIT: Duration = Duration::from_millis(500);
+/// How long the first fault waits for the messages after a start or a reset. A Region may not respond.
+const FIRST_MESSAGES_WAIT: Duration = Duration::from_millis(500);
 const COURIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Supervisor {
@@ -59,7 +59,7 @@ impl Supervisor {
 
         let mut ledger = self.ledger.lock().await;
         if precedes_injection && ledger.is_empty() {
-            self.wait_for_couriers().await;
+            self.wait_for_first_messages().await;
         }
 
         // Even with an empty ledger, the holders must forget the counts from before the last reset.
@@ -70,16 +70,18 @@ impl Supervisor {
 
     /// Waits for the messages that the Regions exchange after a start or a reset. A fault that held one of them would
     /// seem to have affected the test.
-    async fn wait_for_couriers(&self) {
+    async fn wait_for_first_messages(&self) {
         let services = self.host.local_services();
         let rest = async {
+            // Each node also asks the home Region for new identities, and asks again if that Region is still starting.
+            join_all(services.iter().map(|service| service.identities().wait_for_missed_identities())).await;
             wait_until_couriers_rest(&services).await;
 
             // A check fails if its Region starts first, and the injection itself would make the courier repeat it.
             services.iter().for_each(|service| service.replication().wake_couriers());
             wait_until_couriers_rest(&services).await;
         };
-        let _ = timeout(COURIER_WAIT, rest).await;
+        let _ = timeout(FIRST_MESSAGES_WAIT, rest).await;
     }
 
     /// Returns the endpoint's faults, if the cluster has a ledger.
