@@ -120,6 +120,9 @@ pub(super) async fn cover(main_client: &KmsClient) {
     cluster.command(&["kill", &others[1]]).await;
     cluster.command(&["kill", &leader]).await;
     let isolated = client_of(&others[0]);
+
+    // Until the node has seen its connection close, it forwards a write, whose outcome is then unknown.
+    isolated.assert_error("ListKeys", json!({}), "DependencyTimeoutException").await;
     let timeout_checks = requests.iter().map(async |(operation, body)| {
         if *operation == "GenerateRandom" {
             isolated.ok(operation, body.clone()).await;
