@@ -345,6 +345,24 @@ async fn a_probe_adds_up_a_slow_link_and_a_slow_disk() {
     assert!(reason.contains("a round trip to its leader took 0.6 s"), "{reason}");
 }
 
+/// Catches probes that wait for each other's writes, and so find a supported disk too slow. Also catches a probe that
+/// reuses the result of one that has ended.
+#[tokio::test(start_paused = true)]
+async fn concurrent_probes_do_not_slow_each_other_down() {
+    let cluster = Cluster::with_nodes(1);
+    let (node, _) = start(&cluster).await;
+    let probed_reason = async |start_ms| {
+        sleep(Duration::from_millis(start_ms)).await;
+        node.status().with_probe(node.probe().await).not_ready.map(|why| why.reason)
+    };
+
+    cluster.inject(node.node(), Fault::SlowDisk { by_ms: 1200 });
+    assert_eq!(join_all([0, 0, 100, 1300].map(&probed_reason)).await, [None, None, None, None]);
+
+    cluster.inject(node.node(), Fault::SlowDisk { by_ms: 300_000 });
+    assert!(probed_reason(0).await.is_some());
+}
+
 /// Catches reads that wait for a follower that has turned slow or silent, or that keep asking it first.
 #[tokio::test(start_paused = true)]
 async fn a_slow_follower_delays_one_read_by_at_most_10_ms() {
