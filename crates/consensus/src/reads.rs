@@ -129,6 +129,8 @@ pub(crate) enum ReadRequest {
     DeliveryProgress(Region, DeliveryProgress),
     /// Makes a node measure how fast it can transmit a batch to a quorum of these nodes.
     TransmitTime(BTreeSet<NodeId>),
+    /// Asks a follower of this term's leader to start no election for this long.
+    Abstain(u64, Duration),
 }
 
 /// The response to a [`ReadRequest`].
@@ -142,6 +144,7 @@ pub(crate) enum ReadResponse {
     Probed(ProbedNode),
     DeliveryProgress(DeliveryProgress),
     TransmitTime(Option<Duration>),
+    Abstains,
 }
 
 impl Group {
@@ -507,6 +510,10 @@ impl Inner {
             }
             ReadRequest::TransmitTime(nodes) => {
                 return ReadResponse::TransmitTime(Box::pin(self.quorum_transmit_time(nodes)).await);
+            }
+            ReadRequest::Abstain(term, length) => {
+                self.leadership.votes().abstain(term, length);
+                return ReadResponse::Abstains;
             }
             ReadRequest::DeliveryProgress(to, known) => {
                 let Some(receiver) = self.remote_regions.receiver() else {

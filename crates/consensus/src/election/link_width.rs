@@ -39,7 +39,7 @@ impl Sample {
 impl Inner {
     /// Returns how long the link to a node takes to transmit the test batch, beside the entries that are in flight.
     /// Returns `None` if the link is too narrow for it.
-    pub(super) async fn transmit_time(&self, node: NodeId) -> Option<Duration> {
+    async fn transmit_time(&self, node: NodeId) -> Option<Duration> {
         // On one connection, both calls could share a TLS record, and so arrive together.
         let [empty, full] = [(); 2].map(|()| self.directory.dedicated_client(node, Purpose::Requests));
         tokio::try_join!(biased; empty.ensure_connected(), full.ensure_connected()).ok()?;
@@ -71,20 +71,16 @@ impl Inner {
         times.values().copied().filter(reaches_quorum).min()
     }
 
-    /// Returns the shortest such time that one of `followers` reports. Older versions report none.
-    pub(super) async fn ask_for_transmit_time(
-        &self,
-        followers: impl Iterator<Item = NodeId>,
-        nodes: &BTreeSet<NodeId>,
-    ) -> Option<Duration> {
+    /// Returns that time for each of `nodes` that reports one. Older versions report none.
+    pub(super) async fn ask_for_transmit_times(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Duration> {
         let request = &ReadRequest::TransmitTime(nodes.clone());
-        let ask = |follower| async move {
-            match self.directory.request_client(follower).call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT).await {
-                Ok(ReadResponse::TransmitTime(time)) => time,
+        let ask = |node| async move {
+            match self.directory.request_client(node).call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT).await {
+                Ok(ReadResponse::TransmitTime(time)) => Some((node, time?)),
                 Ok(_) | Err(_) => None,
             }
         };
-        join_all(followers.map(ask)).await.into_iter().flatten().min()
+        join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()
     }
 }
 

@@ -10,13 +10,16 @@
 //! Otherwise it *falls silent*: it sends neither heartbeats nor entries, until its followers have elected a successor. A
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
 //! silence from lost messages, so only liveness depends on this module. The leader's lease expires as in a partition.
+//!
+//! A follower with narrow links would stall too, so those with wide links get a head start in that election.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_peers::RpcKind;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -26,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::hung_disk::ask_for_quorum;
 use crate::group::Inner;
 use crate::membership::probed_node::ProbedNode;
+use crate::reads::{ReadRequest, ReadResponse};
 
 /// How often a leader checks its commit index. Counting checks, and not time, makes a paused process harmless.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -113,10 +117,14 @@ async fn give_way_when_stalled(inner: &Inner) {
             let asked_at = Instant::now();
 
             // The fault may end while the nodes probe their links.
-            if others_do_better(inner).await && Progress::of(inner).still_awaits(progress) {
+            if let Some(successors) = better_leaders(inner).await
+                && Progress::of(inner).still_awaits(progress)
+            {
                 // Slow disks delay an election about twice as much as the probes.
-                let slow_election = SLOW_ELECTION_MAX.min(2 * asked_at.elapsed());
-                fall_silent(inner, progress.term, silence.saturating_add(slow_election)).await;
+                let limit = silence.saturating_add(SLOW_ELECTION_MAX.min(2 * asked_at.elapsed()));
+                // The head start ends first, because only another follower's log may be new enough to win.
+                let head_start = give_head_start(inner, &successors, progress.term, limit / 2);
+                tokio::join!(biased; head_start, fall_silent(inner, progress.term, limit));
                 // The followers may have a longer election timeout.
                 silence = silence.saturating_mul(2);
             }
@@ -125,34 +133,42 @@ async fn give_way_when_stalled(inner: &Inner) {
     }
 }
 
-/// Returns whether the other nodes have a quorum with which this node cannot commit.
-async fn others_do_better(inner: &Inner) -> bool {
-    let me = inner.config.node;
-    let mut followers = inner.voters();
-    followers.remove(&me);
-
+/// If the other nodes have a quorum with which this node cannot commit, returns those of them that have shown wide links.
+async fn better_leaders(inner: &Inner) -> Option<BTreeSet<NodeId>> {
+    let followers = followers(inner);
     let (quorum, own_probe) = tokio::join!(ask_for_quorum(inner, &followers), inner.probe(BTreeSet::new()));
-    let Some(quorum) = quorum else {
-        return false;
-    };
+    let quorum = quorum?;
+
+    let (their_times, own_time) =
+        tokio::join!(biased; inner.ask_for_transmit_times(&quorum), inner.quorum_transmit_time(quorum.clone()));
+    let best_time = their_times.values().copied().min().unwrap_or(Duration::MAX);
+    let is_wide = |time: Duration| time <= best_time.saturating_mul(SPEEDUP_MIN).max(WIDE_LINK_TIME);
 
     // Without a working disk, this node may be unable to read the entries that its followers lack.
-    if !ProbedNode::from(own_probe).can_acknowledge {
-        return true;
+    let can_commit = ProbedNode::from(own_probe).can_acknowledge && own_time.is_some_and(is_wide);
+    let wide_followers = their_times.into_iter().filter(|(_, time)| is_wide(*time)).map(|(node, _)| node);
+    (!can_commit).then(|| wide_followers.collect())
+}
+
+fn followers(inner: &Inner) -> BTreeSet<NodeId> {
+    let mut followers = inner.voters();
+    followers.remove(&inner.config.node);
+    followers
+}
+
+/// Asks all followers but the `successors`, if there are any, to start no election for some time.
+async fn give_head_start(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64, length: Duration) {
+    if successors.is_empty() {
+        return;
     }
 
-    let test_link = |node| async move { Some((node, inner.transmit_time(node).await?)) };
-    let mut usable = BTreeMap::from_iter(join_all(quorum.iter().copied().map(test_link)).await.into_iter().flatten());
-    let can_commit = |usable: &BTreeMap<NodeId, Duration>| {
-        inner.voter_sets().is_quorum(|node| node == me || usable.contains_key(&node))
+    let request = &ReadRequest::Abstain(term, length);
+    let ask = |follower| async move {
+        let peer = inner.directory.request_client(follower);
+        // If an older or unreachable follower wins, it gives way in turn.
+        let _ = peer.call::<_, ReadResponse>(RpcKind::ReadIndex, request, length).await;
     };
-
-    if can_commit(&usable)
-        && let Some(their_time) = inner.ask_for_transmit_time(usable.keys().copied(), &quorum).await
-    {
-        usable.retain(|_, own_time| *own_time <= their_time.saturating_mul(SPEEDUP_MIN).max(WIDE_LINK_TIME));
-    }
-    !can_commit(&usable)
+    join_all(followers(inner).difference(successors).copied().map(ask)).await;
 }
 
 /// Sends no heartbeats or entries of `term`, until this node learns of another election or `limit` has passed.

@@ -40,6 +40,8 @@ struct VoteState {
     paused_until: Option<Instant>,
     /// Whether [`PAUSE_MAX`] has limited that pause.
     is_pause_cut_short: bool,
+    /// Until when this node starts no election, at the request of the leader of `vote`. It still votes.
+    abstains_until: Option<Instant>,
     /// A term in which this node stood for election according to a peer, but not according to its own disk.
     lost_term: Option<u64>,
 }
@@ -80,6 +82,7 @@ impl VoteTracker {
             let mut state = lock(&self.0);
             assert!(new_vote >= state.vote, "the vote went back from {:?} to {new_vote:?}", state.vote);
             *state = VoteState { vote: new_vote, had_won: false, is_saving: true, paused_until: None, ..*state };
+            state.abstains_until = None;
         }
 
         let started = Instant::now();
@@ -135,6 +138,22 @@ impl VoteTracker {
     /// Returns the term of a vote that [`Self::check_not_lost`] has found since the last call.
     pub(crate) fn take_lost_term(&self) -> Option<u64> {
         lock(&self.0).lost_term.take()
+    }
+
+    /// Keeps this node from starting an election for some time, unless it leaves `term`.
+    pub(crate) fn abstain(&self, term: u64, length: Duration) {
+        let mut state = lock(&self.0);
+        if state.vote.is_some_and(|(own_term, _)| own_term == term) {
+            state.abstains_until = Instant::now().checked_add(length);
+        }
+    }
+
+    /// Fails while this node must start no election.
+    pub(crate) fn check_may_campaign(&self) -> Result<(), String> {
+        if lock(&self.0).abstains_until > Some(Instant::now()) {
+            return Err("other nodes have wider links".to_owned());
+        }
+        self.check_no_election()
     }
 
     /// Fails while a new election would interrupt one that is waiting for disks.

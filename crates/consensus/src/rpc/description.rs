@@ -42,6 +42,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
             | ReadRequest::QuorumWithout(_)
             | ReadRequest::ProbeWithout(_)
             | ReadRequest::TransmitTime(_)
+            | ReadRequest::Abstain(..)
             | ReadRequest::DeliveryProgress(..) => None,
         },
         RpcKind::Propose => {

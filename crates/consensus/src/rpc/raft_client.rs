@@ -283,7 +283,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.vote_tracker.check_no_election().map_err(unreachable_error)?;
+        self.vote_tracker.check_may_campaign().map_err(unreachable_error)?;
         if self.directory.world.switches().skips(Mechanism::PreVote) {
             let last_log_id = None;
             let is_granted = true;

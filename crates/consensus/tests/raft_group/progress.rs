@@ -274,6 +274,24 @@ async fn a_leader_whose_links_are_much_narrower_than_the_others_gives_way() {
     }
 }
 
+/// Catches a follower with narrow links that succeeds a leader with narrow links, and so stalls the group again.
+#[tokio::test(start_paused = true)]
+async fn a_follower_with_wide_links_succeeds_a_leader_that_gives_way() {
+    for narrow in 0..4 {
+        let cluster = Cluster::with_nodes(5);
+        let (old_leader, mut followers) = start(&cluster).await;
+        let narrow_follower = followers.remove(narrow);
+        cluster.inject(old_leader.node(), bandwidth("48kbit"));
+        cluster.inject(narrow_follower.node(), bandwidth("48kbit"));
+        followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1050 }));
+
+        // The manual allows 15 s to notice the stall, and 15 s for the change.
+        let interval = Duration::from_millis(250);
+        assert!(failed_writes(&old_leader, 104, interval, 4000).await > 0);
+        assert!(followers.iter().any(Group::is_leader), "node {} is narrow", narrow_follower.node());
+    }
+}
+
 /// Catches a leader's latency that counts as a narrow link, although only the disks are overloaded.
 #[tokio::test(start_paused = true)]
 async fn a_distant_leader_with_wide_links_stays() {
