@@ -82,6 +82,11 @@ impl Inner {
         let links = join_all(peers.map(probe_link));
         let mut is_disk_unreadable = false;
         let local = timeout(PROBE_TIMEOUT, async {
+            // A further write would only lengthen the queue.
+            if let Some(hung) = hung_disk_reason(self) {
+                return Err(hung);
+            }
+
             let latency = self.write_probe.join_or_run(probe_writes(self)).await?;
             probe_reads(self).await.inspect_err(|_| is_disk_unreadable = true)?;
             self.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))?;
@@ -125,11 +130,6 @@ async fn probe_reads(inner: &Inner) -> Result<(), NotReady> {
 
 /// Returns how long a write to the log takes.
 async fn probe_writes(inner: &Inner) -> Result<Duration, NotReady> {
-    // A further write would only lengthen the queue.
-    if let Some(hung) = hung_disk_reason(inner) {
-        return Err(hung);
-    }
-
     let latency = disk_latency(inner).await?;
     if latency > WRITE_LATENCY_MAX {
         return Err(Cause::Disk.because(format!(

@@ -381,6 +381,23 @@ async fn concurrent_probes_do_not_slow_each_other_down() {
     assert!(probed_reason(0).await.is_some());
 }
 
+/// Catches a probe that waits for an earlier one, although the disk is by now known to hang.
+#[tokio::test(start_paused = true)]
+async fn a_probe_reports_a_hung_disk_at_once() {
+    let cluster = Cluster::with_nodes(1);
+    let (node, _) = start(&cluster).await;
+    cluster.inject(node.node(), Fault::SlowDisk { by_ms: 300_000 });
+    let time_probe = async |start_s| {
+        sleep(Duration::from_secs(start_s)).await;
+        let began = Instant::now();
+        assert!(node.status().with_probe(node.probe().await).not_ready.is_some());
+        began.elapsed()
+    };
+
+    let (_, _, later) = tokio::join!(write(&node, 1), time_probe(9), time_probe(12));
+    assert_eq!(later, Duration::ZERO);
+}
+
 /// Catches reads that wait for a follower that has turned slow or silent, or that keep asking it first.
 #[tokio::test(start_paused = true)]
 async fn a_slow_follower_delays_one_read_by_at_most_10_ms() {
