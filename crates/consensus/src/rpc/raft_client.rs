@@ -211,7 +211,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         }
 
         // Fit the batch and its timeout to the link. openraft sends the remaining entries next.
+        let offered_entries = rpc.entries.len();
         let bytes = truncate_to_bytes(&mut rpc.entries, self.pacer.batch_bytes());
+        // openraft also limits the number of entries, so only a batch that the pacer has shortened can grow.
+        let can_batches_grow = rpc.entries.len() < offered_entries && self.pacer.can_grow();
         let mut timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
         if self.purpose == Purpose::Heartbeat {
             timeout = timeout.max(self.timing.response_timeout());
@@ -224,7 +227,6 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let acknowledged_prev = prev.filter(|prev| acknowledged.has(self.target, term, *prev));
 
         let request = rpc.to_layout();
-        let can_batches_grow = self.pacer.can_grow();
         let call = self.pacer.append(&self.peer, &request, bytes, timeout);
         let response = if self.purpose == Purpose::Heartbeat {
             // openraft sends the next heartbeat only after this one, which must therefore end before the follower's

@@ -192,6 +192,19 @@ async fn a_follower_whose_batches_can_grow_gets_no_snapshot() {
     followers[0].read(ReadMode::Linearizable).await.unwrap();
 }
 
+/// Catches a follower that is spared forever, because its batches have room for more bytes but not for more entries.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_full_batches_cannot_help_gets_a_snapshot() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.store.log_bytes_max = 131_072;
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(followers[0].node(), Fault::SlowDisk { by_ms: 1000 });
+
+    // A batch has at most 300 entries, which is what clients write in 600 ms.
+    assert_eq!(failed_writes(&leading, 6000, Duration::from_millis(2), 1).await, 0);
+    assert!(followers[0].snapshots_begun() > 0);
+}
+
 /// Catches a purge that a follower with a steady lag never gets past, and a needless snapshot for that follower.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {
