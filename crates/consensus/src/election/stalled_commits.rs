@@ -3,9 +3,9 @@
 //! A follower answers heartbeats even if its disk hangs, or if its link is too narrow for entries. A leader whose quorum
 //! needs such a follower keeps its office, and every write times out. So once its entries have been late for a while, the
 //! leader asks its followers for a quorum that works without it. It stays if there is none, or if it can use that quorum
-//! itself: the nodes are then overloaded or installing a snapshot, and another leader would do no better. It cannot use a
-//! link that is narrow, or much narrower than those within the quorum. With slow disks, the batches that such a
-//! link allows can be too small.
+//! itself: the nodes are then overloaded or installing a snapshot, and another leader would do no better. It cannot use
+//! that quorum if its own disk does not work, or over links that are narrow, or much narrower than those within the quorum.
+//! With slow disks, the batches that such a link allows can be too small.
 //!
 //! Otherwise it *falls silent*: it sends neither heartbeats nor entries, until its followers have elected a successor. A
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
@@ -122,7 +122,7 @@ async fn give_way_when_stalled(inner: &Inner) {
             {
                 // Slow disks delay an election about twice as much as the probes.
                 let limit = silence.saturating_add(SLOW_ELECTION_MAX.min(2 * asked_at.elapsed()));
-                // The head start ends first, because only another follower's log may be new enough to win.
+                // The head start ends first, because a successor may fail meanwhile.
                 let head_start = give_head_start(inner, &successors, progress.term, limit / 2);
                 tokio::join!(biased; head_start, fall_silent(inner, progress.term, limit));
                 // The followers may have a longer election timeout.
@@ -156,9 +156,10 @@ fn followers(inner: &Inner) -> BTreeSet<NodeId> {
     followers
 }
 
-/// Asks all followers but the `successors`, if there are any, to start no election for some time.
+/// Asks all followers but the `successors` to start no election for some time.
 async fn give_head_start(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64, length: Duration) {
-    if successors.is_empty() {
+    // Otherwise only another follower's log may be new enough to win.
+    if !inner.voter_sets().is_quorum(|node| successors.contains(&node)) {
         return;
     }
 
