@@ -93,6 +93,11 @@ impl SimulatedDiskLatency {
 
     /// Runs `work` as if on another thread: its syncs take their time, but the caller does not wait for them.
     pub fn run_detached(&'static self, work: &mut dyn FnMut()) {
+        // Outside blocking work, a sync ends at once, and there may be no runtime for a task.
+        if WAITS.with_borrow(Option::is_none) {
+            return work();
+        }
+
         let callers_waits = WAITS.replace(Some(Waits::default()));
         work();
         drop(self.start_waiting());
@@ -126,5 +131,24 @@ impl SimulatedDiskLatency {
             }
             sleep(left.min(RECHECK_INTERVAL)).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    /// Catches a panic in a store that is dropped after its simulation's runtime, and syncs a file in the background.
+    #[test]
+    fn a_detached_sync_needs_no_runtime_outside_blocking_work() {
+        let latency: &'static SimulatedDiskLatency = Box::leak(Box::default());
+        let (sender, ended) = channel();
+        latency.run_detached(&mut || {
+            let sender = sender.clone();
+            latency.delay_sync(Box::new(move || sender.send(()).unwrap()));
+        });
+        assert_eq!(ended.try_recv(), Ok(()));
     }
 }
