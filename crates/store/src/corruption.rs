@@ -108,8 +108,8 @@ fn choose_file(dir: &Path, subdir: &str, choose: fn(&[String]) -> Option<&String
     let mut names = names().io_context(path.display(), "listing")?;
     // Names have a fixed width, so the greatest name is the newest file.
     names.sort_unstable();
-    // Skip the history's files that are not segments.
-    names.retain(|name| patch::parse_range(name).is_none() && !is_damaged_copy(name));
+    // Skip the files that are not segments.
+    names.retain(|name| patch::parse_range(name).is_none() && !is_damaged_copy(name) && !journal::is_unfinished(name));
     let chosen = choose(&names).ok_or_else(|| StoreError::misuse(format!("there is no file in {}", path.display())))?;
     Ok(format!("{subdir}/{chosen}"))
 }

@@ -37,6 +37,11 @@ pub(crate) fn path(subdir: &str, first: u64) -> String {
     format!("{subdir}/{first:020}")
 }
 
+/// Returns whether a file is a segment that has not been published, and that recovery would therefore delete.
+pub(crate) fn is_unfinished(name: &str) -> bool {
+    name.ends_with(UNFINISHED_SUFFIX)
+}
+
 /// Returns the number of the first record of each of a journal's segments, in ascending order.
 pub(crate) fn list_segments(dir: &dyn StoreDir, subdir: &str) -> Result<Vec<u64>, StoreError> {
     let name = format_args!("{}/{subdir}", dir.display_path());
@@ -173,6 +178,17 @@ impl Journal {
     /// Makes the written records durable.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         self.file.sync().io_context(&self.name, "syncing")
+    }
+
+    /// Makes the written records durable while `work` runs. Returns once both have ended.
+    pub(crate) fn sync_during(
+        &self,
+        dir: &dyn StoreDir,
+        work: impl FnOnce() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let sync = dir.start_sync(&self.file);
+        let worked = work();
+        sync.wait().io_context(&self.name, "syncing").and(worked)
     }
 }
 

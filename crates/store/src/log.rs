@@ -7,6 +7,14 @@
 //! starts with a full copy of the metadata, so it does not depend on earlier segments, and the store can purge the log
 //! by deleting whole segments.
 //!
+//! A new segment needs two more syncs: its first record must be durable before it gets its name, and then the name must
+//! be. Each runs beside the sync of a record, so that no append waits longer than usual:
+//!
+//! | Record | Synced beside it |
+//! |---|---|
+//! | The one that fills a segment | The next segment under a temporary name, with only the metadata |
+//! | The next one, in the renamed segment | The directory |
+//!
 //! The log uses its own files instead of a database, because it needs only appends, range reads and truncation at
 //! either end. The metadata is only a few hundred bytes, so a database for it would only add files to sync and verify.
 //! Trade-off: lookups by anything but a log index need the separate search index.
@@ -29,18 +37,24 @@ use mark::MarkFile;
 /// The writable state of the Raft log.
 pub(crate) struct Log {
     pub(crate) journal: Journal,
+    /// The segment for the next record, if `journal` is full. It is durable, but recovery ignores it until it is renamed.
+    next_segment: Option<Journal>,
     /// The mark file, or `None` while the directory is being migrated from an older format.
     pub(crate) mark: Option<MarkFile>,
     /// The metadata that the next record with metadata will contain. Its `last` field is always the log's current end.
     pub(crate) metadata: Metadata,
-    /// The size at which a new segment is started.
-    pub(crate) file_bytes_max: u64,
+    /// The size from which a segment is full.
+    file_bytes_max: u64,
     pub(crate) switches: Switches,
 }
 
 impl Log {
+    pub(crate) fn new(journal: Journal, mark: Option<MarkFile>, metadata: Metadata, file_bytes_max: u64) -> Self {
+        Self { journal, next_segment: None, mark, metadata, file_bytes_max, switches: Switches::NONE }
+    }
+
     /// Appends a record with `rows`, durable on return. The record includes the metadata if `with_metadata` is set, or
-    /// if it starts a segment. `committed` and `last_id` are the Raft log IDs of the last committed entry and of the
+    /// if the log is empty. `committed` and `last_id` are the Raft log IDs of the last committed entry and of the
     /// last row.
     pub(crate) fn write(
         &mut self,
@@ -50,35 +64,60 @@ impl Log {
         last_id: Option<&[u8]>,
         rows: &[LogRow],
     ) -> Result<(), StoreError> {
-        let row_bytes: usize = rows.iter().map(|row| row.bytes.len()).sum();
-        let segment_bytes = self.journal.bytes();
-        let starts_segment = segment_bytes > 0 && segment_bytes + row_bytes as u64 > self.file_bytes_max;
-        if starts_segment {
-            // Start an empty segment, whose first record is also the next one to write. It is published below, once
-            // that record is durable.
-            let locator = self.journal.locator.clone();
-            let next_record = self.journal.next;
-            self.journal = Journal::create_segment(dir, locator, next_record, next_record, &[])?;
+        let starts_segment = self.next_segment.is_some();
+        if let Some(segment) = self.next_segment.take() {
+            segment.publish(dir)?;
+            self.journal = segment;
         }
 
-        let with_metadata = with_metadata || starts_segment || segment_bytes == 0;
+        let with_metadata = with_metadata || self.journal.bytes() == 0;
         self.journal.write(&NewRecord {
             metadata: with_metadata.then_some(&self.metadata),
             committed,
             last_id,
             rows,
         })?;
-        if with_metadata || !self.switches.skips(Mechanism::LogSync) {
-            self.journal.sync()?;
-        }
-
-        if starts_segment {
-            self.publish(dir)?;
-        }
         if let Some(row) = rows.last() {
             self.metadata.last = Some((row.index, last_id.unwrap_or_default().to_vec()));
         }
-        Ok(())
+
+        let fills_segment = !rows.is_empty() && self.journal.bytes() >= self.file_bytes_max;
+        if fills_segment {
+            self.next_segment = Some(self.create_next_segment(dir, committed)?);
+        }
+
+        if starts_segment || fills_segment {
+            self.sync_across_segments(dir, starts_segment)
+        } else if with_metadata || !self.switches.skips(Mechanism::LogSync) {
+            self.journal.sync()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Creates the segment that follows the last record, under a temporary name and without syncing it.
+    fn create_next_segment(&self, dir: &dyn StoreDir, committed: Option<&[u8]>) -> Result<Journal, StoreError> {
+        let (locator, first_record) = (self.journal.locator.clone(), self.journal.next);
+        let mut segment = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
+        segment.write(&NewRecord { metadata: Some(&self.metadata), committed, last_id: None, rows: &[] })?;
+        Ok(segment)
+    }
+
+    /// Syncs the last record, the next segment if there is one, and the current segment's name if that is new, all at
+    /// the same time.
+    fn sync_across_segments(&self, dir: &dyn StoreDir, is_name_new: bool) -> Result<(), StoreError> {
+        let sync_record = || {
+            if is_name_new { self.journal.sync_during(dir, || sync_dir(dir, LOG)) } else { self.journal.sync() }
+        };
+        match &self.next_segment {
+            Some(segment) => segment.sync_during(dir, sync_record),
+            None => sync_record(),
+        }
+    }
+
+    /// Writes and syncs zeros where the next record belongs.
+    pub(crate) fn probe(&mut self) -> Result<(), StoreError> {
+        self.next_segment.as_mut().unwrap_or(&mut self.journal).probe()
     }
 
     /// Gives the newest segment its final name, durably, and updates the mark. The segment's contents must already be

@@ -18,7 +18,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use keyrum_types::{LogIndex, Switches};
+use keyrum_types::LogIndex;
 
 use crate::StoreError;
 use crate::disk::{Database, StoreDir, read_all};
@@ -214,7 +214,7 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
         let journal = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
         journal.publish(dir).map(|()| journal)
     };
-    let mut log = Log { journal: create_journal(LOG)?, mark: None, metadata, file_bytes_max, switches: Switches::NONE };
+    let mut log = Log::new(create_journal(LOG)?, None, metadata, file_bytes_max);
     let patches = Vec::new();
     let last_written_index = None;
     let mut history_files = HistoryFiles::new(create_journal(HISTORY)?, file_bytes_max);

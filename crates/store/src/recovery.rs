@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use keyrum_types::{CodeProbe, LogIndex, Switches};
+use keyrum_types::{CodeProbe, LogIndex};
 
 use crate::disk::StoreDir;
 use crate::error::IoContext;
@@ -126,13 +126,8 @@ fn apply_trim_marker(marker: TrimMarker, metadata: &mut Metadata, coverage: &mut
 /// Creates an empty log.
 fn new_log(dir: &dyn StoreDir, mark: MarkFile, file_bytes_max: u64) -> Result<Log, StoreError> {
     let (locator, first_record) = (Arc::new(RowLocator::new(LOG)), 0);
-    let mut log = Log {
-        journal: Journal::create_segment(dir, locator, first_record, first_record, &[])?,
-        mark: Some(mark),
-        metadata: Metadata::default(),
-        file_bytes_max,
-        switches: Switches::NONE,
-    };
+    let journal = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
+    let mut log = Log::new(journal, Some(mark), Metadata::default(), file_bytes_max);
     write_metadata(dir, &mut log, None)?;
     Ok(log)
 }
@@ -275,7 +270,7 @@ fn read_log(
     last_segment.bytes.resize(last_segment.offset, 0);
     let locator = Arc::new(replay.locator);
     let journal = Journal::create_segment(dir, locator, last_segment.first, last_segment.next, &last_segment.bytes)?;
-    let log = Log { journal, mark: Some(mark), metadata: replay.metadata, file_bytes_max, switches: Switches::NONE };
+    let log = Log::new(journal, Some(mark), replay.metadata, file_bytes_max);
     Ok((log, replay.committed))
 }
 

@@ -54,8 +54,8 @@ pub struct StoreConfig {
     /// The size of the cache for the newest log rows, in bytes. Default: 1 MiB. The cache lets a node replicate and
     /// apply these rows without reading the disk. Rows that are not durable yet are kept even beyond this limit.
     pub recent_bytes_max: usize,
-    /// The size at which the log and the history start a new segment, in bytes. Default: 8 MiB. A single record can
-    /// exceed it. A segment is deleted once none of its rows is needed.
+    /// The size at which the log and the history start a new segment, in bytes. Default: 8 MiB. A segment's last
+    /// record can exceed it. A segment is deleted once none of its rows is needed.
     pub file_bytes_max: u64,
     /// The size of the log after the latest snapshot at which another one is due, in bytes. Default: 64 MiB. Lack of
     /// disk space lowers it.

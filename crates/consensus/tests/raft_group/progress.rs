@@ -52,6 +52,17 @@ async fn a_write_waits_for_at_most_two_syncs() {
     assert_eq!(failed_writes(&leading, 40, Duration::from_millis(330), 1).await, 0);
 }
 
+/// Catches a write that waits for further syncs, because it starts a segment of the log.
+#[tokio::test(start_paused = true)]
+async fn a_new_segment_delays_no_write() {
+    let mut cluster = Cluster::with_nodes(1);
+    cluster.store.file_bytes_max = 32_768;
+    let (leading, _) = start(&cluster).await;
+    cluster.inject(leading.node(), Fault::SlowDisk { by_ms: 2100 });
+
+    assert_eq!(failed_writes(&leading, 60, Duration::from_millis(330), 4000).await, 0);
+}
+
 /// Catches a leader that rejects writes, or is deposed, because its lease lapses between two slow heartbeats.
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_slow_links_accepts_writes() {

@@ -3,8 +3,8 @@
 //!
 //! The mark lets recovery distinguish corruption from an interrupted final write: an invalid record in the acknowledged
 //! part of the log must be corruption. The mark may lag behind the log, but is never ahead of it. The store updates it
-//! before it acknowledges a vote or another metadata change, for each new segment, and within one second and a sync of
-//! any append, even under constant load. Appends do not wait for that last kind of update. Trade-off: if a node crashes
+//! before it acknowledges a vote or another metadata change, and within one second and a sync of any append, even
+//! under constant load. Appends do not wait for that last kind of update. Trade-off: if a node crashes
 //! and its disk also loses appends from that last second, the store cannot detect the loss.
 //!
 //! The file has two 4096-byte slots that are overwritten alternately. The store uses the slot that has a valid checksum

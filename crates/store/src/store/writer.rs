@@ -276,7 +276,7 @@ impl Writer {
                 }
                 return Ok(());
             }
-            Request::ProbeLog if self.pending_rows.is_empty() => return self.log.journal.probe(),
+            Request::ProbeLog if self.pending_rows.is_empty() => return self.log.probe(),
             // The commit of the pending rows is evidence enough.
             Request::ProbeLog => return Ok(()),
             // The mark may cover only synced records.

@@ -12,7 +12,7 @@ use crate::real::append;
 const SEGMENT: &str = "log/00000000000000000000";
 const SNAPSHOT: &str = "snapshots/00000000000000000001.snap";
 
-/// Each record starts a new segment, and no row stays in memory except the last.
+/// Each append fills a segment, and no row stays in memory except the last.
 fn tiny_limits() -> StoreConfig {
     StoreConfig { file_bytes_max: 1, recent_bytes_max: 1, ..StoreConfig::default() }
 }
@@ -76,7 +76,7 @@ fn a_new_segment_does_not_hide_a_loss() {
 /// Catches a vote that is acknowledged although the store could not be opened again.
 #[test]
 fn a_vote_needs_the_mark_and_the_older_segments() {
-    for deleted in ["mark", "log/00000000000000000001"] {
+    for deleted in ["mark", SEGMENT] {
         let (_dir, path, store) = open(tiny_limits());
         fs::remove_file(path.join(deleted)).unwrap();
         assert_eq!(store.save_vote(vec![1]), lost(path.join(deleted), FileChange::Deleted));

@@ -65,8 +65,12 @@ fn open(disk: &SimDisk) -> Store {
 }
 
 fn slow_store() -> (SimDisk, Arc<ManualScheduler>, Store) {
+    slow_store_with(StoreConfig::default())
+}
+
+fn slow_store_with(config: StoreConfig) -> (SimDisk, Arc<ManualScheduler>, Store) {
     let (disk, scheduler) = (SimDisk::new(), Arc::new(ManualScheduler::default()));
-    let store = open(&disk.scheduled_by(scheduler.clone()));
+    let store = Store::open(disk.scheduled_by(scheduler.clone()).shared(), Path::new("node"), config).unwrap();
     while scheduler.end_sync() {}
     (disk, scheduler, store)
 }
@@ -124,4 +128,31 @@ fn power_can_fail_during_every_sync() {
     let expected = [(None, false, false), (Some(0), false, false), (Some(1), true, false), (Some(1), true, true)];
     assert_eq!(outcomes, expected.into());
     assert!(torn > 0);
+}
+
+/// Catches a power loss around the start of a segment that loses an acknowledged append, or leaves a store that does not
+/// open. With the smaller size, every append both starts and fills a segment.
+#[test]
+fn power_can_fail_while_a_segment_starts() {
+    for file_bytes_max in [4_096, 12_288] {
+        let mut ends = BTreeSet::new();
+        for (ended, seed) in (0..12).flat_map(|ended| (0..8).map(move |seed| (ended, seed))) {
+            let (disk, scheduler, store) = slow_store_with(StoreConfig { file_bytes_max, ..StoreConfig::default() });
+            let (sender, acknowledged) = mpsc::channel();
+            let mut next_index = 0..;
+            for _ in 0..=ended {
+                scheduler.end_sync();
+                if scheduler.syncs.lock().unwrap().is_empty() {
+                    append(&store, next_index.next().unwrap(), &sender);
+                    scheduler.run_writer();
+                }
+            }
+
+            disk.crash(if seed == 0 { CrashMode::DropUnsynced } else { CrashMode::Torn(seed) });
+            let last = open(&disk).log_range().last;
+            assert!(last >= acknowledged.try_iter().last(), "{file_bytes_max} bytes, {ended} syncs, seed {seed}");
+            ends.insert(last);
+        }
+        assert!(ends.contains(&Some(3)), "{ends:?}");
+    }
 }

@@ -32,7 +32,8 @@ impl SimDisk {
         let dir_state = state.dirs.get(dir)?;
         let mut rng = SeededRng::new(seed);
 
-        let names = dir_state.names_with(prefix);
+        let mut names = dir_state.names_with(prefix);
+        names.retain(|name| !journal::is_unfinished(name));
         let name = names.get(rng.index(names.len()))?;
         let inode = dir_state.names[name];
         let file = &dir_state.files[&inode];
