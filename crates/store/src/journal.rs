@@ -133,22 +133,28 @@ impl Journal {
         }
     }
 
-    /// Appends a record, which is durable after `sync`.
-    pub(crate) fn write(&mut self, new_record: &NewRecord<'_>) -> Result<(), StoreError> {
+    /// Returns whether the segment is still in place under its temporary name, with the last record that was written.
+    pub(crate) fn is_unfinished_file_intact(&self) -> bool {
+        let unfinished = format!("{}{UNFINISHED_SUFFIX}", path(self.locator.subdir, self.first));
+        matches!(self.file.find_change(&unfinished, self.last_offset, &self.last_header), Ok(None))
+    }
+
+    /// Appends a record, which is durable after `sync`. Space for later ones ends at `preallocated_bytes_max`.
+    pub(crate) fn write(&mut self, new_record: &NewRecord<'_>, preallocated_bytes_max: u64) -> Result<(), StoreError> {
         assert!(self.offset.is_multiple_of(PAGE_BYTES as u64), "a write must not share a page with an earlier record");
         new_record.encode(self.next, &mut self.buffer);
         let end = self.offset + self.buffer.len() as u64;
 
-        // Writes the record, preallocates more space if the log has outgrown its file, and returns the file's length.
+        // Writes the record, preallocates more space if it has outgrown the file, and returns the file's length.
         let write = || -> io::Result<u64> {
             self.file.write_at(self.offset, &self.buffer)?;
-            if end <= self.length || self.locator.subdir != LOG {
+            if end <= self.length || end >= preallocated_bytes_max {
                 return Ok(self.length.max(end));
             }
             // Write one page at a time. Since Linux 6.16, ext4 would cache a single large write in multi-page units
             // called folios. Each later append would then make the kernel scan a whole folio, which costs a quarter of
             // the append's time.
-            let zeros_end = end.next_multiple_of(PREALLOCATED_BYTES);
+            let zeros_end = end.next_multiple_of(PREALLOCATED_BYTES).min(preallocated_bytes_max);
             for page in (end..zeros_end).step_by(PAGE_BYTES) {
                 self.file.write_at(page, &[0; PAGE_BYTES])?;
             }
@@ -270,8 +276,8 @@ impl SegmentReader {
 
     /// Returns the number of an intact record that follows the invalid next record, if there is one.
     ///
-    /// Nothing is written after a log record until that record is durable, so a later record proves that the invalid
-    /// one was acknowledged.
+    /// Nothing follows a log record in its segment until that record is durable, so a later record proves that the
+    /// invalid one was acknowledged.
     pub(crate) fn find_later_record(&self) -> Option<u64> {
         let rest = self.bytes.get(self.offset..)?;
         let pages = (rest.len() / PAGE_BYTES) as u64;
@@ -308,4 +314,24 @@ pub(crate) fn last_record_offset(name: &str, bytes: &[u8]) -> usize {
 pub(crate) fn corruptible_offsets(name: &str, bytes: &[u8]) -> Vec<usize> {
     let end = last_record_offset(name, bytes);
     (0..end).filter(|&position| bytes[position] != 0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{Disk, SimDisk};
+
+    /// Catches a sync in the background whose result is not awaited.
+    #[test]
+    fn a_sync_during_other_work_reports_its_failure() {
+        let disk = SimDisk::new();
+        let dir = disk.open(Path::new("node")).unwrap();
+        let segment = Journal::create_segment(&*dir, Arc::new(RowLocator::new(LOG)), 0, 0, &[]).unwrap();
+        segment.sync_during(&*dir, || Ok(())).unwrap();
+
+        disk.fail_sync_after(0);
+        segment.sync_during(&*dir, || Ok(())).unwrap_err();
+    }
 }

@@ -3,7 +3,7 @@
 //! The log is a *journal*: a sequence of numbered records in append-only *segment* files. A separate *mark* file stores
 //! how many records have been acknowledged.
 //!
-//! Only one record is written and synced at a time, so a crash can leave only the last record incomplete. Every segment
+//! The named segments get one record at a time, so a crash can leave only the last record incomplete. Every segment
 //! starts with a full copy of the metadata, so it does not depend on earlier segments, and the store can purge the log
 //! by deleting whole segments.
 //!
@@ -64,24 +64,22 @@ impl Log {
         last_id: Option<&[u8]>,
         rows: &[LogRow],
     ) -> Result<(), StoreError> {
-        let starts_segment = self.next_segment.is_some();
-        if let Some(segment) = self.next_segment.take() {
+        // Recovery or another program may have removed the temporary file. The full segment then takes one more record.
+        let next_segment = self.next_segment.take().filter(Journal::is_unfinished_file_intact);
+        let starts_segment = next_segment.is_some();
+        if let Some(segment) = next_segment {
             segment.publish(dir)?;
             self.journal = segment;
         }
 
         let with_metadata = with_metadata || self.journal.bytes() == 0;
-        self.journal.write(&NewRecord {
-            metadata: with_metadata.then_some(&self.metadata),
-            committed,
-            last_id,
-            rows,
-        })?;
+        let record = NewRecord { metadata: with_metadata.then_some(&self.metadata), committed, last_id, rows };
+        self.journal.write(&record, self.file_bytes_max)?;
         if let Some(row) = rows.last() {
             self.metadata.last = Some((row.index, last_id.unwrap_or_default().to_vec()));
         }
 
-        let fills_segment = !rows.is_empty() && self.journal.bytes() >= self.file_bytes_max;
+        let fills_segment = self.journal.bytes() >= self.file_bytes_max;
         if fills_segment {
             self.next_segment = Some(self.create_next_segment(dir, committed)?);
         }
@@ -99,7 +97,8 @@ impl Log {
     fn create_next_segment(&self, dir: &dyn StoreDir, committed: Option<&[u8]>) -> Result<Journal, StoreError> {
         let (locator, first_record) = (self.journal.locator.clone(), self.journal.next);
         let mut segment = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
-        segment.write(&NewRecord { metadata: Some(&self.metadata), committed, last_id: None, rows: &[] })?;
+        let record = NewRecord { metadata: Some(&self.metadata), committed, last_id: None, rows: &[] };
+        segment.write(&record, self.file_bytes_max)?;
         Ok(segment)
     }
 
@@ -118,14 +117,6 @@ impl Log {
     /// Writes and syncs zeros where the next record belongs.
     pub(crate) fn probe(&mut self) -> Result<(), StoreError> {
         self.next_segment.as_mut().unwrap_or(&mut self.journal).probe()
-    }
-
-    /// Gives the newest segment its final name, durably, and updates the mark. The segment's contents must already be
-    /// durable.
-    pub(crate) fn publish(&mut self, dir: &dyn StoreDir) -> Result<(), StoreError> {
-        self.journal.publish(dir)?;
-        sync_dir(dir, LOG)?;
-        self.update_mark()
     }
 
     /// Records in the mark that all records so far must exist. After that, recovery cannot mistake a corrupt last

@@ -46,7 +46,7 @@ impl Shared {
         let dir = self.dir()?;
         for first_record in self.log.segments() {
             let name = journal::path(LOG, first_record);
-            // The names have a fixed width. A later segment is still being written, and may have no name yet.
+            // The names have a fixed width. The writer checks a later segment itself.
             if name < segment.name {
                 let is_lost = |exists: bool| !exists && self.log.segments().contains(&first_record);
                 let change = dir.exists(&name).map(|exists| is_lost(exists).then_some(FileChange::Deleted));

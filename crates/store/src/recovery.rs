@@ -4,8 +4,8 @@
 //! *rows*, one per log index. *Patches* are extra files that fill gaps in the history, and the *floor* is the log index
 //! below which the history was trimmed.
 //!
-//! Only one log write is in progress at a time, so a crash can leave only the last record incomplete. That record was
-//! never acknowledged, so recovery keeps it if it is intact, and otherwise removes it. An invalid record is corruption
+//! The log's named segments get one record at a time, so a crash can leave only the last record incomplete. That record
+//! was never acknowledged, so recovery keeps it if it is intact, and otherwise removes it. An invalid record is corruption
 //! if there is evidence that it was acknowledged: a later record, a later segment, or the count in the `mark` file.
 //! Recovery then fails, because a node that has lost a vote or a log entry must not rejoin its Raft group.
 //!
@@ -86,7 +86,9 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
 
     // The log and the snapshot are intact, so replace the log's newest segment with its copy.
     log.journal.sync()?;
-    log.publish(dir)?;
+    log.journal.publish(dir)?;
+    sync_dir(dir, LOG)?;
+    log.update_mark()?;
     if trim_marker.is_some() || is_history_damaged {
         // Persist the trimming before its marker file is deleted, and the gaps before the history grows again.
         coverage.save(&mut log.metadata);

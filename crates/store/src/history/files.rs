@@ -79,7 +79,8 @@ impl HistoryFiles {
         }
 
         let bytes_before = self.journal.bytes();
-        self.journal.write(&NewRecord { rows, ..NewRecord::default() })?;
+        let preallocated_bytes_max = 0;
+        self.journal.write(&NewRecord { rows, ..NewRecord::default() }, preallocated_bytes_max)?;
         self.unsynced_bytes += self.journal.bytes() - bytes_before;
         Ok(())
     }

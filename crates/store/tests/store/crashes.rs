@@ -573,6 +573,21 @@ fn corruption_in_older_history_is_reported_on_read() {
     assert_eq!(store.read_history(199, 9).unwrap().len(), 1);
 }
 
+/// Catches an append that omits one of the three syncs that it needs when it both starts and fills a segment.
+#[test]
+fn a_new_segment_gets_all_its_syncs() {
+    let succeeds_with = |working_syncs| {
+        let disk = SimDisk::new();
+        let config = StoreConfig { file_bytes_max: 1, ..StoreConfig::default() };
+        let store = Store::open(disk.shared(), Path::new("node"), config).unwrap();
+        append(&store, vec![row(0, 0, 10)], vec![1]).unwrap();
+
+        disk.fail_sync_after(working_syncs);
+        append(&store, vec![row(1, 0, 10)], vec![1]).is_ok()
+    };
+    assert_eq!([0, 1, 2, 3].map(succeeds_with), [false, false, false, true]);
+}
+
 /// Catches a store that continues after a failed sync or a full disk, or that loses previously acknowledged writes.
 #[test]
 fn a_failing_disk_stops_the_store_and_loses_nothing() {

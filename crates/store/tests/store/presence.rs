@@ -73,6 +73,23 @@ fn a_new_segment_does_not_hide_a_loss() {
     }
 }
 
+/// Catches a damaged temporary file that becomes part of the log, and a deleted one that stops the store.
+#[test]
+fn the_next_segment_is_not_needed() {
+    type Damage = fn(PathBuf) -> std::io::Result<()>;
+    let damages: [Damage; 2] = [fs::remove_file, |file| fs::write(file, [])];
+    for damage in damages {
+        let (_dir, path, store) = open(tiny_limits());
+        let next_segment = path.join("log/00000000000000000004.new");
+        assert!(next_segment.exists());
+        damage(next_segment).unwrap();
+
+        (2..4).for_each(|index| append(&store, rows(index, 1, 10)).unwrap());
+        store.close();
+        assert_eq!(Store::open(RealDisk::shared(), &path, tiny_limits()).unwrap().log_range().last, Some(3));
+    }
+}
+
 /// Catches a vote that is acknowledged although the store could not be opened again.
 #[test]
 fn a_vote_needs_the_mark_and_the_older_segments() {
