@@ -12,7 +12,8 @@
 //! openraft postpones a whole purge while the leader still sends any of its entries to a follower. Two rules keep a slow
 //! follower from holding the log forever:
 //!
-//! - The leader requests no further purge meanwhile, so a follower that lags steadily gets past the postponed one.
+//! - The leader first purges what all followers have. It requests no further purge while the rest is postponed, so a
+//!   follower that lags steadily gets past it.
 //! - If the entries that the follower lacks outgrow both the log's limit and the snapshot, the leader fails its appends.
 //!   openraft then purges the log, and sends the snapshot. No quorum is waiting for those entries: they are committed.
 //!   After a transfer, the follower may also lack what was written meanwhile. It would otherwise never catch up.
@@ -111,6 +112,11 @@ impl Compaction {
             (snapshot + 1).saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
         let first_kept = first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
         if let Some(through) = first_kept.checked_sub(1) {
+            // openraft would postpone the whole purge for a follower that lacks only the last of these entries.
+            if let Some(replicated) = inner.replicated_index().filter(|replicated| *replicated < through) {
+                let _ = inner.raft.trigger().purge_log(replicated).await;
+            }
+
             self.purge_through = Some(through);
             let _ = inner.raft.trigger().purge_log(through).await;
         }
@@ -165,6 +171,13 @@ impl Inner {
         };
         self.directory.snapshot_transfers.has_run_within(grace)
             && self.entries_beyond_interval(snapshot).unwrap_or(0) < POSTPONED_ENTRIES_MAX
+    }
+
+    /// Returns the last entry that all followers have, apart from those that need a snapshot, if this node leads.
+    fn replicated_index(&self) -> Option<LogIndex> {
+        let metrics = self.metrics.borrow_watched();
+        let matched = metrics.replication.as_ref()?.values().flatten();
+        matched.filter(|matched| Some(**matched) >= metrics.purged).map(|matched| matched.index).min()
     }
 
     /// Returns by how many entries the log after `snapshot` exceeds the snapshot interval, or `None` if it is shorter.

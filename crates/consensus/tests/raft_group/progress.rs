@@ -230,6 +230,25 @@ async fn a_follower_that_lags_steadily_lets_the_log_be_purged() {
     assert_eq!(followers[0].snapshots_begun(), 0);
 }
 
+/// Catches a leader that keeps entries that every follower has, because the rest of their purge waits for one follower.
+#[tokio::test(start_paused = true)]
+async fn a_purge_does_not_wait_for_entries_that_all_followers_have() {
+    let (nodes, snapshot_every) = (3, 40);
+    let cluster = Cluster::new(nodes, snapshot_every);
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(followers[0].node(), Fault::SlowDisk { by_ms: 1000 });
+    longest_log(&leading, 400, 1).await;
+
+    let mut shortest = u64::MAX;
+    for _ in 0..400 {
+        shortest = shortest.min(longest_log(&leading, 1, 1).await);
+    }
+
+    // When the follower acknowledges a batch, it lacks the writes of one sync, which are 100 entries.
+    assert!(shortest < 130, "{shortest} entries");
+    assert_eq!(followers[0].snapshots_begun(), 0);
+}
+
 /// Catches voters that depose each winner, because their pause ends while it still saves its vote.
 #[tokio::test(start_paused = true)]
 async fn voters_wait_for_a_winner_whose_disk_is_very_slow() {
