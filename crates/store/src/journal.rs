@@ -29,7 +29,7 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const HISTORY: &str = "history";
 /// The suffix of a segment that has not been published yet.
 const UNFINISHED_SUFFIX: &str = ".new";
-/// The log's segments are preallocated in multiples of this size.
+/// The log's segments are preallocated in multiples of this size, until they are full.
 const PREALLOCATED_BYTES: u64 = 256 << 10;
 
 /// Returns a segment's path, relative to the store's directory.

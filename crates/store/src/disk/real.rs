@@ -12,6 +12,7 @@ use keyrum_types::durability;
 
 use crate::disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
 use crate::error::IoContext;
+use crate::journal;
 use crate::journal::{HISTORY, LOG};
 use crate::sled_db::SledDatabase;
 use crate::{StoreError, snapshot};
@@ -234,17 +235,18 @@ struct RealFile {
     _background_close: Option<BackgroundClose>,
     /// The store's directory.
     dir: Arc<Path>,
-    /// Set on first use, because some network file systems change it when the file gets its final name.
+    /// Set on first use under the file's final name, because some network file systems change it with the name.
     identity: OnceLock<Identity>,
 }
 
 impl RealFile {
-    fn identity(&self) -> io::Result<Identity> {
+    fn identity(&self, name: &str) -> io::Result<Identity> {
         if let Some(identity) = self.identity.get() {
             return Ok(*identity);
         }
         let metadata = self.file.metadata()?;
-        Ok(*self.identity.get_or_init(|| (metadata.dev(), metadata.ino())))
+        let identity = (metadata.dev(), metadata.ino());
+        Ok(if journal::is_unfinished(name) { identity } else { *self.identity.get_or_init(|| identity) })
     }
 }
 
@@ -278,12 +280,28 @@ impl DiskFile for RealFile {
         let Some(found) = identity_at(&self.dir.join(name))? else {
             return Ok(Some(FileChange::Deleted));
         };
-        if found != self.identity()? {
+        if found != self.identity(name)? {
             return Ok(Some(FileChange::Replaced));
         }
 
         let mut bytes = vec![0; expected.len()];
         let count = self.read_at(offset, &mut bytes)?;
         Ok((bytes[..count] != *expected).then_some(FileChange::Overwritten))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a segment that counts as replaced on a file system where a rename changes the identity.
+    #[test]
+    fn a_temporary_name_does_not_fix_the_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join("1.new")).unwrap();
+        let file = RealFile { file, _background_close: None, dir: dir.path().into(), identity: OnceLock::new() };
+
+        assert_eq!(file.find_change("1.new", 0, &[]).unwrap(), None);
+        assert_eq!(file.identity.get(), None);
     }
 }
