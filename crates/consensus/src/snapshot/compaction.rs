@@ -113,7 +113,9 @@ impl Compaction {
         let first_kept = first_kept_by_count.max(inner.store.first_log_index_within_budget(snapshot));
         if let Some(through) = first_kept.checked_sub(1) {
             // openraft would postpone the whole purge for a follower that lacks only the last of these entries.
-            if let Some(replicated) = inner.replicated_index().filter(|replicated| *replicated < through) {
+            if let Some(replicated) = inner.replicated_index().filter(|replicated| *replicated < through)
+                && !planted::is(Bug::SlowFollowerPinsLog)
+            {
                 let _ = inner.raft.trigger().purge_log(replicated).await;
             }
 
