@@ -11,7 +11,7 @@
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
 //! silence from lost messages, so only liveness depends on this module. The leader's lease expires as in a partition.
 //!
-//! A follower with narrow links would stall too, so those with wide links get a head start in that election.
+//! A follower with narrow links would stall too, so a quorum with wide links gets a head start in that election.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
