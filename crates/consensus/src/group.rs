@@ -33,7 +33,6 @@ use crate::propose::proposer::Proposer;
 use crate::raft::pending_writes::PendingWrites;
 use crate::raft::purges::Purges;
 use crate::raft::types::{Metrics, TypeConfig};
-use crate::readiness::SharedWriteProbe;
 use crate::readiness::evidence::ReadinessMonitor;
 use crate::reads::rounds::Reads;
 use crate::rpc::peer_directory::PeerDirectory;
@@ -81,7 +80,6 @@ pub(crate) struct Inner {
     pub(crate) snapshots: Snapshots,
     pub(crate) purges: Purges,
     pub(crate) pending_writes: PendingWrites,
-    pub(crate) write_probe: SharedWriteProbe,
     pub(crate) shutdown: Shutdown,
     pub(crate) remote_regions: RemoteRegions,
 }

@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::group::{Group, Inner};
-pub(crate) use probe::SharedWriteProbe;
 pub use probe::{PROBE_TIMEOUT, Probe};
 
 /// The largest tolerated clock skew. A write stamped further ahead needs an extra confirmation round, and at five

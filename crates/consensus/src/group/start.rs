@@ -310,7 +310,6 @@ impl Inner {
             snapshots: Default::default(),
             purges,
             pending_writes,
-            write_probe: Default::default(),
             shutdown: Default::default(),
             remote_regions: Default::default(),
             config,

@@ -31,6 +31,7 @@ pub(crate) struct ReadinessMonitor {
     pub(super) last_leader_message_at: Mutex<Option<Instant>>,
     pub(super) silences: Silences,
     pub(super) clock_skew_ms: AtomicI64,
+    pub(super) write_probe: SharedWriteProbe,
     /// The latest measurement, or `None` before the first.
     free_space: Mutex<Option<FreeSpace>>,
     /// The causes that the service has reported.
@@ -53,6 +54,7 @@ impl Default for ReadinessMonitor {
             last_leader_message_at: Mutex::default(),
             silences: Silences::default(),
             clock_skew_ms: AtomicI64::new(0),
+            write_probe: SharedWriteProbe::default(),
             free_space: Mutex::default(),
             reported: ArcSwap::default(),
         }
@@ -114,5 +116,29 @@ impl Silences {
     /// Returns whether a peer has been silent for long enough to count as unreachable.
     pub(super) fn is_unreachable(&self, node: NodeId) -> bool {
         lock(&self.0).get(&node).is_some_and(|since| since.elapsed() >= SILENCE_MAX)
+    }
+}
+
+/// Lets concurrent probes share their writes. They would otherwise wait for each other's, and take that for a slow disk.
+#[derive(Default)]
+pub(super) struct SharedWriteProbe(tokio::sync::Mutex<Option<(Instant, WriteLatency)>>);
+
+/// How long a write to the log takes, or why the disk is unusable.
+type WriteLatency = Result<Duration, NotReady>;
+
+impl SharedWriteProbe {
+    /// Returns the result of the probe that is running, or else runs `probe`.
+    pub(super) async fn join_or_run(&self, probe: impl Future<Output = WriteLatency>) -> WriteLatency {
+        let asked_at = Instant::now();
+        let mut latest = self.0.lock().await;
+        if let Some((ended_at, result)) = &*latest
+            && *ended_at > asked_at
+        {
+            return result.clone();
+        }
+
+        let result = probe.await;
+        *latest = Some((Instant::now(), result.clone()));
+        result
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_store::VoteFile;
 use keyrum_types::NodeId;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
@@ -42,30 +42,6 @@ impl From<Probe> for ProbedNode {
     }
 }
 
-/// Lets concurrent probes share their writes. They would otherwise wait for each other's, and take that for a slow disk.
-#[derive(Default)]
-pub(crate) struct SharedWriteProbe(Mutex<Option<(Instant, WriteLatency)>>);
-
-/// How long a write to the log takes, or why the disk is unusable.
-type WriteLatency = Result<Duration, NotReady>;
-
-impl SharedWriteProbe {
-    /// Returns the result of the probe that is running, or else runs `probe`.
-    async fn join_or_run(&self, probe: impl Future<Output = WriteLatency>) -> WriteLatency {
-        let asked_at = Instant::now();
-        let mut latest = self.0.lock().await;
-        if let Some((ended_at, result)) = &*latest
-            && *ended_at > asked_at
-        {
-            return result.clone();
-        }
-
-        let result = probe.await;
-        *latest = Some((Instant::now(), result.clone()));
-        result
-    }
-}
-
 impl Group {
     /// Connects to every other member, uses the disk as saving a vote does, and queries the Raft task. It changes neither
     /// the log, the vote nor the state. A write that fails stops the node, as any other would.
@@ -87,7 +63,7 @@ impl Inner {
                 return Err(hung);
             }
 
-            let latency = self.write_probe.join_or_run(probe_writes(self)).await?;
+            let latency = self.readiness.write_probe.join_or_run(probe_writes(self)).await?;
             probe_reads(self).await.inspect_err(|_| is_disk_unreadable = true)?;
             self.raft.with_raft_state(|_| ()).await.map_err(|stopped| Cause::Stopped.because(stopped.to_string()))?;
             Ok(latency)
