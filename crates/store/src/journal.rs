@@ -67,6 +67,7 @@ pub(crate) struct Journal {
     /// The header and the offset of the last record that was written. The header is empty if there is none.
     last_header: Vec<u8>,
     last_offset: u64,
+    /// The last record that was written.
     buffer: Vec<u8>,
 }
 
@@ -136,7 +137,7 @@ impl Journal {
     /// Returns whether the segment is still in place under its temporary name, with the last record that was written.
     pub(crate) fn is_unfinished_file_intact(&self) -> bool {
         let unfinished = format!("{}{UNFINISHED_SUFFIX}", path(self.locator.subdir, self.first));
-        matches!(self.file.find_change(&unfinished, self.last_offset, &self.last_header), Ok(None))
+        matches!(self.file.find_change(&unfinished, self.last_offset, &self.buffer), Ok(None))
     }
 
     /// Appends a record, which is durable after `sync`. Space for later ones ends at `preallocated_bytes_max`.

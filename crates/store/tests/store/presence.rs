@@ -77,7 +77,12 @@ fn a_new_segment_does_not_hide_a_loss() {
 #[test]
 fn the_next_segment_is_not_needed() {
     type Damage = fn(PathBuf) -> std::io::Result<()>;
-    let damages: [Damage; 2] = [fs::remove_file, |file| fs::write(file, [])];
+    let overwrite_metadata: Damage = |file| {
+        let mut bytes = fs::read(&file)?;
+        bytes[24] ^= 1;
+        fs::write(file, bytes)
+    };
+    let damages: [Damage; 3] = [fs::remove_file, |file| fs::write(file, []), overwrite_metadata];
     for damage in damages {
         let (_dir, path, store) = open(tiny_limits());
         let next_segment = path.join("log/00000000000000000004.new");
