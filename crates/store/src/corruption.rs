@@ -91,7 +91,10 @@ pub fn corrupt_file(
     };
     let corrupted = corrupted.io_context(path.display(), "corrupting")?;
     let (offset, bytes) = corrupted.ok_or_else(|| {
-        StoreError::misuse(format!("{} cannot be corrupted because every byte is zero", path.display()))
+        StoreError::misuse(format!(
+            "{} has no data yet; choose another file, or restart the node and write more first",
+            path.display()
+        ))
     })?;
     Ok(CorruptedRange { file, offset, bytes })
 }
@@ -196,6 +199,8 @@ mod tests {
             let rejection = corrupt(invalid, FileCorruption::Flip).unwrap_err();
             assert!(matches!(rejection, StoreError::Misuse { .. }), "{rejection}");
         }
+        let rejection = corrupt("history", FileCorruption::Flip).unwrap_err().to_string();
+        assert!(rejection.contains("has no data yet"), "{rejection}");
         // Both aliases select the only log segment. A flip changes one byte, and opening then fails and names the file.
         for name in ["journal", "rows"] {
             let log = path.join("log/00000000000000000000");
