@@ -175,9 +175,30 @@ fn has_stopped_node(report: &Value) -> bool {
     report["nodes"].as_array().unwrap().iter().any(|node| node["running"] == false)
 }
 
+/// Writes until every node of us-east-1 has event history on disk. A node that has just joined may have none.
+async fn write_history(cluster: &Cluster) {
+    let key = call(cluster, "CreateKey", json!({}), wait::LONG).await["KeyMetadata"]["KeyId"].take();
+    let has_history = |data: &Path| {
+        let files = std::fs::read_dir(data.join("store/history")).unwrap();
+        files.flatten().any(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0))
+    };
+
+    wait::until_true("event history on every disk", wait::LONG, async || {
+        call(cluster, "UpdateKeyDescription", json!({ "KeyId": key, "Description": "d" }), wait::LONG).await;
+        let nodes = cluster.status().await;
+        nodes.iter().filter(|report| report.node.starts_with("us-east-1/")).all(|report| has_history(&report.data))
+    })
+    .await;
+}
+
 /// Corrupts a follower, checks that it no longer runs, and replaces it with the node `new_id`. With a damaged event
 /// history, it must start instead, and set the file aside.
 async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
+    let damages_history = words.ends_with(" history");
+    if damages_history {
+        write_history(cluster).await;
+    }
+
     // The journal must end with an entry that the node has acknowledged.
     call(cluster, "CreateKey", json!({}), wait::LONG).await;
     cluster.run_keyrum("test", &["settle"]).await;
@@ -186,7 +207,7 @@ async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
     assert_ne!(node, cluster.leader().await);
     inject(cluster, words).await;
 
-    if words.ends_with(" history") {
+    if damages_history {
         cluster.command(&["restart", node]).await;
         let report = cluster.status().await.into_iter().find(|report| report.node == node).unwrap();
         let files = std::fs::read_dir(report.data.join("store/history")).unwrap();
