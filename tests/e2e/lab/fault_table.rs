@@ -1,6 +1,7 @@
 //! Runs each cell of the reference's table of faults by mode. A mode must either inject the fault with an effect, or
 //! reject it and name a mode that can.
 
+use std::fs::DirEntry;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -175,12 +176,14 @@ fn has_stopped_node(report: &Value) -> bool {
     report["nodes"].as_array().unwrap().iter().any(|node| node["running"] == false)
 }
 
-/// Writes until every node of us-east-1 has event history on disk. A node that has just joined may have none.
+/// Writes until the newest history segment of every node in us-east-1 has data. On a new node, it may be empty.
 async fn write_history(cluster: &Cluster) {
     let key = call(cluster, "CreateKey", json!({}), wait::LONG).await["KeyMetadata"]["KeyId"].take();
     let has_history = |data: &Path| {
         let files = std::fs::read_dir(data.join("store/history")).unwrap();
-        files.flatten().any(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0))
+        let segments = files.flatten().filter(|file| file.file_name().to_string_lossy().parse::<u64>().is_ok());
+        let newest = segments.max_by_key(DirEntry::file_name);
+        newest.is_some_and(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0))
     };
 
     wait::until_true("event history on every disk", wait::LONG, async || {
