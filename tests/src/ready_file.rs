@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use keyrum_node::ports::PortAllocator;
 use serde::Deserialize;
+
+use crate::wait;
 
 /// The contents of a ready file.
 #[derive(Debug, Clone, Deserialize)]
@@ -45,6 +48,18 @@ impl ReadyFile {
     /// Returns every node of every Region.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.regions.values().flat_map(|region| &region.nodes)
+    }
+
+    /// Reserves the ports of a stopped cluster for its standalone nodes, until the result is dropped. Only a supervisor
+    /// reserves ports, so without this, another test's cluster can take those of a node that is not running.
+    pub async fn reserve_ports(&self) -> PortAllocator {
+        let mut ports = PortAllocator::default();
+        for node in self.nodes() {
+            let address = node.peer.parse().expect("a local node has an IP address");
+            wait::until_true("another cluster to release the ports", wait::LONG, async || ports.try_reuse(address))
+                .await;
+        }
+        ports
     }
 
     /// Returns the cluster's data directory.

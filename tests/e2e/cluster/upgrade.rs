@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use aws_sdk_kms::config::Credentials;
+use keyrum_node::ports::PortAllocator;
 use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 use keyrum_tests::writers::{self, Writers};
@@ -56,7 +57,8 @@ fn status(dir: &Path, node: &str) -> Option<Value> {
     Some(line["status"].clone()).filter(|status| !status.is_null())
 }
 
-async fn create_cluster(previous_binary: &Path, dir: &Path, topology: &str) -> ReadyFile {
+/// Creates a stopped cluster, and returns its addresses with their reservation.
+async fn create_cluster(previous_binary: &Path, dir: &Path, topology: &str) -> (ReadyFile, PortAllocator) {
     std::fs::write(dir.join("topology.toml"), topology).unwrap();
     // The previous release creates the data directory. The nodes then run as separate processes, so that each can be
     // restarted with another binary.
@@ -64,9 +66,10 @@ async fn create_cluster(previous_binary: &Path, dir: &Path, topology: &str) -> R
     let args = ["cluster", "up", "--ready-file", ready.to_str().unwrap()];
     let up = Process::start(previous_binary, dir, &args, "up");
     let read = async || serde_json::from_slice(&std::fs::read(&ready).ok()?).ok();
-    let ready = wait::until("ready file", wait::LONG, read).await;
+    let ready: ReadyFile = wait::until("ready file", wait::LONG, read).await;
     up.stop().await;
-    ready
+    let ports = ready.reserve_ports().await;
+    (ready, ports)
 }
 
 /// Starts the endpoint, and returns it with its URL.
@@ -113,7 +116,8 @@ async fn upgrade_under_load(slow_node: Option<u64>) {
     };
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    create_cluster(&previous_binary, dir, &format!("test_clock = {}\n{TOPOLOGY}", slow_node.is_some())).await;
+    let topology = format!("test_clock = {}\n{TOPOLOGY}", slow_node.is_some());
+    let (_, _ports) = create_cluster(&previous_binary, dir, &topology).await;
     let slow_down = |id: u64| {
         if slow_node == Some(id) {
             inject_fault(dir, &["slow-disk", "80ms", &format!("{FIRST_REGION}/{id}")]);
@@ -177,7 +181,7 @@ async fn identities_reach_a_region_that_is_not_upgraded() {
     let regions =
         [FIRST_REGION, SECOND_REGION].map(|name| format!("[[region]]\nname = '{name}'\nnodes = [{{ id = 1 }}]\n"));
     let topology = format!("port = 0\ncredentials = 'any'\n{}", regions.concat());
-    create_cluster(&previous_binary, dir, &topology).await;
+    let (_, _ports) = create_cluster(&previous_binary, dir, &topology).await;
     let start = |program, region| Process::start(program, dir, &["node", "--region", region, "--node", "1"], region);
     let level = async |region: &str| {
         wait::until("the node's own feature level", wait::LONG, async || {
@@ -234,7 +238,7 @@ async fn a_users_writes_keep_old_and_new_nodes_equal() {
     let dir = dir.path();
     let topology =
         format!("test_clock = true\n{TOPOLOGY}[[region]]\nname = '{SECOND_REGION}'\nnodes = [{{ id = 1 }}]\n");
-    let ready = create_cluster(&previous_binary, dir, &topology).await;
+    let (ready, _ports) = create_cluster(&previous_binary, dir, &topology).await;
     let start = |program: &Path, region, id: &str| {
         Process::start(program, dir, &["node", "--region", region, "--node", id], &format!("{region}-{id}"))
     };

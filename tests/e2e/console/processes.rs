@@ -49,6 +49,7 @@ async fn a_protected_console_requires_the_operator_token() {
     cluster.stop().await;
 
     // Start the node on its own. Its console can show the cluster, but rejects changes.
+    let _ports = cluster.ready().reserve_ports().await;
     let mut node = cluster.keyrum("node", &["--region", REGION, "--node", "1"]);
     let output = cluster.dir().join("node-output");
     let node = node.arg("--config").arg(cluster.config());

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use keyrum_node::ports::PortAllocator;
 use keyrum_runtime::Blocking;
 use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::sdk::FIRST_REGION;
@@ -33,6 +34,7 @@ pub(super) struct ControlledCluster {
     pub(super) over_http: bool,
     children: Vec<Child>,
     _dev: Option<Dev>,
+    _standalone_ports: Option<PortAllocator>,
     /// The fixture that owns the temporary directory. It runs the nodes only in `RunMode::ClusterUp`.
     pub(super) fixture: Cluster,
 }
@@ -48,6 +50,7 @@ impl ControlledCluster {
             over_http: false,
             children: Vec::new(),
             _dev: None,
+            _standalone_ports: None,
             fixture,
         };
         let data = controlled.data.display().to_string();
@@ -69,6 +72,7 @@ impl ControlledCluster {
                 // Run `cluster up` once, to create the data directory.
                 controlled.fixture.start().await;
                 controlled.fixture.stop().await;
+                controlled._standalone_ports = Some(controlled.fixture.ready().reserve_ports().await);
                 let config = controlled.fixture.config().display().to_string();
                 let cluster_args = ["--config", &config, "--data", &data];
                 for id in ["1", "2", "3"] {
