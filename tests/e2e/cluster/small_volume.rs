@@ -15,7 +15,7 @@ const VOLUME_MIB: usize = 160;
 const POLICY_BYTES: usize = 30_000;
 /// The free space that a node reserves when it trims its history.
 const RESERVED_BYTES: u64 = 24 << 20;
-/// How often the volume is filled before the test gives up on stopping the node.
+/// How many times the volume is filled before the test gives up on stopping the node.
 const FILLS_MAX: usize = 10;
 
 async fn free_bytes(volume: &str) -> u64 {
@@ -101,6 +101,7 @@ async fn a_node_stays_within_its_volume() {
         std::fs::remove_file(&filler).unwrap();
     }
 
+    // The filler stays, so the node can restart only if it frees the space itself.
     wait::until_true("restart after the disk was full", wait::LONG, async || {
         put_policy().await.status == 200 && dev.output().contains("has restarted")
     })
