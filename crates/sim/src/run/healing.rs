@@ -5,7 +5,7 @@
 //! messages between Regions. A run that does not heal in time fails.
 
 use keyrum_lab::state_checks::healed::MemberStatus;
-use keyrum_lab::state_checks::{Finding, healed};
+use keyrum_lab::state_checks::{Finding, due_work, healed};
 
 use super::{CHECK_EVERY_MS, Run};
 use crate::node::{ExitReason, Machine};
@@ -50,6 +50,9 @@ impl Run {
                 .map_err(|finding| finding.in_region(self.inventory.region(region)))?;
         }
 
+        if self.latest_states().any(due_work::is_due) {
+            return Err(Finding::new("healed", "a Region has not done the work that is due"));
+        }
         self.check_domain_keys_settled()?;
         // A *family* is a multi-Region key with its replicas.
         if self.has_families() { self.check_families_converged() } else { Ok(()) }

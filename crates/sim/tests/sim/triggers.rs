@@ -50,6 +50,21 @@ fn each_step_of_a_primary_move_triggers_a_fault() {
     assert!(in_order.iter().all(|pair| pair[0].1 != pair[1].1), "{fired:?}");
 }
 
+/// Catches final reads that begin before a new leader has done the rotations that it inherited, and so differ.
+#[test]
+fn extended_the_final_reads_wait_for_due_work() {
+    let topology = "regions = 2\n[[workload]]\nkind = 'families'\nclients = 6";
+    // The crash keeps the leader from confirming that time has passed, which only a random fault tolerates.
+    let faults = ["crash 5s 6ms when = 'work-due', random = true", "time-passes 5900ms 0s days = 400, random = true"];
+    let file = scenario("inherited", topology, 0.1, &faults);
+
+    // Whether a rotation falls between two reads depends on the seed.
+    for seed in 1..=8 {
+        let (verdict, _) = Run::from_scenario(seed, &file).pass();
+        assert!(verdict.to_string().contains("triggers fired: 1 of 1 work-due"), "{verdict}");
+    }
+}
+
 /// Catches a run that passes though its triggers never fired.
 #[test]
 fn a_trigger_that_never_fires_is_reported() {
