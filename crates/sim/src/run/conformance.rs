@@ -23,7 +23,7 @@ impl Run {
         let mut offset_ms = self.latest_states().map(State::clock_offset_ms).max().unwrap_or(0);
         loop {
             self.advance_region_clocks(|_| offset_ms)?;
-            self.wait_until_healed()?;
+            self.wait_until_idle()?;
 
             let round = async move { model.run_round(offset_ms).await.map(|next| (model, next)) };
             let mut result = self.operator.start(&mut self.hosts, round);
@@ -39,7 +39,7 @@ impl Run {
             };
 
             let Some(interlude) = interlude else {
-                return self.wait_until_healed();
+                return self.wait_until_idle();
             };
             self.carry_out(interlude)?;
             offset_ms += interlude.region_clock_ms;
@@ -54,11 +54,11 @@ impl Run {
                 self.send_to_leader(region, None, AdminAction::TurnDomainKey);
             }
         }
-        self.wait_until_healed()?;
+        self.wait_until_idle()?;
 
         if interlude.restarts {
             self.restart_all_nodes()?;
-            self.wait_until_healed()?;
+            self.wait_until_idle()?;
         }
         self.time.skip_wall_time(interlude.wall_clock_ms);
         Ok(())

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_consensus::NodeStatus;
 use keyrum_lab::formatting::list;
 use keyrum_lab::scenario::Scenario;
-use keyrum_lab::state_checks::{Finding, deletion_waits};
+use keyrum_lab::state_checks::{Finding, deletion_waits, due_work};
 use keyrum_lab::workload::audit::{Auditor, CHECK, Deadlines};
 use keyrum_state::{IdentityName, State};
 use keyrum_store::CrashMode;
@@ -22,7 +22,7 @@ use crate::cluster::NodeLocation;
 use crate::node::AdminAction;
 use crate::operator;
 
-/// How long a node may take for a snapshot, and a Region to advance its clock.
+/// How long a node may take for a snapshot, and a Region for the work that its clock has made due.
 const WORK_MS_MAX: u64 = 30_000;
 
 impl Run {
@@ -48,7 +48,7 @@ impl Run {
 
     fn audit(&mut self) -> Result<(), Finding> {
         self.restart_all_nodes()?;
-        self.wait_until_healed()?;
+        self.wait_until_idle()?;
         for region in 0..self.monitors.len() {
             self.check_membership(region)
                 .and(self.check_identities(region))
@@ -133,7 +133,7 @@ impl Run {
         for leader in leaders {
             self.hosts.restart(&leader.host());
         }
-        self.wait_until_healed()
+        self.wait_until_idle()
     }
 
     fn take_snapshot(&mut self, node: NodeLocation) -> Result<(), Finding> {
@@ -195,7 +195,7 @@ impl Run {
     fn pass_deadlines(&mut self, auditor: Auditor) -> Result<(), Finding> {
         let mut deadlines = self.complete(Deadlines::prepare(auditor))?;
         loop {
-            self.wait_until_healed()?;
+            self.wait_until_idle()?;
             let advance_ms;
             (deadlines, advance_ms) =
                 self.complete(async move { deadlines.run_round().await.map(|ms| (deadlines, ms)) })?;
@@ -216,6 +216,15 @@ impl Run {
             }
         }
         self.step_until("a Region has not advanced its clock", |run| offsets(run) == targets)
+    }
+
+    /// Waits until the cluster has healed. Work that stays due fails the audit, even if the scenario's timing excuses
+    /// the `healed` check.
+    pub(super) fn wait_until_idle(&mut self) -> Result<(), Finding> {
+        self.step_until("a Region has not done the work that is due", |run| {
+            !run.latest_states().any(due_work::is_due)
+        })?;
+        self.wait_until_healed()
     }
 
     /// Advances time until a condition holds. Fails with the message `otherwise` if that takes too long.

@@ -39,12 +39,12 @@ impl Run {
                 Ok(())
             }
             LagRequest::HoldRemoteTraffic(nodes, _held_until_in_effect) => {
-                self.wait_until_healed()?;
+                self.wait_until_idle()?;
                 self.hold_remote_traffic(&nodes);
                 Ok(())
             }
             LagRequest::HoldMessages(_held_until_in_effect) => {
-                self.wait_until_healed()?;
+                self.wait_until_idle()?;
                 let nodes = Vec::from_iter(self.inventory.all().into_iter().map(node_name));
                 self.inject_into_service(LAG_FAULT, &nodes, &Fault::Hold { key: None, pending_rotations: false })
                     .map_err(|cause| Finding::new(RUN, format_args!("cannot hold the Regions' messages: {cause}")))
@@ -52,7 +52,7 @@ impl Run {
             LagRequest::ReleaseAndDeliver(_held_until_delivered) => {
                 self.clear_in_service(LAG_FAULT);
                 self.release_follower()?;
-                self.wait_until_healed()
+                self.wait_until_idle()
             }
             LagRequest::Release => self.release_follower(),
             LagRequest::ReleaseAfterRequest => {
