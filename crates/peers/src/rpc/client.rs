@@ -4,9 +4,11 @@
 //! The client replaces a connection when an RPC has timed out and the peer is silent, and after a certificate change on
 //! either node.
 
+mod keepalive;
 mod slow_link;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -63,7 +65,7 @@ pub enum CallError {
         node: NodeId,
         /// What happened instead, such as a timeout.
         reason: String,
-        /// How long the call waited, if it timed out.
+        /// How long the call waited for the node, if it timed out. Time in which keepalives succeeded does not count.
         waited: Option<Duration>,
     },
     /// The node responded with an error.
@@ -127,7 +129,7 @@ struct Connection {
 #[derive(Default)]
 struct PendingCalls {
     callers: BTreeMap<u64, (RpcKind, ResponseSender)>,
-    /// When the first call since the last received frame was sent.
+    /// When the first request since the last received frame was sent.
     silent_since: Option<Instant>,
     /// The round-trip time that the handshake measured, unless a response has since been much faster. If the link gets
     /// slower, the connection is replaced, which measures it again.
@@ -218,7 +220,7 @@ impl PeerClient {
     ) -> Result<A, CallError> {
         let deadline = Instant::now() + timeout;
         let connection = self.connection_within(timeout).await?;
-        self.exchange(&connection, kind, request, deadline).await
+        self.exchange(&connection, kind, request, wait_until(deadline)).await
     }
 
     /// Works like [`call`](Self::call), but extends the timeout by a few of the link's round trips. Use it for work that
@@ -232,7 +234,19 @@ impl PeerClient {
         let deadline = Instant::now() + timeout;
         let connection = self.connection_within(timeout).await?;
         let slack = lock(&connection.pending).slack();
-        self.exchange(&connection, kind, request, deadline + slack).await
+        self.exchange(&connection, kind, request, wait_until(deadline + slack)).await
+    }
+
+    /// Works like [`call`](Self::call), for work that may take any time. The call times out only once the peer has been
+    /// silent for `silence_max`.
+    pub async fn call_with_keepalive<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        kind: RpcKind,
+        request: &Q,
+        silence_max: Duration,
+    ) -> Result<A, CallError> {
+        let connection = self.connection_within(silence_max).await?;
+        self.exchange(&connection, kind, request, keepalive::wait_until_silent(&connection, silence_max)).await
     }
 
     /// Returns the round-trip time to the node, if there is a connection.
@@ -241,12 +255,13 @@ impl PeerClient {
         Some(lock(&slot.as_ref()?.pending).round_trip)
     }
 
+    /// Sends a request, and waits until its response arrives or `timeout` completes with the time that has expired.
     async fn exchange<Q: Serialize, A: DeserializeOwned>(
         &self,
         connection: &Connection,
         kind: RpcKind,
         request: &Q,
-        deadline: Instant,
+        timeout: impl Future<Output = Duration>,
     ) -> Result<A, CallError> {
         let node = self.inner.target.id;
         let sent_at = Instant::now();
@@ -266,24 +281,32 @@ impl PeerClient {
         }
         let _guard = CallGuard(connection, number);
 
-        let sending = tokio::time::timeout_at(deadline, connection.frames.send(frame));
-        if connection.dead.load(Ordering::Acquire) || !matches!(sending.await, Ok(Ok(()))) {
+        let mut timeout = pin!(timeout);
+        let is_queued = !connection.dead.load(Ordering::Acquire)
+            && tokio::select! {
+                biased;
+                sent = connection.frames.send(frame) => sent.is_ok(),
+                _ = &mut timeout => false,
+            };
+        if !is_queued {
             // A queue that stays full is treated like a closed connection, so the next RPC reconnects.
             connection.fail();
             let reason = "the connection is closed or its send queue is full".to_owned();
             return Err(CallError::Unreachable { node, reason });
         }
 
-        // From the outside in, the results are: the timeout, the channel from the reader task, and the peer's response.
-        let response = match tokio::time::timeout_at(deadline, response_receiver).await {
-            Ok(Ok(Ok(bytes))) => bytes,
-            Ok(Ok(Err(reason))) => return Err(CallError::Failed { node, reason }),
-            Ok(Err(_)) => {
+        let received = tokio::select! {
+            biased;
+            received = response_receiver => received,
+            waited = timeout => return Err(no_response("the request timed out", Some(waited))),
+        };
+        // The outer result is that of the channel from the reader task, and the inner one is the peer's response.
+        let response = match received {
+            Ok(Ok(bytes)) => bytes,
+            Ok(Err(reason)) => return Err(CallError::Failed { node, reason }),
+            Err(_) => {
                 CodeProbe::ConnectionLostDuringCall.hit();
                 return Err(no_response("the connection was lost", None));
-            }
-            Err(_) => {
-                return Err(no_response("the request timed out", Some(sent_at.elapsed())));
             }
         };
 
@@ -352,6 +375,13 @@ impl PeerClient {
             Ok(slot.insert(connection).clone())
         })
     }
+}
+
+/// Waits until `deadline`, and returns how long that took.
+async fn wait_until(deadline: Instant) -> Duration {
+    let started = Instant::now();
+    tokio::time::sleep_until(deadline).await;
+    started.elapsed()
 }
 
 /// Replaces a connection once the TLS credentials of either node have changed.
@@ -511,7 +541,7 @@ async fn read_responses(
             }
             continue;
         }
-        CodeProbe::LateResponse.hit_if(|| caller.is_none());
+        CodeProbe::LateResponse.hit_if(|| caller.is_none() && number != NO_CALL);
         if let Some((_, caller)) = caller {
             let response = match kind {
                 RESPONSE => Ok(body),

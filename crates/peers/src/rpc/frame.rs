@@ -42,8 +42,8 @@ pub(crate) const FAILURE: u8 = 255;
 /// responses.
 pub(crate) const RECONNECT: u8 = 254;
 
-/// The number of a [`RECONNECT`] frame. No request has this number, so a version that does not know the kind ignores
-/// the frame.
+/// The number of a [`RECONNECT`] frame, and of a keepalive and its response. No call has this number, so a client that
+/// does not know `RECONNECT` ignores that frame.
 pub(crate) const NO_CALL: u64 = u64::MAX;
 
 /// Writes queued frames in batches, until the queue or the connection closes.

@@ -52,6 +52,9 @@ pub enum RpcKind {
 }
 
 impl RpcKind {
+    /// The kind that checks a connection. Every version knows it, and it needs no disk.
+    pub(crate) const KEEPALIVE: Self = Self::Clock;
+
     /// Returns the kind with this wire value, or `None` if it is unknown.
     pub fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {

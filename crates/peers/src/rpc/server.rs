@@ -35,7 +35,7 @@ pub trait RpcHandler: Send + Sync + 'static {
 }
 
 /// Serves one incoming connection until it closes. With `in_order`, its RPCs run one after another instead of
-/// concurrently. The exception is a snapshot's installation, during which the leader checks the connection.
+/// concurrently. Keepalives overtake the RPC that is running.
 ///
 /// `credentials_changed` completes when the connection's TLS credentials are outdated. The peer is then asked to
 /// reconnect, and the connection is closed after 10 seconds at the latest.
@@ -75,40 +75,46 @@ async fn serve_calls<H: RpcHandler>(
     handler: Arc<H>,
 ) {
     let session = Arc::new(tokio::sync::Mutex::new(handler.open()));
-    while let Ok((number, kind, body)) = read_frame(&mut reader).await {
-        let Some(kind) = RpcKind::from_byte(kind) else {
-            break;
-        };
+    let (ordered, mut next_ordered) = mpsc::channel(1);
 
-        let response = handler.clone().handle(session.clone(), kind, body);
-        let frames = frames.clone();
-        let respond = async move {
-            let frame = match response.await {
-                Ok(record) => {
-                    let mut frame = frame_header(number, RESPONSE);
-                    frame.extend_from_slice(&record);
-                    finish_frame(frame)
-                }
-                Err(reason) => {
-                    let mut frame = frame_header(number, FAILURE);
-                    frame.extend_from_slice(reason.as_bytes());
-                    finish_frame(frame)
-                }
+    let read_requests = async move {
+        while let Ok((number, kind, body)) = read_frame(&mut reader).await {
+            let Some(kind) = RpcKind::from_byte(kind) else {
+                break;
             };
-            let _ = frames.send(frame).await;
-        };
 
-        if in_order && kind != RpcKind::SnapshotEnd {
-            respond.await;
-        } else if kind == RpcKind::ReadIndex {
-            // Each read sends this RPC, which usually completes from memory. Spawn a task only if it has to wait.
-            let mut respond = Box::pin(respond);
-            let is_done = poll_fn(|cx| Poll::Ready(respond.as_mut().poll(cx).is_ready())).await;
-            if !is_done {
+            let execution = handler.clone().handle(session.clone(), kind, body);
+            let respond = respond(number, execution, frames.clone());
+            if in_order && kind != RpcKind::KEEPALIVE {
+                let _ = ordered.send(respond).await;
+            } else if kind == RpcKind::ReadIndex {
+                // Each read sends this RPC, which usually completes from memory. Spawn a task only if it has to wait.
+                let mut respond = Box::pin(respond);
+                let is_done = poll_fn(|cx| Poll::Ready(respond.as_mut().poll(cx).is_ready())).await;
+                if !is_done {
+                    spawn(respond);
+                }
+            } else {
                 spawn(respond);
             }
-        } else {
-            spawn(respond);
         }
-    }
+    };
+    let execute_in_order = async {
+        while let Some(respond) = next_ordered.recv().await {
+            respond.await;
+        }
+    };
+    tokio::join!(biased; read_requests, execute_in_order);
+}
+
+/// Executes the request with this number, and queues its response in `frames`.
+async fn respond(number: u64, execution: BoxFuture<'static, Result<Vec<u8>, String>>, frames: mpsc::Sender<Vec<u8>>) {
+    let (kind, body) = match execution.await {
+        Ok(record) => (RESPONSE, record),
+        Err(reason) => (FAILURE, reason.into_bytes()),
+    };
+
+    let mut frame = frame_header(number, kind);
+    frame.extend_from_slice(&body);
+    let _ = frames.send(finish_frame(frame)).await;
 }
