@@ -2,7 +2,11 @@
 //!
 //! A batch has 8 to 512 KiB. It should occupy its link for only about 100 ms, because heartbeats queue behind it.
 //! Round-trip time and the receiver's sync do not depend on a batch's size, so they are measured separately and do not
-//! shrink it. An RPC's timeout grows with its size, and doubles each time the RPC times out.
+//! shrink it.
+//!
+//! An RPC's timeout limits how long the receiver may be silent. It grows with the RPC's size, and doubles each time it
+//! expires. A receiver that waits for its disk responds to keepalives, so its disk does not raise the timeout, and a
+//! connection that breaks meanwhile is noticed as soon as any other.
 //!
 //! The time of a sync varies, which would look like a narrow link. While appends are slow, the leader therefore sends
 //! *timed* ones: `true` follows the request, and the follower's time follows its response. Older versions reject those.
@@ -26,7 +30,8 @@ const TRANSMIT_TARGET: Duration = Duration::from_millis(100);
 /// The lowest bandwidth at which a batch arrives within its first timeout: 0.4 Mbit/s.
 const BYTES_PER_MS_MIN: usize = 50;
 
-/// For how long a slow call keeps the timeout raised. A slow disk responds at once to entries that it already has.
+/// For how long a slow call keeps the timeout raised. An older version with a slow disk is silent while it stores
+/// entries, but responds at once to those that it already has.
 const SLOW_CALL_MEMORY: Duration = Duration::from_secs(10);
 
 /// The greatest factor that such a fast response leaves. It allows for two of the slowest supported syncs.
@@ -130,11 +135,11 @@ impl Pacer {
 
         let limit = (timeout + transmit_allowance(bytes)) * self.timeout_factor;
         let started = Instant::now();
-        let response = peer.call(kind, batch, limit).await;
+        let response = peer.call_with_keepalive(kind, batch, limit).await;
         let elapsed = started.elapsed();
 
         // Double the timeout after it has expired, and reset it once even a small batch would not need that.
-        if elapsed >= limit {
+        if response.as_ref().is_err_and(|error| error.timed_out_after().is_some()) {
             self.timeout_factor = self.timeout_factor.saturating_mul(2);
         }
         if elapsed >= timeout {

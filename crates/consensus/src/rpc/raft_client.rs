@@ -30,7 +30,7 @@ use crate::rpc::pacer::Pacer;
 use crate::rpc::peer_directory::PeerDirectory;
 use crate::snapshot::{Snapshot, SnapshotSource, transfer};
 
-/// The shortest timeout for an append. Entries may wait longer for the follower's disk than a heartbeat may.
+/// The shortest timeout for an append. See the `pacer` module.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
 
 /// A voter responds only after several syncs, and its vote counts for as long as the election lasts.
@@ -129,20 +129,23 @@ fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
     bytes
 }
 
-/// Waits until the leader would rather purge the entries of an append than send them. See the `compaction` module.
+/// Waits until the leader would rather purge the entries from an append's position on than send them. See the
+/// `compaction` module.
 async fn wait_until_too_far_behind(
     directory: &PeerDirectory,
     append: &AppendEntriesRequest<TypeConfig>,
     can_batches_grow: bool,
 ) {
-    let first = append.entries.first().map(RaftEntry::index);
+    let first = append.prev_log_id.map_or(0, |previous| previous.index + 1);
     let last = append.entries.last().map(RaftEntry::index);
 
     // Such a follower catches up in a few appends, whereas a snapshot takes six round trips and a dozen syncs.
     let is_complete = last >= append.leader_commit.map(|committed| committed.index);
-    let spared_until = (is_complete || can_batches_grow).then(|| Instant::now() + APPEND_TIMEOUT_MIN);
+    // openraft sends an empty append before a snapshot, and would delay the snapshot if that failed.
+    let is_spared = is_complete || can_batches_grow || append.entries.is_empty();
+    let spared_until = is_spared.then(|| Instant::now() + APPEND_TIMEOUT_MIN);
 
-    let _ = directory.first_sent_index.subscribe().wait_for(|first_sent| first < Some(*first_sent)).await;
+    let _ = directory.first_sent_index.subscribe().wait_for(|first_sent| first < *first_sent).await;
     if let Some(deadline) = spared_until {
         sleep_until(deadline).await;
     }
@@ -234,8 +237,8 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             tokio::time::timeout(self.timing.response_timeout(), call)
                 .await
                 .map_err(|elapsed| NetworkError::new(&elapsed))?
-        } else if !rpc.entries.is_empty() {
-            // A call that is already running fails too, because its timeout may have grown to minutes.
+        } else {
+            // A call that is already running fails too, because it lasts for as long as the follower's disk hangs.
             tokio::select! {
                 biased;
                 () = wait_until_too_far_behind(&self.directory, &rpc, can_batches_grow) => {
@@ -243,8 +246,6 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                 }
                 response = call => response,
             }
-        } else {
-            call.await
         };
 
         let me = rpc.vote.leader_id.node_id;

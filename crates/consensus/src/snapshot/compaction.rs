@@ -17,8 +17,8 @@
 //! - If the entries that the follower lacks outgrow both the log's limit and the snapshot, the leader fails its appends.
 //!   openraft then purges the log, and sends the snapshot. No quorum is waiting for those entries: they are committed.
 //!   After a transfer, the follower may also lack what was written meanwhile. It would otherwise never catch up.
-//!   A follower that only responds late is spared: an append has 1.5 s to succeed if it carries all committed entries, or
-//!   if its link allows larger batches.
+//!   A follower that only responds late is spared: an append has 1.5 s to succeed if it carries all committed entries or
+//!   none, or if its link allows larger batches.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -8,16 +8,14 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use keyrum_peers::{CallError, PeerClient, RpcKind, codec};
 use keyrum_state::Digest;
 use keyrum_state::codec::StateDecoder;
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{Entropy, NodeId, UnixMillis, byte_string};
+use keyrum_types::{Entropy, NodeId, byte_string};
 use openraft::raft::SnapshotResponse;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::group::Inner;
 use crate::raft::format;
@@ -31,11 +29,8 @@ use crate::snapshot::{Snapshot, SnapshotHeader, SnapshotSource};
 /// silently delays the follower by this much.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The shortest timeout for a whole chunk, and for the installation.
-const LONG_STEP_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How often the leader checks the connection while the follower installs the snapshot.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest timeout for a whole chunk.
+const CHUNK_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 type TransferError = Box<dyn Error + Send + Sync>;
 
@@ -91,7 +86,6 @@ async fn send_steps(
     snapshot: Snapshot,
     step_timeout: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
-    let long_timeout = step_timeout.max(LONG_STEP_TIMEOUT);
     let blocking = directory.world.blocking;
     let SnapshotSource::Stored(stored) = snapshot.snapshot else {
         return Err("a received snapshot can only be installed, not sent".into());
@@ -122,7 +116,8 @@ async fn send_steps(
         (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
         let Some(chunk) = chunk.map_err(|error| stored.report_damage(error))? else { break };
         if !in_pieces {
-            () = pacer.call(peer, RpcKind::SnapshotChunk, &chunk, chunk.len(), long_timeout).await?;
+            let timeout = step_timeout.max(CHUNK_TIMEOUT_MIN);
+            () = pacer.call(peer, RpcKind::SnapshotChunk, &chunk, chunk.len(), timeout).await?;
             continue;
         }
 
@@ -135,29 +130,11 @@ async fn send_steps(
         }
     }
 
-    let response = tokio::select! {
-        biased;
-        response = peer.call(RpcKind::SnapshotEnd, &(), long_timeout) => response?,
-        error = wait_until_broken(peer, step_timeout) => return Err(error.into()),
-    };
+    // An older version is silent until it has installed the snapshot. If that takes longer than a step may, the
+    // transfer is repeated with a longer timeout.
+    let response = peer.call_with_keepalive(RpcKind::SnapshotEnd, &(), step_timeout).await?;
     transfer.finish();
     Ok(Format::from_layout(response)?)
-}
-
-/// Sends a call at intervals, and returns the error of the first that fails. An installation may take long, so its own
-/// timeout would reveal only late that the connection has broken silently, or that the follower has lost power.
-///
-/// An older version responds only after the installation. If that takes longer than `timeout`, the transfer is repeated
-/// with a longer one.
-async fn wait_until_broken(peer: &PeerClient, timeout: Duration) -> CallError {
-    let mut calls = FuturesUnordered::new();
-    loop {
-        tokio::select! {
-            biased;
-            () = sleep(KEEPALIVE_INTERVAL) => calls.push(peer.call::<_, UnixMillis>(RpcKind::Clock, &(), timeout)),
-            Some(response) = calls.next() => if let Err(error) = response { return error },
-        }
-    }
 }
 
 /// A snapshot that is being received.

@@ -35,15 +35,21 @@ impl Network for BreakableNetwork {
     }
 }
 
-/// Starts three nodes, and breaks the connections that a follower has opened. Also returns that follower's position.
-async fn group_with_broken_follower() -> (Cluster, Vec<Group>, usize) {
-    let mut cluster = Cluster::with_nodes(3);
-    let breaks = [(); 3].map(|()| Arc::new(Notify::new()));
+/// Starts a group, and creates key 1. Also returns the `breaks` of each node's network.
+async fn breakable_group<const NODES: usize>() -> (Cluster, Vec<Group>, [Arc<Notify>; NODES]) {
+    let mut cluster = Cluster::with_nodes(NODES as u64);
+    let breaks = [(); NODES].map(|()| Arc::new(Notify::new()));
     for (host, breaks) in cluster.hosts.values_mut().zip(&breaks) {
         host.world.network = Arc::new(BreakableNetwork { network: host.world.network.clone(), breaks: breaks.clone() });
     }
     let groups = cluster.start_all().await;
     create_key(&groups[0], 1).await.unwrap();
+    (cluster, groups, breaks)
+}
+
+/// Starts three nodes, and breaks the connections that a follower has opened. Also returns that follower's position.
+async fn group_with_broken_follower() -> (Cluster, Vec<Group>, usize) {
+    let (cluster, groups, breaks) = breakable_group::<3>().await;
     let follower = (leader(&groups) + 1) % 3;
     create_key(&groups[follower], 2).await.unwrap();
 
@@ -71,4 +77,28 @@ async fn a_membership_change_is_repeated_on_a_new_connection() {
     let began = Instant::now();
     groups[follower].add_learner(ABSENT_NODE, addr_of(ABSENT_NODE), None).await.unwrap();
     assert!((1..10).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}
+
+/// Catches a timeout that grows while the follower's disk hangs, so that a broken connection is noticed late.
+#[tokio::test(start_paused = true)]
+async fn a_hung_disk_does_not_hide_a_broken_connection() {
+    for hung_secs in [12, 25, 100, 200] {
+        let (cluster, groups, breaks) = breakable_group::<2>().await;
+        let position = leader(&groups);
+        let (leading, follower) = (&groups[position], groups[1 - position].node());
+        let term = leading.status().term;
+
+        let disk_latency = &cluster.hosts[&follower].disk_latency.ms;
+        disk_latency.store(SimulatedDiskLatency::HUNG_MS, Ordering::Relaxed);
+        let (stalled, ()) = tokio::join!(create_key(leading, 2), sleep(Duration::from_secs(hung_secs)));
+        stalled.expect_err("the quorum needs the follower");
+
+        breaks[position].notify_waiters();
+        sleep(Duration::from_millis(1)).await;
+        disk_latency.store(0, Ordering::Relaxed);
+
+        let created = timeout(Duration::from_secs(4), create_key(leading, 3)).await;
+        assert!(matches!(created, Ok(Ok(_))), "after {hung_secs} s: {created:?}");
+        assert_eq!(leading.status().term, term, "after {hung_secs} s, an election has ended the append");
+    }
 }
