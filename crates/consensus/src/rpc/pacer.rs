@@ -5,8 +5,8 @@
 //! shrink it.
 //!
 //! An RPC's timeout limits how long the receiver may be silent. It grows with the RPC's size, and doubles each time it
-//! expires. A receiver that waits for its disk responds to keepalives, so its disk does not raise the timeout, and a
-//! connection that breaks meanwhile is noticed as soon as any other.
+//! expires. A receiver that waits for its disk responds to keepalives, so the timeout need cover only their interval
+//! and a round trip, and a connection that breaks meanwhile is soon noticed.
 //!
 //! The time of a sync varies, which would look like a narrow link. While appends are slow, the leader therefore sends
 //! *timed* ones: `true` follows the request, and the follower's time follows its response. Older versions reject those.
