@@ -90,11 +90,16 @@ impl Compaction {
 
         if let Some(through) = self.postponed_purge(inner) {
             self.limit_backlog(inner, through);
-        } else if let Some(snapshot) = latest
-            && latest != self.purged_for_snapshot
-            && !inner.keeps_log_for_transfer(self.purged_for_snapshot.unwrap_or(0))
-        {
-            self.purge(inner, snapshot).await;
+        } else {
+            // During a transfer, openraft sends empty appends from the purged log. They need not fail.
+            inner.set_first_sent_index(0);
+
+            if let Some(snapshot) = latest
+                && latest != self.purged_for_snapshot
+                && !inner.keeps_log_for_transfer(self.purged_for_snapshot.unwrap_or(0))
+            {
+                self.purge(inner, snapshot).await;
+            }
         }
 
         self.next_trigger.filter(|_| is_due)
@@ -141,12 +146,15 @@ impl Compaction {
         self.next_backlog_check = Some(now + BACKLOG_INTERVAL);
 
         // openraft starts no append within a triggered purge, so it never retries one that fails here.
-        let first_sent = inner.store.first_log_index_worth_sending(self.transfer_backlog).min(through + 1);
-        inner.directory.first_sent_index.send_if_modified(|index| std::mem::replace(index, first_sent) != first_sent);
+        inner.set_first_sent_index(inner.store.first_log_index_worth_sending(self.transfer_backlog).min(through + 1));
     }
 }
 
 impl Inner {
+    fn set_first_sent_index(&self, first_sent: LogIndex) {
+        self.directory.first_sent_index.send_if_modified(|index| std::mem::replace(index, first_sent) != first_sent);
+    }
+
     /// Returns whether to take a snapshot now: one was requested, the latest is damaged, or the log has enough entries
     /// or bytes. In the last case, a snapshot transfer to a follower postpones the snapshot, unless it is urgent.
     fn is_snapshot_due(&self) -> bool {

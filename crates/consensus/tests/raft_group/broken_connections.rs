@@ -7,9 +7,11 @@ use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, spawn};
 use tokio::io::{copy_bidirectional, duplex};
 use tokio::sync::Notify;
 
+use super::progress::failed_writes;
 use super::*;
 
-/// A host's network. Notifying `breaks` silences the connections that the host has opened so far.
+/// A host's network. Notifying `breaks` silences the connections that the host has opened so far. Each of them holds a
+/// clone of `breaks` until both ends have closed it.
 struct BreakableNetwork {
     network: Arc<dyn Network>,
     breaks: Arc<Notify>,
@@ -35,21 +37,21 @@ impl Network for BreakableNetwork {
     }
 }
 
-/// Starts a group, and creates key 1. Also returns the `breaks` of each node's network.
-async fn breakable_group<const NODES: usize>() -> (Cluster, Vec<Group>, [Arc<Notify>; NODES]) {
-    let mut cluster = Cluster::with_nodes(NODES as u64);
-    let breaks = [(); NODES].map(|()| Arc::new(Notify::new()));
+/// Starts all nodes, and creates key 0. Also returns the `breaks` of each node's network.
+async fn start_breakable(cluster: &mut Cluster) -> (Vec<Group>, Vec<Arc<Notify>>) {
+    let breaks: Vec<Arc<Notify>> = cluster.peers.keys().map(|_| Arc::default()).collect();
     for (host, breaks) in cluster.hosts.values_mut().zip(&breaks) {
         host.world.network = Arc::new(BreakableNetwork { network: host.world.network.clone(), breaks: breaks.clone() });
     }
     let groups = cluster.start_all().await;
-    create_key(&groups[0], 1).await.unwrap();
-    (cluster, groups, breaks)
+    create_key(&groups[0], 0).await.unwrap();
+    (groups, breaks)
 }
 
 /// Starts three nodes, and breaks the connections that a follower has opened. Also returns that follower's position.
 async fn group_with_broken_follower() -> (Cluster, Vec<Group>, usize) {
-    let (cluster, groups, breaks) = breakable_group::<3>().await;
+    let mut cluster = Cluster::with_nodes(3);
+    let (groups, breaks) = start_breakable(&mut cluster).await;
     let follower = (leader(&groups) + 1) % 3;
     create_key(&groups[follower], 2).await.unwrap();
 
@@ -83,7 +85,8 @@ async fn a_membership_change_is_repeated_on_a_new_connection() {
 #[tokio::test(start_paused = true)]
 async fn a_hung_disk_does_not_hide_a_broken_connection() {
     for hung_secs in [12, 25, 100, 200] {
-        let (cluster, groups, breaks) = breakable_group::<2>().await;
+        let mut cluster = Cluster::with_nodes(2);
+        let (groups, breaks) = start_breakable(&mut cluster).await;
         let position = leader(&groups);
         let (leading, follower) = (&groups[position], groups[1 - position].node());
         let term = leading.status().term;
@@ -101,4 +104,30 @@ async fn a_hung_disk_does_not_hide_a_broken_connection() {
         assert!(matches!(created, Ok(Ok(_))), "after {hung_secs} s: {created:?}");
         assert_eq!(leading.status().term, term, "after {hung_secs} s, an election has ended the append");
     }
+}
+
+/// Catches a leader that keeps abandoning appends to a follower whose disk hangs. The follower cannot close their
+/// connections, and would run out of file descriptors.
+#[tokio::test(start_paused = true)]
+async fn connections_do_not_pile_up_at_a_hung_follower() {
+    let (entry_bytes, interval) = (4000, Duration::from_millis(200));
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.store.log_bytes_max = 65_536;
+    let (groups, breaks) = start_breakable(&mut cluster).await;
+    let position = leader(&groups);
+    let (leading, hung) = (&groups[position], &groups[(position + 1) % 3]);
+
+    let disk_latency = &cluster.hosts[&hung.node()].disk_latency.ms;
+    disk_latency.store(SimulatedDiskLatency::HUNG_MS, Ordering::Relaxed);
+    assert_eq!(failed_writes(leading, 150, interval, entry_bytes).await, 0);
+    assert!(hung.snapshots_begun() > 0);
+
+    // The connection for heartbeats is replaced again and again, so a count may miss it.
+    let open_before = Arc::strong_count(&breaks[position]);
+    assert_eq!(failed_writes(leading, 300, interval, entry_bytes).await, 0);
+    let open_after = Arc::strong_count(&breaks[position]);
+    assert!(open_after <= open_before + 1, "{open_before} connections have become {open_after}");
+
+    disk_latency.store(0, Ordering::Relaxed);
+    eventually("the follower catches up", async || hung.status().applied == leading.status().applied).await;
 }

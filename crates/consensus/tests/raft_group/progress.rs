@@ -21,7 +21,7 @@ async fn write(group: &Group, bytes: usize) -> Result<(), ProposeError> {
 }
 
 /// Starts `count` writes, one per `interval`, and returns how many of them fail.
-async fn failed_writes(group: &Group, count: u32, interval: Duration, bytes: usize) -> usize {
+pub(super) async fn failed_writes(group: &Group, count: u32, interval: Duration, bytes: usize) -> usize {
     let writes = (0..count).map(|number| async move {
         sleep(interval * number).await;
         write(group, bytes).await
