@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keyrum_peers::{CallError, PeerClient, Purpose, RpcKind};
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{Mechanism, NodeId};
+use keyrum_types::{LogIndex, Mechanism, NodeId};
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
@@ -20,6 +20,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::election::timing::Timing;
@@ -132,7 +133,7 @@ fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
 /// Waits until the leader would rather purge the entries from an append's position on than send them. See the
 /// `compaction` module.
 async fn wait_until_too_far_behind(
-    directory: &PeerDirectory,
+    first_sent_index: &watch::Sender<LogIndex>,
     append: &AppendEntriesRequest<TypeConfig>,
     can_batches_grow: bool,
 ) {
@@ -145,7 +146,7 @@ async fn wait_until_too_far_behind(
     let is_spared = is_complete || can_batches_grow || append.entries.is_empty();
     let spared_until = is_spared.then(|| Instant::now() + APPEND_TIMEOUT_MIN);
 
-    let _ = directory.first_sent_index.subscribe().wait_for(|first_sent| first < *first_sent).await;
+    let _ = first_sent_index.subscribe().wait_for(|first_sent| first < *first_sent).await;
     if let Some(deadline) = spared_until {
         sleep_until(deadline).await;
     }
@@ -241,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             // A call that is already running fails too, because it lasts for as long as the follower's disk hangs.
             tokio::select! {
                 biased;
-                () = wait_until_too_far_behind(&self.directory, &rpc, can_batches_grow) => {
+                () = wait_until_too_far_behind(&self.directory.first_sent_index, &rpc, can_batches_grow) => {
                     return Err(unreachable_error("the node is too far behind, and gets a snapshot instead").into());
                 }
                 response = call => response,
@@ -326,5 +327,30 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             self.directory.acknowledged.record(self.target, vote.leader_id.term, last);
         }
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Catches an empty append that postpones a purge for as long as the follower's disk hangs, and one that is given up
+    /// at once or without need.
+    #[tokio::test(start_paused = true)]
+    async fn an_empty_append_is_given_up_only_for_a_purge() {
+        let (term, leader, follower_index) = (1, 1, 10);
+        let vote = Vote::new_committed(term, leader);
+        let last = Some(LogId::new(vote.leader_id, follower_index));
+        let append = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
+
+        for (first_sent, expected) in [(follower_index + 1, None), (follower_index + 2, Some(APPEND_TIMEOUT_MIN))] {
+            let (first_sent_index, can_batches_grow) = (watch::Sender::new(first_sent), false);
+            let began = Instant::now();
+            let wait = wait_until_too_far_behind(&first_sent_index, &append, can_batches_grow);
+            let given_up_after = timeout(Duration::from_secs(60), wait).await.ok().map(|()| began.elapsed());
+            assert_eq!(given_up_after, expected, "the leader sends the entries from {first_sent} on");
+        }
     }
 }
