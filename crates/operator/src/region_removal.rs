@@ -183,7 +183,7 @@ async fn drain(reconciler: &Reconciler, regions: &BTreeSet<Region>, first_region
         // After an interruption, another Region may already have fenced this one. In that case it has been drained
         // before.
         if !is_fenced(&views, region) {
-            reconciler.drain(|sender| sender == region).await?;
+            reconciler.drain_last_changes(region).await?;
         }
         reconciler.report(format_args!("{region}: has delivered its messages"))?;
     }

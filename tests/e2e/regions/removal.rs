@@ -1,8 +1,12 @@
 //! Tests `keyrum cluster remove-region` on one host.
 
+use std::process::Stdio;
+
 use aws_sdk_kms::types::MultiRegionKeyType;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 use keyrum_tests::{Cluster, ClusterSpec, wait};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
 
 const THIRD: &str = "ap-south-1";
 
@@ -94,7 +98,7 @@ async fn a_drain_is_canceled_when_another_region_is_lost() {
     assert!(hold.status.success());
     kms.rotate_key_on_demand().key_id(&key).send().await.unwrap();
     let mut removal = cluster.keyrum("cluster", &["remove-region", FIRST_REGION, "--yes"]);
-    let mut removal = removal.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut removal = removal.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(removal.stdout.take().unwrap()));
     assert!(lines.any(|line| line.unwrap().contains("rejects writes")));
     removal.kill().unwrap();
@@ -108,4 +112,46 @@ async fn a_drain_is_canceled_when_another_region_is_lost() {
     let output = cluster.command(&["remove-region", THIRD, "--lost", "--yes"]).await;
     assert!(String::from_utf8_lossy(&output.stdout).contains("is canceled"), "{output:?}");
     kms.create_key().send().await.unwrap();
+}
+
+/// Catches a drain that takes a deferred message for delivered, and so loses an acknowledged rotation.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_waits_for_a_message_that_others_overtake() {
+    let (cluster, key) = start().await;
+    let [first, second] = [FIRST_REGION, SECOND_REGION].map(|region| sdk::client(cluster.endpoint(), region, "test"));
+    let hold = cluster.run_keyrum("fault", &["hold", "--key", &key]).await;
+    assert!(hold.status.success(), "{hold:?}");
+    first.rotate_key_on_demand().key_id(&key).send().await.unwrap();
+
+    // The first Region confirms each new replica, and these messages overtake those of the rotation.
+    let replicate_forever = async {
+        for region in [SECOND_REGION, THIRD].into_iter().cycle() {
+            let kms = sdk::client(cluster.endpoint(), region, "test");
+            let created = kms.create_key().multi_region(true).send().await.unwrap().key_metadata.unwrap();
+            // This fails once the first Region is fenced.
+            let _ = kms.replicate_key().key_id(created.key_id).replica_region(FIRST_REGION).send().await;
+        }
+    };
+    let remove = async {
+        let removal = cluster.keyrum("cluster", &["remove-region", FIRST_REGION, "--promote", SECOND_REGION, "--yes"]);
+        let mut removal = Command::from(removal).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let mut lines = BufReader::new(removal.stdout.take().unwrap()).lines();
+        loop {
+            let line = lines.next_line().await.unwrap().expect("the removal reports its drain");
+            assert!(!line.contains("has delivered its messages"), "the rotation's message is still held");
+            if line.contains("still has messages about") {
+                break;
+            }
+        }
+
+        assert!(cluster.run_keyrum("fault", &["heal"]).await.status.success());
+        assert!(removal.wait().await.unwrap().success());
+    };
+    tokio::select! {
+        () = replicate_forever => unreachable!("the cycle has no end"),
+        () = remove => {}
+    }
+
+    let rotations = async || second.list_key_rotations().key_id(&key).send().await.unwrap().rotations().len();
+    wait::until_true("the acknowledged rotation", wait::LONG, async || rotations().await == 1).await;
 }

@@ -5,7 +5,6 @@
 //! and commits the steps, until the key is consistent. The `identities` module reconciles users, roles and accounts.
 //! `keyrum cluster status`, `reconcile` and `remove-region` use both.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -25,6 +24,7 @@ use crate::Failure;
 use crate::admin_client::AdminClient;
 use crate::region_client::{RegionClient, RegionError};
 
+mod drain;
 mod identities;
 
 /// How long to wait while no message is delivered and no key makes progress.
@@ -130,43 +130,6 @@ impl Reconciler {
             self.regions[other].write(|node| async move { node.resume_channel(region, RESEND).await }).await?;
         }
         Ok(())
-    }
-
-    /// Waits until all messages that have been sent so far are delivered, for the sending Regions that `is_sender`
-    /// selects.
-    pub async fn drain(&self, is_sender: impl Fn(&Region) -> bool) -> Result<(), Failure> {
-        let before = self.views().await?;
-        let mut least_remaining = (u64::MAX, Reverse(None));
-        let mut last_progress = Instant::now();
-        loop {
-            let current = self.views().await?;
-            let channels = current
-                .iter()
-                .filter(|(from, _)| is_sender(from))
-                .flat_map(|(from, view)| view.channels.iter().map(move |(to, channel)| (from, to, channel)));
-            // A channel carries the messages from one Region to another. Its backlog counts only the undelivered
-            // messages that were sent before this call.
-            let backlogs = channels.filter(|(_, to, _)| self.regions.contains_key(to)).map(|(from, to, channel)| {
-                let sent = before[from].channels.get(to).map_or(0, |channel| channel.sent);
-                (sent.saturating_sub(channel.delivered), from, to)
-            });
-            let Some((count, from, to)) = backlogs.max().filter(|(count, ..)| *count > 0) else {
-                return Ok(());
-            };
-
-            // A backlog of identities counts as delivered only at its end, so the receiver's cursor is progress too.
-            let cursor = current[to].channels.get(from).map(|channel| channel.cursor);
-            let remaining = (count, Reverse(cursor));
-            if remaining < least_remaining {
-                least_remaining = remaining;
-                last_progress = Instant::now();
-            } else if last_progress.elapsed() > STALL_TIMEOUT {
-                return Err(
-                    format!("messages from {from} do not reach {to}; `keyrum cluster status` shows the cause").into()
-                );
-            }
-            sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Reads a page of key views from every Region. If more keys remain, also returns the last key that all Regions'
