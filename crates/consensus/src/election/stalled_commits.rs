@@ -11,7 +11,11 @@
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
 //! silence from lost messages, so only liveness depends on this module. The leader's lease expires as in a partition.
 //!
-//! A follower with narrow links would stall too, so a quorum with wide links gets a head start in that election.
+//! The heartbeats stop only once the entries in flight have arrived. Otherwise a follower could grant a pre-vote, receive
+//! more entries, and then reject the vote. With slow disks, such a failed election takes longer than the silence lasts.
+//!
+//! The leader does not stand in that election. A follower with narrow links would stall too, so a quorum with wide links
+//! gets a head start.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_peers::RpcKind;
+use keyrum_peers::{Purpose, RpcKind};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -39,6 +43,9 @@ const LATE_CHECKS: usize = 4;
 
 /// The number of consecutive checks with a late entry after which the leader looks for a successor.
 const STALLED_CHECKS: u32 = 11;
+
+/// How long to wait for the entries in flight. It covers small batches on a narrow link, and a slow sync.
+const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// The length of the first silence, in election timeouts. It covers the messages in flight and two elections.
 const SILENT_TIMEOUTS: u32 = 6;
@@ -122,6 +129,8 @@ async fn give_way_when_stalled(inner: &Inner) {
             {
                 // Slow disks delay an election about twice as much as the probes.
                 let limit = silence.saturating_add(SLOW_ELECTION_MAX.min(2 * asked_at.elapsed()));
+                stop_entries(inner, &successors, progress.term).await;
+
                 // The head start ends first, because a successor may fail meanwhile.
                 let head_start = give_head_start(inner, &successors, progress.term, limit / 2);
                 tokio::join!(biased; head_start, fall_silent(inner, progress.term, limit));
@@ -172,11 +181,24 @@ async fn give_head_start(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64
     join_all(followers(inner).difference(successors).copied().map(ask)).await;
 }
 
-/// Sends no heartbeats or entries of `term`, until this node learns of another election or `limit` has passed.
-async fn fall_silent(inner: &Inner, term: u64, limit: Duration) {
+/// Sends no more entries of `term`, and waits until the `successors` have stored those in flight.
+async fn stop_entries(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64) {
     tracing::warn!(region = %inner.config.region, node = inner.config.node,
         "this leader cannot commit, but other nodes can, so it is pausing its messages until they elect a leader");
-    inner.directory.silent_term.store(term, Ordering::Relaxed);
+    inner.directory.term_without_entries.store(term, Ordering::Relaxed);
+
+    let is_receiving = |node: &NodeId| inner.directory.shared_client(*node, Purpose::Replication).has_pending_calls();
+    let deadline = Instant::now() + IN_FLIGHT_WAIT_MAX;
+    while successors.iter().any(is_receiving) && Instant::now() < deadline {
+        sleep(inner.config.timing.heartbeat()).await;
+    }
+}
+
+/// Stops the heartbeats of `term` too. Resumes all messages once this node learns of another election or `limit` has passed.
+async fn fall_silent(inner: &Inner, term: u64, limit: Duration) {
+    inner.directory.term_without_heartbeats.store(term, Ordering::Relaxed);
+    // Once deposed, this node would win again with its longer log. The others need time to repeat a failed election.
+    inner.leadership.votes().abstain(term, limit.saturating_mul(2));
 
     // The successor may not reach this node, which then learns of it only from a voter's rejection. A voter that has
     // stopped rejects everything, so that counts only once the others have had time for an election.
@@ -187,7 +209,8 @@ async fn fall_silent(inner: &Inner, term: u64, limit: Duration) {
         }
     };
     let _ = timeout(limit, superseded).await;
-    inner.directory.silent_term.store(0, Ordering::Relaxed);
+    inner.directory.term_without_entries.store(0, Ordering::Relaxed);
+    inner.directory.term_without_heartbeats.store(0, Ordering::Relaxed);
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ struct VoteState {
     paused_until: Option<Instant>,
     /// Whether [`PAUSE_MAX`] has limited that pause.
     is_pause_cut_short: bool,
-    /// Until when this node starts no election, at the request of the leader of `vote`. It still votes.
+    /// Until when this node starts no election, because its last leader has given way to others. It still votes.
     abstains_until: Option<Instant>,
     /// A term in which this node stood for election according to a peer, but not according to its own disk.
     lost_term: Option<u64>,
@@ -82,7 +82,7 @@ impl VoteTracker {
             let mut state = lock(&self.0);
             assert!(new_vote >= state.vote, "the vote went back from {:?} to {new_vote:?}", state.vote);
             *state = VoteState { vote: new_vote, had_won: false, is_saving: true, paused_until: None, ..*state };
-            state.abstains_until = None;
+            state.abstains_until.take_if(|_| vote.committed);
         }
 
         let started = Instant::now();
@@ -140,7 +140,7 @@ impl VoteTracker {
         lock(&self.0).lost_term.take()
     }
 
-    /// Keeps this node from starting an election for some time, unless it leaves `term`.
+    /// If this node is in `term`, keeps it from starting an election for some time, or until another node has won one.
     pub(crate) fn abstain(&self, term: u64, length: Duration) {
         let mut state = lock(&self.0);
         if state.vote.is_some_and(|(own_term, _)| own_term == term) {
@@ -151,7 +151,7 @@ impl VoteTracker {
     /// Fails while this node must start no election.
     pub(crate) fn check_may_campaign(&self) -> Result<(), String> {
         if lock(&self.0).abstains_until > Some(Instant::now()) {
-            return Err("other nodes have wider links".to_owned());
+            return Err("other nodes would make better leaders".to_owned());
         }
         self.check_no_election()
     }

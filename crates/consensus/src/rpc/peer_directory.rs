@@ -70,8 +70,10 @@ pub(crate) struct PeerDirectory {
     pub(crate) acknowledged: FollowerAcks,
     /// An append that begins before this index fails, so that the log can be purged. See the `compaction` module.
     pub(crate) first_sent_index: watch::Sender<LogIndex>,
-    /// The term whose heartbeats and entries are not sent, or 0. See the `stalled_commits` module.
-    pub(crate) silent_term: AtomicU64,
+    /// The term whose entries are not sent, or 0. See the `stalled_commits` module.
+    pub(crate) term_without_entries: AtomicU64,
+    /// The same for heartbeats.
+    pub(crate) term_without_heartbeats: AtomicU64,
     pub(crate) vote_hold: VoteHold,
     pub(crate) snapshot_transfers: SnapshotTransferTracker,
     pub(crate) snapshot_timeouts: TransferTimeouts,
@@ -94,7 +96,8 @@ impl PeerDirectory {
             sent_commit_index: AtomicU64::new(0),
             acknowledged: FollowerAcks::default(),
             first_sent_index: watch::Sender::new(0),
-            silent_term: AtomicU64::new(0),
+            term_without_entries: AtomicU64::new(0),
+            term_without_heartbeats: AtomicU64::new(0),
             vote_hold: VoteHold::default(),
             snapshot_transfers: SnapshotTransferTracker::default(),
             snapshot_timeouts: TransferTimeouts::default(),

@@ -205,7 +205,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
-        if term == self.directory.silent_term.load(Ordering::Relaxed) {
+        let silent_term = match self.purpose {
+            Purpose::Heartbeat => &self.directory.term_without_heartbeats,
+            _ => &self.directory.term_without_entries,
+        };
+        if term == silent_term.load(Ordering::Relaxed) {
             return Err(unreachable_error("this leader is giving way to another").into());
         }
 

@@ -317,6 +317,44 @@ async fn a_leader_whose_links_are_much_narrower_than_the_others_gives_way() {
     }
 }
 
+/// Gives the leader narrow links and its followers slow disks, and writes until a later term has a leader. Returns whether
+/// that is another node, and how long it took.
+async fn first_succession(rate: &str, sync_ms: u64) -> (bool, Duration) {
+    let cluster = Cluster::with_nodes(3);
+    let (old_leader, followers) = start(&cluster).await;
+    let (term, began) = (old_leader.term(), Instant::now());
+    cluster.inject(old_leader.node(), bandwidth(rate));
+    followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: sync_ms }));
+
+    let election = async {
+        while !followers.iter().chain([&old_leader]).any(|group| group.is_leader() && group.term() > term) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = failed_writes(&old_leader, 240, Duration::from_millis(250), 4000) => panic!("no election at {rate}"),
+        () = election => (followers.iter().any(Group::is_leader), began.elapsed()),
+    }
+}
+
+/// Catches entries that arrive between a follower's pre-vote and its vote, so that the successor's election fails.
+#[tokio::test(start_paused = true)]
+async fn entries_in_flight_do_not_spoil_the_election_of_a_successor() {
+    for rate in ["40kbit", "100kbit"] {
+        let (is_replaced, elapsed) = first_succession(rate, 1100).await;
+        // The manual allows 15 s to notice the stall, which begins when a write has taken 4 s, and 15 s for the change.
+        assert!(is_replaced && elapsed < Duration::from_secs(34), "{rate}: {elapsed:?}");
+    }
+}
+
+/// Catches a leader that gives way, and is elected again because the first election of its slow followers fails.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_gives_way_is_not_its_own_successor() {
+    let (is_replaced, elapsed) = first_succession("50kbit", 1400).await;
+    assert!(is_replaced, "after {elapsed:?}");
+}
+
 /// Catches a follower with narrow links that succeeds a leader with narrow links, and so stalls the group again.
 #[tokio::test(start_paused = true)]
 async fn a_follower_with_wide_links_succeeds_a_leader_that_gives_way() {

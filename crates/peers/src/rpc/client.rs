@@ -255,6 +255,12 @@ impl PeerClient {
         Some(lock(&slot.as_ref()?.pending).round_trip)
     }
 
+    /// Returns whether a call has sent its request, and awaits the response.
+    pub fn has_pending_calls(&self) -> bool {
+        let slot = self.inner.connection.try_lock();
+        slot.is_ok_and(|slot| slot.as_ref().is_some_and(|connection| !lock(&connection.pending).callers.is_empty()))
+    }
+
     /// Sends a request, and waits until its response arrives or `timeout` completes with the time that has expired.
     async fn exchange<Q: Serialize, A: DeserializeOwned>(
         &self,
