@@ -11,11 +11,11 @@
 //! transfer would need a successor that has the whole log, which this leader may be unable to send. Raft cannot tell
 //! silence from lost messages, so only liveness depends on this module. The leader's lease expires as in a partition.
 //!
-//! The heartbeats stop only once the entries in flight have arrived. Otherwise a follower could grant a pre-vote, receive
-//! more entries, and then reject the vote. With slow disks, such a failed election takes longer than the silence lasts.
+//! The heartbeats continue for a few seconds, while entries are in flight. Otherwise a follower could grant a pre-vote,
+//! receive more entries, and then reject the vote. With slow disks, such a failed election outlasts the silence.
 //!
-//! The leader does not stand in that election. A follower with narrow links would stall too, so a quorum with wide links
-//! gets a head start.
+//! The leader would win again with its longer log, so it *abstains* for a while: it starts no election. A follower with
+//! narrow links would stall too, so a quorum with wide links gets a head start.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -128,7 +128,12 @@ async fn give_way_when_stalled(inner: &Inner) {
                 && Progress::of(inner).still_awaits(progress)
             {
                 // Slow disks delay an election about twice as much as the probes.
-                let limit = silence.saturating_add(SLOW_ELECTION_MAX.min(2 * asked_at.elapsed()));
+                let disk_delay = SLOW_ELECTION_MAX.min(2 * asked_at.elapsed());
+                let limit = silence.saturating_add(disk_delay);
+
+                // The others may have to repeat a failed election. This time does not grow with the silence, because
+                // only this node can win if a successor fails.
+                inner.leadership.votes().abstain(progress.term, IN_FLIGHT_WAIT_MAX + first_silence + 2 * disk_delay);
                 stop_entries(inner, &successors, progress.term).await;
 
                 // The head start ends first, because a successor may fail meanwhile.
@@ -181,7 +186,7 @@ async fn give_head_start(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64
     join_all(followers(inner).difference(successors).copied().map(ask)).await;
 }
 
-/// Sends no more entries of `term`, and waits until the `successors` have stored those in flight.
+/// Sends no more entries of `term`, and waits a limited time for the `successors` to store those in flight.
 async fn stop_entries(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64) {
     tracing::warn!(region = %inner.config.region, node = inner.config.node,
         "this leader cannot commit, but other nodes can, so it is pausing its messages until they elect a leader");
@@ -189,7 +194,7 @@ async fn stop_entries(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64) {
 
     let is_receiving = |node: &NodeId| inner.directory.shared_client(*node, Purpose::Replication).has_pending_calls();
     let deadline = Instant::now() + IN_FLIGHT_WAIT_MAX;
-    while successors.iter().any(is_receiving) && Instant::now() < deadline {
+    while inner.leads() && successors.iter().any(is_receiving) && Instant::now() < deadline {
         sleep(inner.config.timing.heartbeat()).await;
     }
 }
@@ -197,8 +202,6 @@ async fn stop_entries(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64) {
 /// Stops the heartbeats of `term` too. Resumes all messages once this node learns of another election or `limit` has passed.
 async fn fall_silent(inner: &Inner, term: u64, limit: Duration) {
     inner.directory.term_without_heartbeats.store(term, Ordering::Relaxed);
-    // Once deposed, this node would win again with its longer log. The others need time to repeat a failed election.
-    inner.leadership.votes().abstain(term, limit.saturating_mul(2));
 
     // The successor may not reach this node, which then learns of it only from a voter's rejection. A voter that has
     // stopped rejects everything, so that counts only once the others have had time for an election.

@@ -317,6 +317,16 @@ async fn a_leader_whose_links_are_much_narrower_than_the_others_gives_way() {
     }
 }
 
+/// Waits for a condition that may take longer than [`eventually`] allows.
+async fn wait_until(condition: impl Fn() -> bool) {
+    let poll = async {
+        while !condition() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(120), poll).await.expect("the condition holds within two minutes");
+}
+
 /// Gives the leader narrow links and its followers slow disks, and writes until a later term has a leader. Returns whether
 /// that is another node, and how long it took.
 async fn first_succession(rate: &str, sync_ms: u64) -> (bool, Duration) {
@@ -326,11 +336,8 @@ async fn first_succession(rate: &str, sync_ms: u64) -> (bool, Duration) {
     cluster.inject(old_leader.node(), bandwidth(rate));
     followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: sync_ms }));
 
-    let election = async {
-        while !followers.iter().chain([&old_leader]).any(|group| group.is_leader() && group.term() > term) {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
+    let has_won = |group: &Group| group.is_leader() && group.term() > term;
+    let election = wait_until(|| followers.iter().any(has_won) || has_won(&old_leader));
     tokio::select! {
         biased;
         _ = failed_writes(&old_leader, 240, Duration::from_millis(250), 4000) => panic!("no election at {rate}"),
@@ -353,6 +360,31 @@ async fn entries_in_flight_do_not_spoil_the_election_of_a_successor() {
 async fn a_leader_that_gives_way_is_not_its_own_successor() {
     let (is_replaced, elapsed) = first_succession("50kbit", 1400).await;
     assert!(is_replaced, "after {elapsed:?}");
+}
+
+/// Catches a former leader that keeps abstaining, although its successor has failed and no other node can win.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_gave_way_returns_if_its_successor_fails() {
+    let cluster = Cluster::with_nodes(3);
+    let (old_leader, mut followers) = start(&cluster).await;
+    let term = old_leader.term();
+    cluster.inject(old_leader.node(), bandwidth("50kbit"));
+    followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1100 }));
+
+    // The first follower in a later term is the candidate. The other one follows when it votes.
+    let crash_candidate = async {
+        wait_until(|| followers.iter().any(|group| group.term() > term)).await;
+        let candidate = followers.remove(followers.iter().position(|group| group.term() > term).unwrap());
+        wait_until(|| followers[0].term() > term).await;
+        candidate.crash().await;
+    };
+    tokio::join!(failed_writes(&old_leader, 90, Duration::from_millis(250), 4000), crash_candidate);
+    cluster.hosts[&old_leader.node()].faults.clear(None);
+    cluster.hosts[&followers[0].node()].disk_latency.healthy_sync_ms.store(0, Ordering::Relaxed);
+
+    let reelection = wait_until(|| old_leader.is_leader() && old_leader.term() > term);
+    timeout(Duration::from_secs(30), reelection).await.expect("the manual allows 30 s");
+    write(&old_leader, 1).await.unwrap();
 }
 
 /// Catches a follower with narrow links that succeeds a leader with narrow links, and so stalls the group again.
