@@ -103,7 +103,7 @@ async fn retry(repaired: bool) -> Outcome {
         let created = client(HOME_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT).create_key().tags(run_tag.clone());
         let created = created.send().await.map_err(|error| describe(&error))?;
         sleep(EFFECT_DELAY_MAX).await;
-        created.key_metadata.map(|key| key.key_id).unwrap_or_default()
+        created.key_metadata.map_or_default(|key| key.key_id)
     };
     match keys_with_tag(&client(HOME_REGION, MANY_ATTEMPTS, LONG_TIMEOUT), &run_tag).await {
         Ok(found) if found == [key] => Ok("exactly one key was created".to_owned()),
@@ -186,7 +186,7 @@ async fn data_key_cache(repaired: bool) -> Outcome {
     let (patient_kms, kms) =
         (client(HOME_REGION, ONE_ATTEMPT, LONG_TIMEOUT), client(HOME_REGION, ONE_ATTEMPT, SHORT_TIMEOUT));
     let created = patient_kms.create_key().send().await.map_err(|error| describe(&error))?;
-    let key = created.key_metadata.map(|key| key.key_id).unwrap_or_default();
+    let key = created.key_metadata.map_or_default(|key| key.key_id);
     let generate_data_key = || kms.generate_data_key().key_id(&key).key_spec(DataKeySpec::Aes256).send();
     let cached = generate_data_key().await;
     let cached = cached.map_err(|error| describe(&error))?.plaintext;

@@ -4,7 +4,6 @@
 //! signature verification, key lookup, consistency protocol or request IDs. It uses one fixed key, and a counter as the
 //! nonce.
 
-use std::convert::Infallible;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
@@ -73,7 +72,7 @@ pub(crate) fn serve() -> Result<(), Failure> {
                 let server = server.clone();
                 let service = service_fn(move |request| {
                     let server = server.clone();
-                    async move { Ok::<_, Infallible>(server.handle(request).await) }
+                    async move { Ok::<_, !>(server.handle(request).await) }
                 });
                 let connection =
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);

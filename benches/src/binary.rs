@@ -130,10 +130,11 @@ pub(crate) fn own_profile() -> Result<String, Failure> {
 
 /// Returns the cargo profile of a binary that is still in its target directory.
 fn profile_of(binary: &Path) -> Option<String> {
-    // Cargo writes a binary to `target/PROFILE`, next to the directory `deps`. `packages/binary.sh` copies it
+    // Cargo writes a binary to `target/PROFILE`, next to its lock file. `packages/binary.sh` copies it
     // to a sibling of `dist`.
     let directory = binary.parent().filter(|directory| {
-        directory.join("deps").is_dir() || ["dist-pgo", "dist-plain"].iter().any(|name| directory.ends_with(name))
+        directory.join(".cargo-lock").is_file()
+            || ["dist-pgo", "dist-plain"].iter().any(|name| directory.ends_with(name))
     })?;
     match directory.canonicalize().ok()?.file_name()?.to_str()? {
         "debug" => Some("dev".to_owned()),

@@ -63,7 +63,7 @@ impl Connection {
 
     /// Connects like [`Self::open`], over TLS if `tls` is given.
     pub(crate) async fn open_with_tls(addr: &str, tls: Option<TlsSettings>) -> Result<Self, Failure> {
-        let addr = addr.strip_prefix("http://").unwrap_or(addr);
+        let addr = addr.trim_prefix("http://");
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let stream: Box<dyn Stream> = match tls.clone() {

@@ -44,10 +44,10 @@ impl Cluster {
             let authority = authority.expect("the file is PEM");
             roots.add(authority).expect("the CA's certificate is valid");
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = keyrum_runtime::tls_provider();
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("ring supports TLS 1.3")
+            .expect("the provider supports TLS 1.3")
             .with_root_certificates(roots)
             .with_no_client_auth();
         let name = format!("node-{id}.{region}.{}.keyrum.internal", self.cluster_id());

@@ -122,6 +122,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "console",
             "keyrum",
             "cluster",
+            "reference",
             "tests",
             "benches",
         ],
@@ -146,7 +147,7 @@ const ASYNC_DEPENDENCIES: &[&str] =
 fn manifests() -> BTreeMap<String, BTreeSet<String>> {
     let metadata = repository::metadata(&["--no-deps"]);
     let packages = metadata["packages"].as_array().unwrap().iter();
-    let without_prefix = |name: &str| name.strip_prefix("keyrum-").unwrap_or(name).to_owned();
+    let without_prefix = |name: &str| name.trim_prefix("keyrum-").to_owned();
     packages
         .map(|package| {
             let dependencies = package["dependencies"].as_array().unwrap().iter();

@@ -25,9 +25,8 @@ fn only_the_simulator_switches_mechanisms_off() {
 fn the_manual_links_to_every_switch() {
     let read = |name: &str| std::fs::read_to_string(repository::root().join(name)).unwrap();
     let (definitions, page) = (read(DEFINITIONS), read(PAGE));
-    let arms = definitions
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("Self::")?.strip_suffix("\",")?.split_once(" => \""));
+    let arms =
+        definitions.lines().filter_map(|line| line.trim().strip_circumfix("Self::", "\",")?.split_once(" => \""));
     let mut count = 0;
     for (variant, name) in arms {
         count += 1;

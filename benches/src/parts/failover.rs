@@ -75,7 +75,7 @@ async fn compare(settings: &RunSettings, election_timeout_ms: Option<u64>, repor
         }
     }
 
-    let variant = election_timeout_ms.map(|ms| format!(", election timeout {ms} ms")).unwrap_or_default();
+    let variant = election_timeout_ms.map_or_default(|ms| format!(", election timeout {ms} ms"));
     report.detail(format!("Keyrum{variant}, each failover: {} ms", format_list(&ours)));
     let mut medians = Vec::new();
     for (program, times) in settings.etcds.iter().zip(theirs) {
@@ -104,7 +104,7 @@ pub(crate) async fn keyrum_failover_ms(
     via: Via,
     election_timeout_ms: Option<u64>,
 ) -> Result<f64, Failure> {
-    let config = election_timeout_ms.map(|ms| format!("election_timeout = \"{ms}ms\"\n")).unwrap_or_default();
+    let config = election_timeout_ms.map_or_default(|ms| format!("election_timeout = \"{ms}ms\"\n"));
     let cluster = Cluster::up_with_config(settings, dir, &config).await?;
     let (leader, followers) = cluster.leader_and_followers().await?;
     let addrs: Vec<_> = match via {

@@ -117,7 +117,7 @@ fn compare_forking(
     script.env("KEYRUM_BIN", std::path::absolute(&settings.keyrum)?);
     let output = script.stdin(Stdio::null()).output()?;
     if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
+        return Err(String::from_utf8_lossy_owned(output.stderr).into());
     }
 
     let result: Value = serde_json::from_slice(&output.stdout)?;

@@ -55,7 +55,7 @@ pub(crate) fn terminal_output(results: &Results, requested: &[Part]) -> String {
 pub(super) fn readme_table(results: &Results) -> String {
     let mut table = header(&["Measurement", "Compared with", "Binary of `make run`", "Packaged binary"]);
     for row in results.rows().filter(|row| row.is_in_readme) {
-        let baseline = row.baseline.as_ref().map(figure).unwrap_or_default();
+        let baseline = row.baseline.as_ref().map_or_default(figure);
         let from_source = format!("{} ({})", comparison(row.ratio(), row.unit), row.unit.format(row.value));
         table += &table_row(&[&row.label, &baseline, &from_source, &comparison(row.packaged_ratio, row.unit)]);
     }
@@ -102,14 +102,14 @@ pub(crate) fn measurement(row: &Row) -> String {
 fn cells(row: &Row) -> [String; 3] {
     let result = Vec::from_iter([row.unit.format(row.value)].into_iter().chain(row.related.iter().map(figure)));
 
-    let mut ratio = row.ratio().map(|ratio| factor(ratio) + "x").unwrap_or_default();
+    let mut ratio = row.ratio().map_or_default(|ratio| factor(ratio) + "x");
     if let Some([lowest, highest]) = row.ratio_range {
         ratio += &format!(" ({} to {})", factor(lowest), factor(highest));
     }
     if let Some(packaged) = row.packaged_ratio {
         ratio += &format!("; packaged: {}x", factor(packaged));
     }
-    [result.join("; "), row.baseline.as_ref().map(figure).unwrap_or_default(), ratio]
+    [result.join("; "), row.baseline.as_ref().map_or_default(figure), ratio]
 }
 
 fn figure(figure: &Figure) -> String {

@@ -48,7 +48,7 @@ impl Cluster {
 
         // libtest names each thread after its test. It discards what a passing test prints with `eprintln!`.
         let thread = std::thread::current();
-        let test = thread.name().filter(|name| *name != "main").map(|name| format!("{name}: ")).unwrap_or_default();
+        let test = thread.name().filter(|name| *name != "main").map_or_default(|name| format!("{name}: "));
         for notice in notices {
             let _ = writeln!(io::stderr(), "keyrum: {test}{notice}");
         }

@@ -30,7 +30,7 @@ fn arn_like() -> impl Strategy<Value = String> {
 fn released_account_root(arn: &str) -> Option<(&str, AccountId)> {
     let rest = arn.strip_prefix("arn:")?;
     let (partition, rest) = rest.split_once(':')?;
-    let account = rest.strip_prefix("iam::")?.strip_suffix(":root")?;
+    let account = rest.strip_circumfix("iam::", ":root")?;
     Some((partition, account.parse().ok()?))
 }
 

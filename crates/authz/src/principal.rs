@@ -221,7 +221,7 @@ fn is_misspelled_region(label: &str) -> bool {
         ["north", "south", "east", "west", "central", "northeast", "northwest", "southeast", "southwest"];
     let joined = label.replace('-', "");
     let rest = joined.get(2..).unwrap_or_default();
-    let rest = rest.strip_prefix("gov").unwrap_or(rest);
+    let rest = rest.trim_prefix("gov");
     let is_region = match label.split('-').collect::<Vec<_>>()[..] {
         [area, direction, number] | [area, "gov", direction, number] => {
             area.len() == 2 && DIRECTIONS.contains(&direction) && number.parse::<u8>().is_ok()

@@ -44,7 +44,7 @@ pub(super) fn sentence(
     let action = action(call);
     let at = seconds(end(call), digits);
     let cause = cause(&experiment.faults, call, digits).unwrap_or_default();
-    let values = mismatch.map(|mismatch| format!(" {mismatch}")).unwrap_or_default();
+    let values = mismatch.map_or_default(|mismatch| format!(" {mismatch}"));
     format!("{server} {action} at {at} {contradiction}{cause}.{values}")
 }
 

@@ -64,7 +64,7 @@ impl From<ProcessState> for String {
 
 impl From<String> for ProcessState {
     fn from(text: String) -> Self {
-        if let Some(status) = text.strip_prefix("ended (").and_then(|rest| rest.strip_suffix(')')) {
+        if let Some(status) = text.strip_circumfix("ended (", ')') {
             return Self::Exited(status.to_owned());
         }
         let plain = [Self::Running, Self::Paused, Self::Killed, Self::Stopped, Self::InOneProcess, Self::Silent];

@@ -7,7 +7,7 @@ use keyrum_types::Entropy;
 pub(crate) struct EntropyRng<'e>(pub(crate) &'e dyn Entropy);
 
 impl TryRng for EntropyRng<'_> {
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
         let mut bytes = [0; 4];

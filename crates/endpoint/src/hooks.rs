@@ -116,7 +116,7 @@ fn format_like_localstack(response: HookResponse) -> HookResponse {
     let mut bytes = Vec::new();
     let written = document.serialize(&mut Serializer::with_formatter(&mut bytes, SpacedFormatter));
     written.expect("writing to memory cannot fail");
-    HookResponse { json: String::from_utf8_lossy(&bytes).into_owned() + "\n", ..response }
+    HookResponse { json: String::from_utf8_lossy_owned(bytes) + "\n", ..response }
 }
 
 /// Writes a space after each comma and colon.

@@ -250,7 +250,7 @@ impl RunTracker {
 /// Returns the key ID or alias name in a key identifier, which may be an ARN.
 pub(crate) fn resource(text: &str) -> &str {
     let resource = resource_of(text).unwrap_or_else(|| last_field_of(text));
-    resource.strip_prefix("key/").unwrap_or(resource)
+    resource.trim_prefix("key/")
 }
 
 /// Adds the field names, strings and Booleans in a member's value. Numbers are omitted, because they are often times or

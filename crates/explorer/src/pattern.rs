@@ -94,7 +94,7 @@ fn glob(pattern: &str, text: &str) -> bool {
         return pattern == text;
     };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(mut remaining) = text.strip_prefix(first).and_then(|text| text.strip_suffix(last)) else {
+    let Some(mut remaining) = text.strip_circumfix(first, last) else {
         return false;
     };
 

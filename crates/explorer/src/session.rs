@@ -335,8 +335,7 @@ impl ExploreSession {
         // Wait until every write has reached every node and Region.
         controller.settle().await?;
 
-        let (mut tracker, setup_calls) =
-            setup.map(|run| (run.observations.tracker, run.recorded_calls)).unwrap_or_default();
+        let (mut tracker, setup_calls) = setup.map_or_default(|run| (run.observations.tracker, run.recorded_calls));
         // Later runs treat the set-up command's keys as having always existed.
         tracker.forget_creations();
         self.initial_state = InitialState {

@@ -215,7 +215,7 @@ impl Comparison<'_> {
         let calls = self.calls.into_iter().flat_map(|calls| &calls.requests).filter(|(_, used)| used.has(operation));
         Vec::from_iter(calls.map(|(call, _)| Probe {
             alias: call.alias.clone().filter(|alias| self.lost.regional.aliases.contains(alias)),
-            conditions: simplest.map(|probe| probe.conditions.clone()).unwrap_or_default(),
+            conditions: simplest.map_or_default(|probe| probe.conditions.clone()),
             ..call.clone()
         }))
     }

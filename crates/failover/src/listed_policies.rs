@@ -53,7 +53,7 @@ fn check_without(removals: &[Removal<'_>], check: &OutageCheck<'_>) -> Vec<Findi
     let sites = Vec::from_iter(states.iter().map(|state| Site::new(state, check.lost.now, check.lost.interner)));
     let selection = check.selection.narrowed_to(removals.iter().map(|(actor, _)| &actor.name));
     let outage = selection.and_then(|selection| check.repeat_in(&sites, check.placeholders, &selection));
-    let findings = outage.map(|outage| outage.findings).unwrap_or_default();
+    let findings = outage.map_or_default(|outage| outage.findings);
     removals
         .iter()
         .filter_map(|&(actor, policies)| warning(actor, policies, finding_about(actor, &findings)?))

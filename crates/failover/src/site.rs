@@ -82,7 +82,7 @@ pub(crate) struct Actor {
 
 impl<'s> Site<'s> {
     pub(crate) fn new(state: &'s State, now: UnixMillis, interner: &'s Interner) -> Self {
-        let control_rules = state.organization().map(|it| ControlRules::new(it, interner)).unwrap_or_default();
+        let control_rules = state.organization().map_or_default(|it| ControlRules::new(it, interner));
         Self { state, interner, now, control_rules, actors: RefCell::default(), managed_rules: RefCell::default() }
     }
 

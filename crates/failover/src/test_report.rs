@@ -103,7 +103,7 @@ pub fn explain_outage(cluster: &Cluster, lost: &Region, names: &BTreeSet<&str>) 
     }
 
     let request = Request { lose: Some(lost.clone()), keys: keys.into_iter().collect(), ..Request::default() };
-    let outages = crate::check(cluster, &request).map(|report| report.outages).unwrap_or_default();
+    let outages = crate::check(cluster, &request).map_or_default(|report| report.outages);
     let mut explanations = Vec::new();
     for outage in &outages {
         for finding in outage.findings.iter().filter(|finding| finding.status == Status::Broken) {

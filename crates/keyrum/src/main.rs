@@ -194,7 +194,7 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
     let traces = match &command {
         CliCommand::Dev(_) => TraceExporter::start(&world, "dev"),
         CliCommand::Node(args) => {
-            let id = args.node.map(|id| format!("/{id}")).unwrap_or_default();
+            let id = args.node.map_or_default(|id| format!("/{id}"));
             TraceExporter::start(&world, &format!("{}{id}", args.region))
         }
         CliCommand::Endpoint(_) | CliCommand::Cluster(cli::Cluster::Up(_)) => TraceExporter::start(&world, "endpoint"),

@@ -84,7 +84,7 @@ fn check_path(file: &Path) -> Result<(), String> {
         _ => {}
     }
     let dir = match file.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        Some(dir) if !dir.is_empty() => dir,
         _ => Path::new("."),
     };
     let probe = tempfile::tempfile_in(dir);

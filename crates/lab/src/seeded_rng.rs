@@ -1,7 +1,7 @@
 //! A deterministic random number generator, so that a seed fixes all random choices of a run.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 use crate::checksum::Checksum;
 

@@ -10,7 +10,7 @@ use keyrum_types::durability;
 /// Creates a directory and its missing parents, accessible only to this user. Syncs each new directory's parent, so
 /// that a power loss cannot remove the directory together with files that were later synced in it.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
-    if path.as_os_str().is_empty() || path.is_dir() {
+    if path.is_empty() || path.is_dir() {
         return Ok(());
     }
     if let Some(parent) = path.parent() {
@@ -80,7 +80,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 
 fn sync_parent_dir(path: &Path) -> io::Result<()> {
     match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => sync_dir(dir),
+        Some(dir) if !dir.is_empty() => sync_dir(dir),
         _ => sync_dir(Path::new(".")),
     }
 }

@@ -389,7 +389,7 @@ mod tests {
         let text = "[organization]\nid = \"o-a\"\nroot = \"r-a\"\nmanagement_account = \"999988887777\"\n\
                     [[organization.resource_control_policy]]\nname = \"p\"\ntargets = [\"r-a\"]\nfile = \"rcp.json\"\n";
         std::fs::write(&file, text).unwrap();
-        let error = || IdentitiesFile::read(&file).err().map(|error| error.to_string()).unwrap_or_default();
+        let error = || IdentitiesFile::read(&file).err().map_or_default(|error| error.to_string());
         assert!(error().contains("line 6: the organization is invalid: the policy p: cannot read"), "{}", error());
 
         let statement = r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"kms:*","Resource":"*"}}"#;

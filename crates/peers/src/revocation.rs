@@ -36,5 +36,5 @@ impl RemovedNodes {
 /// Returns the nodes that an operator certificate names as those of its host.
 pub(crate) fn hosted_nodes(operator: &CertificateDer<'_>) -> Vec<NodeName> {
     let parsed = webpki::EndEntityCert::try_from(operator);
-    parsed.map(|cert| cert.valid_dns_names().filter_map(hosted_node).collect()).unwrap_or_default()
+    parsed.map_or_default(|cert| cert.valid_dns_names().filter_map(hosted_node).collect())
 }

@@ -192,7 +192,7 @@ impl InitialContents {
 
 impl Provision for InitialContents {
     fn stacks(&self) -> Vec<serde_json::Value> {
-        self.seeds().map(SeedFile::installed_stacks).unwrap_or_default()
+        self.seeds().map_or_default(SeedFile::installed_stacks)
     }
 
     fn needs_services(&self) -> bool {

@@ -44,6 +44,8 @@ fn options(file_bytes: usize) -> Options {
     options.with_snippet = false;
     // Hexadecimal key material such as `12e345...` looks like a number that overflows.
     options.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
+    // Generated files often quote numbers, as in `days: "365"`.
+    options.coerce_quoted_scalars = true;
     options.alias_limits.max_total_replayed_events = usize::MAX;
 
     if let Some(budget) = &mut options.budget {

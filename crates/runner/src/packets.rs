@@ -79,7 +79,7 @@ impl PacketFilter {
 
     /// Returns the paths of the hosts' network namespaces. The list is empty without `--hosts`.
     pub(crate) fn hosts(&self) -> Vec<PathBuf> {
-        self.hosts.as_ref().map(Hosts::namespace_paths).unwrap_or_default()
+        self.hosts.as_ref().map_or_default(Hosts::namespace_paths)
     }
 
     /// Installs the rules for these faults as one chain. `chain_number` names the chain, and must be unique among the
@@ -140,7 +140,7 @@ async fn run_nft(mut nft: Command, script: &str) -> Result<String, Failure> {
     }
     let output = child.wait_with_output().await?;
     if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(String::from_utf8_lossy_owned(output.stdout))
     } else {
         let stderr = String::from_utf8_lossy(&output.stderr);
         Err(format!("cannot drop packets because nft failed: {}", stderr.trim()).into())

@@ -103,7 +103,7 @@ impl<'a> Testbed<'a> {
     ) -> Result<Self, Failure> {
         let world = World::real();
         let topology = topology_file::generate(scenario, args.hosts, args.packets);
-        let hosts = packets.map(PacketFilter::hosts).unwrap_or_default();
+        let hosts = packets.map_or_default(PacketFilter::hosts);
         let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
 
         let deployment = scenario.topology.deployment();
@@ -280,7 +280,7 @@ impl<'a> Testbed<'a> {
         }
         experiment.faults.extend(self.program_faults.take_windows(experiment.ended_us));
         experiment.faults.sort_by_key(|fault| fault.from_us);
-        experiment.printed = outcome.program.map(|program_result| program_result.output).unwrap_or_default();
+        experiment.printed = outcome.program.map_or_default(|program_result| program_result.output);
         experiment
     }
 }

@@ -20,6 +20,7 @@ mod spans;
 pub mod stdio;
 mod task_group;
 mod tasks;
+mod tls;
 mod world;
 
 pub use blocking::{Blocking, spawn_in_place};
@@ -32,4 +33,5 @@ pub use polling::FileStamps;
 pub use spans::{Span, enable_spans, span_time};
 pub use task_group::TaskGroup;
 pub use tasks::{BoxFuture, InlineOrSpawned, Tasks, background_threads, serving_threads, spawn};
+pub use tls::tls_provider;
 pub use world::World;

@@ -132,7 +132,7 @@ mod tests {
 
     impl Clock for TestClock {
         fn now(&self) -> UnixMillis {
-            let elapsed = self.running_since.map(|since| since.elapsed()).unwrap_or_default();
+            let elapsed = self.running_since.map_or_default(|since| since.elapsed());
             UnixMillis(self.origin_ms + elapsed.as_millis() as u64)
         }
     }

@@ -209,7 +209,7 @@ impl Denial {
         let (Some(action), Some(resource), Some(policy)) = (&self.action, &self.resource, &self.policy) else {
             return self.reason.clone();
         };
-        let sid = self.sid.as_ref().map(|sid| format!(" ({sid})")).unwrap_or_default();
+        let sid = self.sid.as_ref().map_or_default(|sid| format!(" ({sid})"));
         match self.statement {
             Some(number) => format!("{action} on {resource} is denied by statement {number}{sid} of the {policy}."),
             None => format!("{action} on {resource} is denied, because {}.", self.reason),

@@ -59,7 +59,7 @@ pub fn parse_http(text: &str) -> Option<u64> {
     if separators.iter().any(|&(at, separator)| text[at] != separator) || &text[25..] != b" GMT" {
         return None;
     }
-    let month = MONTHS.chunks_exact(3).position(|month| month == &text[8..11])?;
+    let month = MONTHS.chunks(3).position(|month| month == &text[8..11])?;
     unix_seconds(
         [parse_digits(&text[12..16])?, month as u64 + 1, parse_digits(&text[5..7])?],
         [parse_digits(&text[17..19])?, parse_digits(&text[20..22])?, parse_digits(&text[23..25])?],

@@ -13,7 +13,7 @@ use keyrum_lab::checksum::Checksum;
 use keyrum_runtime::lock;
 use keyrum_types::{Clock, Entropy, UnixMillis};
 use rand_chacha::ChaCha20Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 /// The machines' wall-clock time at the start of a run, in January 2027.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;

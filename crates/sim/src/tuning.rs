@@ -50,7 +50,7 @@ impl Tuning {
         let mut tuning = Self {
             snapshot_every: scenario_snapshot_every.unwrap_or(DEFAULT_SNAPSHOT_ENTRIES),
             pause_factor: 1,
-            limits: scenario.map(Scenario::limits).unwrap_or_default(),
+            limits: scenario.map_or_default(Scenario::limits),
             randomized: BTreeMap::new(),
             measures,
         };

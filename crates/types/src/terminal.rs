@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use unicode_normalization::char::is_combining_mark;
+
 /// Escapes control characters, text direction marks and invisible characters, so that names and descriptions from
 /// callers cannot control the terminal. Newlines are kept.
 ///
@@ -33,9 +35,9 @@ pub(crate) fn is_printable(c: char) -> bool {
         '\u{2028}' | '\u{2029}' => false,
         // Non-ASCII spaces are harmless.
         _ if c.is_whitespace() && !c.is_control() => true,
-        // `escape_debug` leaves printable characters unchanged. Test the character after a letter, because a combining
-        // mark at the start of a string is always escaped.
-        _ => String::from_iter(['a', c]).escape_debug().count() == 2,
+        // `escape_debug` escapes all combining marks, such as the vowel signs of Hindi and Thai.
+        _ if is_combining_mark(c) => true,
+        _ => c.escape_debug().len() == 1,
     }
 }
 
@@ -55,7 +57,7 @@ mod tests {
         ] {
             assert_eq!(escape_for_terminal(text), escaped);
         }
-        let plain = "line\nquote\" back\\ é e\u{301} Ключ 鍵\u{3000}です مفتاح 🔑";
+        let plain = "line\nquote\" back\\ é e\u{301} Ключ कुंजी คีย์ 鍵\u{3000}です مفتاح 🔑";
         assert!(matches!(escape_for_terminal(plain), Cow::Borrowed(same) if same == plain));
     }
 

@@ -86,7 +86,7 @@ impl TlsSettings {
         }
 
         let client_certificate = Arc::<NoClientCertificate>::default();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = keyrum_runtime::tls_provider();
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(|error| invalid_ca(error.to_string()))?

@@ -197,7 +197,7 @@ async fn an_idle_node_reports_its_deleted_log() {
         let status = cluster.try_command(&["status", "--check"]).await;
         let printed = combined_output(&status);
         let is_named = !status.status.success() && printed.contains("node-2/store/log/0");
-        is_named.then_some(()).ok_or(printed)
+        is_named.ok_or(printed)
     })
     .await;
 }

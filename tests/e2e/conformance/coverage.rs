@@ -229,7 +229,7 @@ impl Coverage {
         }
         for (member, inner) in members(definition) {
             let member_value = value.get(member);
-            let text_of_value = member_value.map(Value::to_string).unwrap_or_default();
+            let text_of_value = member_value.map_or_default(Value::to_string);
             let key = (name.to_owned(), member.clone());
             let values = self.response_values.entry(key).or_default();
             if values.len() < 2 {

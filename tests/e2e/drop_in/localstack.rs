@@ -46,7 +46,7 @@ async fn one_port_serves_http_and_https() {
     let mut roots = rustls::RootCertStore::empty();
     let certificate = CertificateDer::from_pem_file(dev.ready.data().join("certs/endpoint.pem"));
     roots.add(certificate.unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = keyrum_runtime::tls_provider();
     let config = rustls::ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().unwrap();
     let config = config.with_root_certificates(roots).with_no_client_auth();

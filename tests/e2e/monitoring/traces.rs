@@ -1,6 +1,5 @@
 //! Tests the trace spans of requests, as an OpenTelemetry collector receives them.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use http_body_util::{BodyExt as _, Full};
@@ -35,7 +34,7 @@ impl Collector {
                         assert_eq!(request.uri().path(), "/v1/traces");
                         let body = request.into_body().collect().await.unwrap().to_bytes();
                         collector.0.lock().unwrap().push(body);
-                        Ok::<_, Infallible>(Response::new(Full::<Bytes>::default()))
+                        Ok::<_, !>(Response::new(Full::<Bytes>::default()))
                     }
                 });
                 let http = hyper::server::conn::http1::Builder::new();

@@ -160,7 +160,7 @@ async fn restart(mode: &Mode, dir: &Path, context: &str) {
         let mut status = tokio::process::Command::new(keyrum());
         status.args(["cluster", "status", "--check", "--data"]).arg(dir.join("disk/data"));
         let output = status.output().await.unwrap();
-        output.status.success().then_some(()).ok_or(format!("{context}: {output:?}"))
+        output.status.success().ok_or(format!("{context}: {output:?}"))
     })
     .await;
     let kms = sdk::client(&endpoint, FIRST_REGION, "test");

@@ -4,7 +4,7 @@
 //! or path outside the tracked directory, it does nothing else. Inside that directory, it also records in the undo log
 //! how to revert the change. A removed or replaced file is *stashed*: a hard link keeps it, so that it can be restored.
 
-use std::ffi::{CStr, OsStr};
+use std::ffi::{CStr, OsStr, VaList};
 use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -332,15 +332,28 @@ fn open_at(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_
     fd
 }
 
-/// Replaces `open`. In C, the mode is a variadic third argument. On 64-bit Linux, it is passed in the same way as a
-/// fixed one.
+/// Returns the mode that follows the flags of `open`, which a caller passes only if it may create a file.
+///
+/// # Safety
+///
+/// As `open`.
+unsafe fn creation_mode(flags: c_int, mut rest: VaList<'_>) -> mode_t {
+    if flags & libc::O_CREAT == 0 && flags & libc::O_TMPFILE != libc::O_TMPFILE {
+        return 0;
+    }
+    // SAFETY: `open` requires a mode with these flags.
+    unsafe { rest.next_arg() }
+}
+
+/// Replaces `open`.
 ///
 /// # Safety
 ///
 /// As `open`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    open_at(libc::AT_FDCWD, path, flags, mode)
+unsafe extern "C" fn open(path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    // SAFETY: the callee has the same requirements as this function.
+    open_at(libc::AT_FDCWD, path, flags, unsafe { creation_mode(flags, rest) })
 }
 
 /// Replaces `open64`.
@@ -349,8 +362,9 @@ unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_
 ///
 /// As `open`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    open_at(libc::AT_FDCWD, path, flags, mode)
+unsafe extern "C" fn open64(path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    // SAFETY: the callee has the same requirements as this function.
+    open_at(libc::AT_FDCWD, path, flags, unsafe { creation_mode(flags, rest) })
 }
 
 /// Replaces `openat`.
@@ -359,8 +373,9 @@ unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> 
 ///
 /// As `openat`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn openat(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    open_at(dir_fd, path, flags, mode)
+unsafe extern "C" fn openat(dir_fd: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    // SAFETY: the callee has the same requirements as this function.
+    open_at(dir_fd, path, flags, unsafe { creation_mode(flags, rest) })
 }
 
 /// Replaces `openat64`.
@@ -369,8 +384,9 @@ unsafe extern "C" fn openat(dir_fd: c_int, path: *const c_char, flags: c_int, mo
 ///
 /// As `openat`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn openat64(dir_fd: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    open_at(dir_fd, path, flags, mode)
+unsafe extern "C" fn openat64(dir_fd: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    // SAFETY: the callee has the same requirements as this function.
+    open_at(dir_fd, path, flags, unsafe { creation_mode(flags, rest) })
 }
 
 /// Replaces `creat`.

@@ -137,7 +137,7 @@ impl Machine {
     /// Counts a sync that is about to happen, and returns whether it fills the disk.
     pub(crate) fn fills_disk(&self) -> bool {
         let decrement = |left: u32| (left > 1).then(|| left - 1);
-        self.switch[FULL_DISK_COUNTDOWN].fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement) == Ok(2)
+        self.switch[FULL_DISK_COUNTDOWN].try_update(Ordering::SeqCst, Ordering::SeqCst, decrement) == Ok(2)
     }
 
     /// Decrements an active countdown, and cuts the power when it reaches 0. Returns whether the power is on.

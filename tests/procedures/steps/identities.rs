@@ -23,7 +23,7 @@ fn identity_file<'a>(users: impl IntoIterator<Item = (&'a str, Option<&'a str>)>
         text += &format!(
             "[[account.user]]\nname = {name:?}\n{}[account.user.policies.kms]\nVersion = \"2012-10-17\"\n\
              Statement = [{{ Effect = \"Allow\", Action = \"kms:*\", Resource = \"*\" }}]\n",
-            id.map(keys).unwrap_or_default()
+            id.map_or_default(keys)
         );
     }
     text

@@ -21,7 +21,7 @@ impl<'t> Decimal<'t> {
     pub(crate) fn parse(text: &'t str) -> Option<Self> {
         let (negative, digits) = match text.strip_prefix('-') {
             Some(rest) => (true, rest),
-            None => (false, text.strip_prefix('+').unwrap_or(text)),
+            None => (false, text.trim_prefix('+')),
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
         let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -76,7 +76,7 @@ impl Timestamp {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         // Any number of up to 18 digits fits in an `i64`.
         if text.len() <= 18
-            && let digits = text.strip_prefix('-').unwrap_or(text)
+            && let digits = text.trim_prefix('-')
             && !digits.is_empty()
             && digits.bytes().all(|b| b.is_ascii_digit())
         {

@@ -55,7 +55,7 @@ pub(crate) fn parse_identifier(text: &str, scope: Scope<'_>) -> Option<KeyIdenti
     if resource.starts_with("alias/") {
         return Some(KeyIdentifier::Alias(scope.qualify(resource)));
     }
-    let id = resource.strip_prefix("key/").unwrap_or(resource);
+    let id = resource.trim_prefix("key/");
     (!id.is_empty()).then(|| KeyIdentifier::Key(scope.qualify(id)))
 }
 

@@ -30,7 +30,7 @@ pub fn check_owner(store: &Store, region: &Region, node: NodeId, cluster_id: &st
     let expected = owner(region, node, cluster_id);
     match store.meta(OWNER_KEY)? {
         Some(found) if found != expected.as_bytes() => {
-            let found = String::from_utf8_lossy(&found).into_owned();
+            let found = String::from_utf8_lossy_owned(found);
             Err(StartError::OtherIdentity { found, expected })
         }
         _ => Ok(()),

@@ -60,7 +60,7 @@ pub(super) fn explain(call: &LoggedCall, calls: &[LoggedCall], regions: Option<&
     };
     let mut explanations = match foreign_arn(call) {
         Some(text) => vec![text.into()],
-        None => regions.map(|regions| compare_members(regions, &failed)).unwrap_or_default(),
+        None => regions.map_or_default(|regions| compare_members(regions, &failed)),
     };
     if explanations.is_empty() {
         let known = other_context(call, calls).or_else(|| stale_read(call)).or_else(|| last_denial(call, calls));

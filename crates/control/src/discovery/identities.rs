@@ -15,7 +15,7 @@ const REGION_TIMEOUT: Duration = Duration::from_secs(2);
 impl RunningCluster {
     /// Returns the resources that templates have created. There are none if no Region responds.
     pub async fn stacks(&self) -> Stacks {
-        self.identities().await.map(|list| list.stacks).unwrap_or_default()
+        self.identities().await.map_or_default(|list| list.stacks)
     }
 
     /// Returns the identities of the first Region that responds, starting with the home Region.

@@ -106,7 +106,7 @@ pub(super) fn outage_effects(at_endpoint: Option<String>, on_nodes: &Effects) ->
 pub(super) fn cleared_outage(fault: &ActiveApiFault, parts: &[(NodeName, ActiveNodeFault)]) -> String {
     let on_nodes = sum_effects(parts.iter().map(|(_, part)| &part.effects));
     let effects = outage_effects((fault.answered > 0).then(|| api_effects(fault)), &on_nodes);
-    let region = fault.fault.region.as_ref().map(ToString::to_string).unwrap_or_default();
+    let region = fault.fault.region.as_ref().map_or_default(ToString::to_string);
     cleared(fault.number, &format!("(outage {region})"), effects)
 }
 

@@ -267,7 +267,7 @@ impl FromStr for TimeBound {
         let unix_time_to_ms = |number: u64| {
             if number < UNIX_SECONDS_MAX { number * 1000 } else { number }
         };
-        let ago = || humantime::parse_duration(text.strip_suffix("ago").unwrap_or(text)).ok().and_then(to_ms);
+        let ago = || humantime::parse_duration(text.trim_suffix("ago")).ok().and_then(to_ms);
         // Try a Unix time, then a date, and then a duration before now.
         let at = text
             .parse()
@@ -327,7 +327,7 @@ pub fn parse_principal(text: &str) -> Result<String, String> {
 
 /// Returns the name under which the history records an operation.
 pub fn parse_operation(text: &str) -> Result<String, String> {
-    let plain = text.strip_prefix("kms:").unwrap_or(text).replace('-', "");
+    let plain = text.trim_prefix("kms:").replace('-', "");
     if let Some(name) = Command::names().into_iter().find(|name| name.eq_ignore_ascii_case(&plain)) {
         return Ok(name.to_owned());
     }

@@ -129,8 +129,7 @@ impl RegionNodes {
     /// Returns which log indexes the responding nodes have, and which are missing.
     pub(super) fn coverage(&self) -> Coverage {
         let (available, through) = (self.available(), self.last_index());
-        let missing =
-            available.first().map(|(begins, _)| Ranges::of(begins, through).without(&available)).unwrap_or_default();
+        let missing = available.first().map_or_default(|(begins, _)| Ranges::of(begins, through).without(&available));
         Coverage {
             region: self.region.clone(),
             begins: available.first().map_or(through + 1, |(begins, _)| begins),

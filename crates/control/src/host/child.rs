@@ -203,7 +203,7 @@ impl HostedNode for ChildNode {
         // A process that was killed by a signal printed no error message.
         self.exit?.code()?;
         let line = last_line(&self.launch.output)?;
-        Some(line.strip_prefix("keyrum: ").unwrap_or(&line).to_owned())
+        Some(line.trim_prefix("keyrum: ").to_owned())
     }
 
     fn as_child(&mut self) -> Option<&mut Self> {

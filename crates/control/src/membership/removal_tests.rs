@@ -1,6 +1,5 @@
 //! Tests the removal of a node, against mock admin APIs.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -46,7 +45,7 @@ where
         let body = respond(request);
         async move {
             let body = Bytes::from(body.await.to_string());
-            Ok::<_, Infallible>(Response::new(Full::new(body)))
+            Ok::<_, !>(Response::new(Full::new(body)))
         }
     });
     spawn(async move {

@@ -110,7 +110,7 @@ impl Archive {
         let mut read_line = || {
             let mut bytes = Vec::new();
             reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
-            io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
+            io::Result::Ok(String::from_utf8_lossy_owned(bytes))
         };
         let lock = match (read_line()?, read_line()?) {
             (first, _) if !first.starts_with("keyrum-archive ") => {
@@ -121,7 +121,7 @@ impl Archive {
             }
             (_, second) if second == NO_LOCK => None,
             (_, second) => {
-                let lock = second.strip_prefix("lock ").and_then(|lock| lock.strip_suffix('\n'));
+                let lock = second.strip_circumfix("lock ", '\n');
                 Some(Lock::parse(lock.unwrap_or_default()).map_err(corrupt)?)
             }
         };

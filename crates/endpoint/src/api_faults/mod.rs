@@ -321,7 +321,7 @@ impl FaultEntry {
         }
         let try_decrement = |left: &AtomicU64| {
             let decrement = |left: u64| left.checked_sub(1);
-            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+            left.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
         };
         let is_affected = self.remaining.as_ref().is_none_or(try_decrement);
         self.affected.fetch_add(u64::from(is_affected), Ordering::Relaxed);

@@ -99,7 +99,7 @@ impl LocalNodes {
         };
 
         if let Some(audit) = &chosen.audit {
-            let audit_response = result.as_ref().map(sts::StsResponse::for_audit).unwrap_or_default();
+            let audit_response = result.as_ref().map_or_default(sts::StsResponse::for_audit);
             let (action, parameters) = &audit_request;
             let call = QueryCall {
                 service: request.service.name(),

@@ -97,7 +97,7 @@ impl Denial<'_> {
             return Causes::new();
         }
 
-        let mut causes = self.closest_statement(model, named).map(|rule| self.near_miss(rule)).unwrap_or_default();
+        let mut causes = self.closest_statement(model, named).map_or_default(|rule| self.near_miss(rule));
         causes.retain(|(diagnosis, _)| diagnosis.cause == Cause::KeyPolicy);
         causes
     }

@@ -1,6 +1,5 @@
 //! `keyrum clock advance|level|accept`: moves the Regions' clocks forward.
 
-use std::convert::Infallible;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ async fn advance_with_progress(controller: &Controller, by_ms: u64) -> Result<Cl
         nodes.iter().filter_map(|node| Some(node.status.as_ref()?.clock_offset_ms)).max()
     };
     let mut start_ms = timeout(PROGRESS_INTERVAL, read_offset_ms()).await.ok().flatten();
-    let mut follow = async || -> Infallible {
+    let mut follow = async || -> ! {
         loop {
             sleep(PROGRESS_INTERVAL).await;
             if let Some(offset_ms) = read_offset_ms().await {

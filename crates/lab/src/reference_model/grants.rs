@@ -182,7 +182,7 @@ impl Model {
         let caller = self.draw_caller(Some(key), 65);
         let issuer = if matches!(caller, Caller::Guest) { Principal::Guest } else { Principal::Root };
         // Policies see the constraint as the request's encryption context.
-        let context = terms.constraint.clone().map(|constraint| constraint.pairs).unwrap_or_default();
+        let context = terms.constraint.clone().map_or_default(|constraint| constraint.pairs);
         let access = Access { new_grant: Some(&terms), context, ..Access::to_key(key, CreateGrant.name()) };
         let input = self.terms_to_json(&terms);
         let mut request = self.request(caller, &access, CreateGrant, input);

@@ -200,7 +200,7 @@ impl Model {
     }
 
     fn current_material(&self, key: KeyIndex) -> String {
-        self.keys[key].versions.last().map(|version| version.id.clone()).unwrap_or_default()
+        self.keys[key].versions.last().map_or_default(|version| version.id.clone())
     }
 
     /// Keeps a new ciphertext for later requests, and makes the first of them.

@@ -120,7 +120,7 @@ pub fn diagram_topics(scenario: Option<&Scenario>, without: &BTreeSet<Mechanism>
         topics.extend((scripted.topology.regions().len() == 1).then_some(RpcTopic::LeadershipCheck));
     }
 
-    let without = without | &scenario.map(Scenario::without).unwrap_or_default();
+    let without = without | &scenario.map_or_default(Scenario::without);
     topics.extend(without.into_iter().flat_map(|mechanism| profile(mechanism).topics));
     topics
 }

@@ -140,7 +140,7 @@ fn table(sweep: &Sweep) -> String {
                     format_rounded(p90),
                     format_rounded(min),
                     format_rounded(max),
-                    cell.median_counts(metric).map(|counts| format!("<small>{counts}</small>")).unwrap_or_default()
+                    cell.median_counts(metric).map_or_default(|counts| format!("<small>{counts}</small>"))
                 ),
                 None if cell.median_text(metric) == FAILED => write!(html, "<td>{FAILED}</td>"),
                 None => write!(html, "<td class=\"zero\">–</td>"),

@@ -46,7 +46,7 @@ pub(super) fn script_timeline(experiment: &Experiment) -> String {
     let to_html = |row: &TimelineRow| {
         format!(
             "<tr><th scope=\"row\">{}</th><td>{}<b>{}</b>{}</td></tr>\n",
-            row.at_us.map(|at_us| format!("{:.3}", at_us as f64 / 1e6)).unwrap_or_default(),
+            row.at_us.map_or_default(|at_us| format!("{:.3}", at_us as f64 / 1e6)),
             Html(&row.statement),
             Html(&row.marked_result()),
             Html(&row.remarks)

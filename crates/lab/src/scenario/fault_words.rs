@@ -240,7 +240,7 @@ impl ParsedFault {
         // `hold` applies to all Regions. It rejects one that a user names, but a drawn fault always has one.
         let is_drawn_hold = table.kind == FaultKind::Hold && table.origin == Origin::Random;
         let region = table.region.as_deref().filter(|_| !is_drawn_hold).unwrap_or_default();
-        let node = table.node.map(|node| format!("/{node}")).unwrap_or_default();
+        let node = table.node.map_or_default(|node| format!("/{node}"));
         let words = grammar::split(&format!("{} {region}{node}", table.kind))?;
         let mut parsed = table.parse_with_timing(words, Origin::Listed)?;
         parsed.plan.origin = table.origin;

@@ -442,7 +442,7 @@ impl Scenario {
 
     /// Returns the safety mechanisms that the scenario switches off.
     pub fn without(&self) -> BTreeSet<Mechanism> {
-        self.without.as_ref().map(|without| without.get_ref().0.clone()).unwrap_or_default()
+        self.without.as_ref().map_or_default(|without| without.get_ref().0.clone())
     }
 
     /// Returns the disaster that ends the run, if it has one.
@@ -472,7 +472,7 @@ impl Scenario {
 
     /// Returns the `[limits]` table.
     pub fn limits(&self) -> NodeLimits {
-        self.limits.as_ref().map(|limits| *limits.get_ref()).unwrap_or_default()
+        self.limits.as_ref().map_or_default(|limits| *limits.get_ref())
     }
 
     /// Returns the `[liveness]` table.

@@ -115,7 +115,7 @@ fn step_row(step: &ScriptStep) -> TimelineRow {
     let text = truncate_text(text, TEXT_CHARS);
     let is_repeated = step.results.values().sum::<u64>() > 1;
     let format_result = |(result, times): (&String, &u64)| {
-        let message = step.messages.get(result).map(|message| format!(": {message}")).unwrap_or_default();
+        let message = step.messages.get(result).map_or_default(|message| format!(": {message}"));
         let result = truncate_text(&format!("{result}{message}"), RESULT_CHARS);
         match (is_repeated, result.is_empty()) {
             (true, true) => crate::formatting::count(*times as usize, "time", "times"),

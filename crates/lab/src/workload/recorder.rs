@@ -168,7 +168,7 @@ impl Recorder {
 
     /// Returns the clients that are not measured.
     pub fn unmeasured(&self) -> BTreeSet<usize> {
-        self.0.as_ref().map(|inner| inner.recording().unmeasured.clone()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|inner| inner.recording().unmeasured.clone())
     }
 
     /// Returns the microseconds since the start of the run. Each call returns a higher value than the previous one, so

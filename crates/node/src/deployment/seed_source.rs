@@ -47,7 +47,7 @@ impl SeedSource {
     }
 
     fn require_path(self) -> Result<Self, String> {
-        if self.path.as_os_str().is_empty() {
+        if self.path.is_empty() {
             return Err("the file name is missing; write FILE or STACK@REGION=FILE".to_owned());
         }
         Ok(self)

@@ -73,7 +73,7 @@ impl FromStr for Address {
 
 /// Returns whether `text` is a valid host name other than `localhost`.
 fn is_host_name(text: &str) -> bool {
-    let labels: Vec<_> = text.strip_suffix('.').unwrap_or(text).split('.').collect();
+    let labels: Vec<_> = text.trim_suffix('.').split('.').collect();
     let is_label = |label: &&str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         (1..=LABEL_BYTES_MAX).contains(&label.len())

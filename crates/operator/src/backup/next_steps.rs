@@ -14,7 +14,7 @@ pub(super) fn multi_host_instructions(data_dir: &DataDir) -> String {
         let nodes_on_host = data_dir.hosted_with(std::slice::from_ref(&first));
         nodes.retain(|node| !nodes_on_host.contains(node));
         let names: Vec<_> = nodes_on_host.iter().map(ToString::to_string).collect();
-        let host = data_dir.node(&first).map(|node| node.address.to_string()).unwrap_or_default();
+        let host = data_dir.node(&first).map_or_default(|node| node.address.to_string());
         let _ = writeln!(text, "  keyrum cluster bundle {} --output {host}.bundle --data {root}", names.join(" "));
     }
     let _ = write!(

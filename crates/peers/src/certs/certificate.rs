@@ -98,7 +98,7 @@ fn parse(encoded: &[u8]) -> der::Result<Certificate> {
     let digits = hex(serial.value());
     Ok(Certificate {
         subject: common_name(subject.value())?,
-        serial: digits.strip_prefix("00").unwrap_or(&digits).to_owned(),
+        serial: digits.trim_prefix("00").to_owned(),
         fingerprint: hex(digest.as_ref()),
         not_before,
         not_after,

@@ -58,7 +58,7 @@ impl FromStr for Rate {
     type Err = InvalidRate;
 
     fn from_str(text: &str) -> Result<Self, InvalidRate> {
-        let text = text.strip_suffix("/s").unwrap_or(text);
+        let text = text.trim_suffix("/s");
         let (number, unit) = text.split_at(text.find(char::is_alphabetic).ok_or(InvalidRate)?);
         let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
         let (_, bits) = unit.ok_or(InvalidRate)?;

@@ -427,7 +427,7 @@ impl Fault {
 
     fn describe_hold(key: Option<&HeldKey>, pending_rotations: bool) -> String {
         let rotations = if pending_rotations { " and pending rotations" } else { "" };
-        let of_key = key.map(|key| format!(" of key {}", key.id)).unwrap_or_default();
+        let of_key = key.map_or_default(|key| format!(" of key {}", key.id));
         format!("hold: transient states{rotations}{of_key} do not end")
     }
 }

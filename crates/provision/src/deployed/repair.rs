@@ -121,7 +121,7 @@ impl Repairer {
         let mut repaired = Map::new();
         let mut is_exact = true;
         for (name, value) in statement.as_object().into_iter().flatten() {
-            let element = name.strip_prefix("Not").unwrap_or(name);
+            let element = name.trim_prefix("Not");
             if !ELEMENTS.contains(&element) {
                 is_exact &= name == "Sid";
                 continue;

@@ -121,7 +121,7 @@ impl<'d> Planner<'d, '_> {
                 None => self.create_identity(wanted),
                 Some(_) if entry.is_some_and(|entry| description.catalog.undetermined.contains(&entry.arn)) => continue,
                 Some(existing) => {
-                    let stack_parts = entry.map(Provenance::of).unwrap_or_default().parts;
+                    let stack_parts = entry.map_or_default(Provenance::of).parts;
                     self.update_identity(&existing.identity, wanted, &stack_parts)
                 }
             };
@@ -283,7 +283,7 @@ impl<'d> Planner<'d, '_> {
         let catalog = &self.description.catalog;
         let arn = key_arn(region, key.account, key.id);
         let entry = record.get(&arn);
-        let stack_parts = entry.map(Provenance::of).unwrap_or_default().parts;
+        let stack_parts = entry.map_or_default(Provenance::of).parts;
 
         match source {
             // An unfinished key gets its settings even without an update, and they do not count as differences.

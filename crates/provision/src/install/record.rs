@@ -152,7 +152,7 @@ impl Record {
 
         // The entries from `begin` also list the tags and policies of earlier files. An update has removed those.
         for resource in self.wanted.iter().filter(|it| update && !catalog.undetermined.contains(&it.arn)) {
-            let unique_ids = self.entries.get(&resource.arn).map(Provenance::of).unwrap_or_default().unique_ids;
+            let unique_ids = self.entries.get(&resource.arn).map_or_default(Provenance::of).unique_ids;
             self.entries.insert(Provenance { unique_ids, ..Provenance::default() }.added_to(resource.clone()));
         }
 

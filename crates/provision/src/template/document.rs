@@ -73,15 +73,15 @@ pub(crate) fn is_template(text: &str) -> bool {
             is_name = !is_name;
         }
         match event {
-            Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
-            Event::MappingEnd | Event::SequenceEnd => depth -= 1,
+            Event::MappingStart { .. } | Event::SequenceStart { .. } => depth += 1,
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => depth -= 1,
             // Only the other formats have a top-level `keys` or `Keys`. That overrides any marker, which their files
             // may contain in a field or description.
-            Event::Scalar(name, ..) if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
+            Event::Scalar { value: name, .. } if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") => {
                 return false;
             }
             // A marker counts as a value too. Only `keys` must be a name.
-            Event::Scalar(name, ..) if depth == 1 => looks_like_template |= MARKERS.contains(&&*name),
+            Event::Scalar { value: name, .. } if depth == 1 => looks_like_template |= MARKERS.contains(&&*name),
             _ => {}
         }
     }
@@ -133,7 +133,7 @@ fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Positio
     let mut events = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event?;
-        if event.is_node() || matches!(event, Event::MappingEnd | Event::SequenceEnd) {
+        if event.is_node() || matches!(event, Event::MappingEnd { .. } | Event::SequenceEnd { .. }) {
             events.push((event, Position { line: span.start.line() as u64, ..start.clone() }));
         }
         if events.len() > EVENTS_MAX {
@@ -180,7 +180,7 @@ impl Reader {
             let at = position(file, line);
 
             // Parse again with the error repaired. If there is no repair, or a limit is reached, report the error.
-            if let Some((repaired, warning)) = repairs::repair(&text, &error, FILE_BYTES_MAX)
+            if let Some((repaired, warning)) = repairs::repair(&text, &error)
                 && self.warnings.len() < warnings_max
                 && self.charge(&at, repaired.len() * REPARSE_WEIGHT).is_ok()
             {
@@ -230,7 +230,7 @@ impl Builder<'_> {
     fn charge(&mut self, event: &Event<'_>, at: &Position) -> Result<()> {
         let bytes = VALUE_BYTES + event.scalar().map_or(0, |(text, _)| text.len());
         // A tag such as `!Ref` adds a mapping around its value.
-        let mappings = usize::from(matches!(event, Event::MappingStart(..))) + usize::from(event.tag().is_some());
+        let mappings = usize::from(matches!(event, Event::MappingStart { .. })) + usize::from(event.tag().is_some());
         self.reader.charge(at, bytes + mappings * MAPPING_BYTES)?;
 
         self.expanded_bytes += bytes;
@@ -255,22 +255,22 @@ impl Builder<'_> {
         let value = match event {
             // `*name` builds the anchored value again, from its events. The depth grows, which ends the recursion if an
             // anchor contains itself.
-            Event::Alias(id) => {
+            Event::Alias { anchor_id: id, .. } => {
                 let Some(mut anchored) = self.anchors.get(id).copied() else {
                     return Err(at.problem("this `*name` has no `&name` anchor before it"));
                 };
                 return self.build(&mut anchored, depth + 1);
             }
             // Only a scalar without quotes and without a tag can mean null or a boolean.
-            Event::Scalar(text, ScalarStyle::Plain, _, None) => match &**text {
+            Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, tag: None, .. } => match &**text {
                 "" | "~" | "null" | "Null" | "NULL" => Value::Null,
                 // CloudFormation reads YAML 1.1, in which all of these are booleans.
                 "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Value::Text("true".to_owned()),
                 "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Value::Text("false".to_owned()),
                 _ => Value::Text(text.to_string()),
             },
-            Event::Scalar(text, ..) => Value::Text(text.to_string()),
-            Event::SequenceStart(..) => Value::List(self.build_items(next, depth)?),
+            Event::Scalar { value: text, .. } => Value::Text(text.to_string()),
+            Event::SequenceStart { .. } => Value::List(self.build_items(next, depth)?),
             // Only `MappingStart` remains, because `build_items` consumes the end events.
             _ => Value::Map(to_map(self.build_items(next, depth)?, &mut self.reader.warnings)?),
         };
@@ -287,7 +287,7 @@ impl Builder<'_> {
     /// Builds the items of a list, or the alternating names and values of a mapping, and skips the end event.
     fn build_items(&mut self, next: &mut usize, depth: usize) -> Result<Vec<TemplateNode>> {
         let mut items = Vec::new();
-        while !matches!(self.events[*next].0, Event::MappingEnd | Event::SequenceEnd) {
+        while !matches!(self.events[*next].0, Event::MappingEnd { .. } | Event::SequenceEnd { .. }) {
             items.push(self.build(next, depth + 1)?);
         }
         *next += 1;

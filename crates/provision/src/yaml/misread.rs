@@ -53,9 +53,9 @@ fn in_yaml(text: &str) -> Option<(usize, String)> {
         let mut parts = value.trim_start_matches('-').split(':');
         value.ends_with(is_unusual_space) || parts.any(|part| part.starts_with(is_lookalike))
     };
-    let (_, span) = Parser::new_from_str(text)
-        .map_while(Result::ok)
-        .find(|(event, _)| matches!(event, Event::Scalar(value, ScalarStyle::Plain, ..) if is_misread(value)))?;
+    let (_, span) = Parser::new_from_str(text).map_while(Result::ok).find(
+        |(event, _)| matches!(event, Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if is_misread(value)),
+    )?;
 
     // The value may span several lines, so search from its first.
     text.lines()

@@ -129,7 +129,7 @@ fn to_log_entry(state: &State, entry: &HistoryEntry, filter: &HistoryFilter, wit
         caller: entry.caller.clone(),
         command: entry.command.clone(),
         events: shown.map(|event| event_json(state, event)).collect(),
-        exchanges: key.map(|key| messages::exchanges(entry, key)).unwrap_or_default(),
+        exchanges: key.map_or_default(|key| messages::exchanges(entry, key)),
     }
 }
 

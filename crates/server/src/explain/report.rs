@@ -81,7 +81,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
     Denial {
         action: Some(qualified_action(evidence)),
         resource: Some(evidence.resource.clone()),
-        reason: evidence.denied.as_ref().map(ToString::to_string).unwrap_or_default(),
+        reason: evidence.denied.as_ref().map_or_default(ToString::to_string),
         policy,
         statement: deny.as_ref().map(|deny| deny.number),
         sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),

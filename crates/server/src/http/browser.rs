@@ -230,7 +230,7 @@ fn is_trusted_host(host: &str) -> bool {
         return false;
     };
     let name = authority.host().to_ascii_lowercase();
-    let name = name.strip_suffix('.').unwrap_or(&name);
+    let name = name.trim_suffix('.');
     let Some((_, last_label)) = name.rsplit_once('.') else {
         return true;
     };

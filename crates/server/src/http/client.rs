@@ -7,7 +7,6 @@
 //! of its own, each request passes through the scheduler four times. A [`Connection`] therefore polls it from the
 //! caller's task. Only [`open_streaming`] starts a task, because its bodies outlive the call that sends the request.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -103,9 +102,9 @@ struct WholeBody {
 
 impl Body for WholeBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         Pin::new(&mut self.bytes).poll_frame(cx)
     }
 

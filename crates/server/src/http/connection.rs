@@ -10,7 +10,6 @@
 
 mod streams;
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -141,8 +140,7 @@ pub(super) async fn serve(
         let (shared, activity) = (shared.clone(), activity.clone());
         let has_regular_slot = shared.admission.try_upgrade_to_regular(slot);
         let server = (!shared.drops_abandoned).then(|| activity.stages.clone());
-        let work =
-            async move { Ok::<_, Infallible>(respond(&shared, activity, info, has_regular_slot, request).await) };
+        let work = async move { Ok::<_, !>(respond(&shared, activity, info, has_regular_slot, request).await) };
         Detachable::new(Box::pin(work), is_working.clone(), server)
     });
     let mut connection = pin!(builder.serve_connection(io, service));

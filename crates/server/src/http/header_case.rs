@@ -4,7 +4,6 @@
 //! extension's type is private, and hyper creates it only when it parses a message. So this module makes hyper parse a
 //! sample request that contains every name, and copies the resulting extension to each response.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::OnceLock;
 
@@ -39,7 +38,7 @@ fn parse_sample() -> Extensions {
     let parsed = OnceLock::new();
     let service = service_fn(|request: Request<Incoming>| {
         parsed.get_or_init(|| request.extensions().clone());
-        pending::<Result<Response<Empty<Bytes>>, Infallible>>()
+        pending::<Result<Response<Empty<Bytes>>, !>>()
     });
     let stream = TokioIo::new(tokio::io::join(SAMPLE, Vec::new()));
     let mut builder = Builder::new();

@@ -225,7 +225,7 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
     let private_key = PrivateKeyDer::from_pem_slice(private_key.as_bytes())
         .map_err(|error| file_error(key, format!("the file contains no private key ({error})")))?;
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = keyrum_runtime::tls_provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(pair_error)?

@@ -89,7 +89,7 @@ async fn send_over_tls(
 ) -> Result<(Option<Vec<u8>>, String), String> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = keyrum_runtime::tls_provider();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
         .unwrap()

@@ -54,7 +54,7 @@ pub(crate) fn parse_list(form: &Form, list: &str, suffix: &str) -> Result<Vec<St
         let Some(rest) = name.strip_prefix(&prefix) else {
             continue;
         };
-        let number = || -> Option<u32> { rest.strip_prefix("member.")?.strip_suffix(suffix)?.parse().ok() };
+        let number = || -> Option<u32> { rest.strip_circumfix("member.", suffix)?.parse().ok() };
         let invalid = || ApiError::client("MalformedInput", format!("{name} is not a valid member of {list}."));
         values.insert(number().ok_or_else(invalid)?, value.clone());
     }
@@ -150,7 +150,7 @@ pub(crate) fn error_response(
         // These two keep their suffix. `ExpiredToken` without it is the error for an expired session.
         EXPIRED_WEB_IDENTITY => "ExpiredTokenException",
         "RegionDisabledException" => "RegionDisabledException",
-        code => code.strip_suffix("Exception").unwrap_or(code),
+        code => code.trim_suffix("Exception"),
     };
     let status = match error.status {
         400 if FORBIDDEN_ERRORS.contains(&code) => 403,

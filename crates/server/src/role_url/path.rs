@@ -18,7 +18,7 @@ pub fn route_path(uri: &Uri) -> &str {
 /// Returns the path and query that a request to a role URL would have at the plain endpoint.
 pub fn plain_target(uri: &Uri) -> Option<Uri> {
     let (_, rest) = split(uri.path())?;
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = uri.query().map_or_default(|query| format!("?{query}"));
     format!("{rest}{query}").parse().ok()
 }
 

@@ -68,7 +68,7 @@ impl WebIdentity {
                 "The ID Token provided is not a valid JWT. It needs the claims iss, sub, aud and exp.",
             ));
         };
-        let provider = issuer.strip_prefix("https://").unwrap_or(issuer);
+        let provider = issuer.trim_prefix("https://");
         let names = COMMON_CLAIMS.split(' ').chain(GITHUB_CLAIMS.split(' ').filter(|_| provider == GITHUB));
         let mut values: BTreeMap<_, _> = names.map(|name| (name, texts(&token[name]))).collect();
         // The authorized party takes the place of the audience, which then remains as `oaud`.

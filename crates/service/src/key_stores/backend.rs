@@ -77,7 +77,7 @@ impl BackendClients {
 
 /// Returns the host of an endpoint, in lower case.
 pub(super) fn host_of(endpoint: &str) -> String {
-    let host = endpoint.strip_prefix("https://").unwrap_or(endpoint);
+    let host = endpoint.trim_prefix("https://");
     host.to_ascii_lowercase()
 }
 

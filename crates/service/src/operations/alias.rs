@@ -126,7 +126,7 @@ fn list_aliases(
     }
 
     // A marker holds the last alias name of the previous page, and is valid only with the same key filter.
-    markers.filter = key.map(|key| key.id.to_string()).unwrap_or_default();
+    markers.filter = key.map_or_default(|key| key.id.to_string());
     let after = match markers.position(&input.page)? {
         None => None,
         Some(name) => {

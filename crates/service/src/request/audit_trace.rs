@@ -47,7 +47,7 @@ impl AuditTrace {
 
     /// Removes and returns the details collected so far.
     pub fn take(&self) -> AuditTraceData {
-        self.lock().map(|mut data| std::mem::take(&mut *data)).unwrap_or_default()
+        self.lock().map_or_default(|mut data| std::mem::take(&mut *data))
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, AuditTraceData>> {

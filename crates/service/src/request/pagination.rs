@@ -131,7 +131,7 @@ mod tests {
             loop {
                 // The items are the numbers in `0..total`, and each is its own position.
                 let last_seen = markers.position(&next).unwrap();
-                let first = last_seen.map(|bytes| bytes[0] + 1).unwrap_or_default();
+                let first = last_seen.map_or_default(|bytes| bytes[0] + 1);
                 let page = markers.page(first..total, limit, |item| vec![*item]);
                 assert!(page.items.len() <= limit);
                 seen.extend(page.items);

@@ -153,7 +153,7 @@ impl RequestQuotas {
     fn consume(&self, account: AccountId, bucket: Bucket, now: UnixMillis) -> Result<(), ServiceError> {
         let rate = u64::from(self.rates[bucket.0]);
         let counter = &self.counters(account, now)[bucket.0];
-        let count = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |counter| {
+        let count = counter.try_update(Ordering::Relaxed, Ordering::Relaxed, |counter| {
             let count = count_in(counter, now);
             (count < rate).then(|| pack_counter(now, count + 1))
         });
@@ -181,7 +181,7 @@ impl RequestQuotas {
         let counter = &self.counters(account, now)[bucket.0];
         let count_max = (1 << COUNT_BITS) - 1;
         let add = |counter| Some(pack_counter(now, (count_in(counter, now) + requests).min(count_max)));
-        let _ = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = counter.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// Returns an account's counters, and creates them if needed. At `ACCOUNTS_MAX` accounts, it first drops the idle

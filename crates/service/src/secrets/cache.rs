@@ -190,7 +190,6 @@ fn parsed_key_bytes(spec: KeySpec) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use keyrum_types::KeyId;
     use zeroize::Zeroizing;
@@ -211,7 +210,7 @@ mod tests {
         let secret = || {
             unsealed = true;
             let secret = MaterialSecret::from_bytes(Zeroizing::new([1; 32]));
-            Ok::<_, Infallible>(UsableMaterial::Secret(secret))
+            Ok::<_, !>(UsableMaterial::Secret(secret))
         };
         let Ok(_) = cache.get(key(number), MaterialId([0; 32]), secret);
         unsealed

@@ -239,7 +239,7 @@ impl MessageRecorder {
             sampling_interval: traffic.sample_every,
             messages,
         };
-        (animation, traffic.arrows.map(ArrowRecorder::finish).unwrap_or_default())
+        (animation, traffic.arrows.map_or_default(ArrowRecorder::finish))
     }
 }
 

@@ -117,7 +117,7 @@ impl Machine {
             test_clock: true,
             faults: self.cluster.service_faults.get(self.location.region).cloned(),
             domain_keys: Some(self.domain_keys.clone()),
-            key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
+            key_stores: Arc::new(key_stores.map_or_default(MockKeyStores::backends)),
             // The first Region manages the users and roles of all Regions.
             identity_home: Some(self.cluster.inventory.region(0)),
             is_added_region: self.location.region >= deployment.regions.len(),

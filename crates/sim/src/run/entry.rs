@@ -68,7 +68,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     let mut verdict = initial_verdict(&options);
 
     // The planted bug's code is on for as long as the guard lives.
-    let switches = options.planted_bug.map(PlantedBug::switches).unwrap_or_default();
+    let switches = options.planted_bug.map_or_default(PlantedBug::switches);
     let planted_bug_guard = planted::plant(&switches);
     if planted_bug_guard.is_none() && !switches.is_empty() {
         let message = "planted bugs are available only in debug builds; build without --release";
@@ -267,12 +267,12 @@ fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: 
     // A scenario can state the outcome that it expects of each check, where `True` means passed. `LIVE_CHECKS` need a
     // running cluster, so the history cannot show that they passed. Drop that expectation: the `INVARIANTS` result
     // already covers the checks made during the simulation.
-    let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
+    let mut expected = scenario.map_or_default(Scenario::expected);
     expected.retain(|name, outcome| {
         let is_covered = *outcome == CheckVerdict::True && history_checks::LIVE_CHECKS.contains(&name.as_str());
         !is_covered
     });
-    experiment.observed = scenario.map(Scenario::observed).unwrap_or_default();
+    experiment.observed = scenario.map_or_default(Scenario::observed);
     history_checks::run_checkers(experiment, expected);
 }
 

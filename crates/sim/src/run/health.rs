@@ -97,7 +97,7 @@ impl Run {
         let observation = Observation {
             size,
             following: statuses.values().filter_map(follows).collect(),
-            healthy: leader.map(|leader| self.healthy_around(leader, statuses)).unwrap_or_default(),
+            healthy: leader.map_or_default(|leader| self.healthy_around(leader, statuses)),
         };
         elections.observe(now_ms, allowance_ms, &observation)?;
 
@@ -247,7 +247,7 @@ impl Run {
         let assumptions_hold =
             rate_ratio > CLOCK_RATE_RATIO_MIN && !self.is_in_disaster() && self.damaged_disks.is_empty();
 
-        let expected = self.scenario.as_ref().map(Scenario::expected).unwrap_or_default();
+        let expected = self.scenario.as_ref().map_or_default(Scenario::expected);
         let expects_a_failure = expected.values().any(|verdict| *verdict == CheckVerdict::False);
         let accepts_a_failure =
             self.scenario.as_ref().is_some_and(|scenario| scenario.accepts_any_verdict("linearizable"));

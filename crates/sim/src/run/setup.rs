@@ -215,7 +215,7 @@ impl RunSetup<'_> {
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
             inventory,
             initial_nodes: self.nodes,
-            timing: scenario.map(|scenario| scenario.topology.timing()).unwrap_or_default(),
+            timing: scenario.map_or_default(|scenario| scenario.topology.timing()),
             tuning: Tuning::choose(rng, scenario, self.workloads, self.measures),
             scenario: scenario.cloned().map(Rc::new),
             deployment: Rc::new(self.deployment.clone()),

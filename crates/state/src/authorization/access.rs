@@ -196,7 +196,7 @@ impl<'a> CallerIdentity<'a> {
 
     /// Returns the caller's own policies, which are empty if its identity was deleted.
     fn policies(&self) -> IdentitySide<'_> {
-        self.resolved.as_ref().map(ResolvedCaller::identity_policies).unwrap_or_default()
+        self.resolved.as_ref().map_or_default(ResolvedCaller::identity_policies)
     }
 }
 

@@ -168,8 +168,7 @@ fn receive_deletion(
 ) -> Vec<Event> {
     primary_with_family(state, key)
         .filter(|(_, family)| is_current_member(family, from, incarnation))
-        .map(|(key, family)| remove_replica(state, &key, family, from, wait_start))
-        .unwrap_or_default()
+        .map_or_default(|(key, family)| remove_replica(state, &key, family, from, wait_start))
 }
 
 /// Removes a deleted replica from the roster, and starts the primary's waiting period if it waited for this replica.

@@ -360,7 +360,7 @@ pub(crate) fn take_pending(state: &mut State, key: KeyRef, material: MaterialId)
 
 fn edit_imports(state: &mut State, key: KeyRef, edit: impl FnOnce(&mut Imports)) {
     let existing = state.imports(key);
-    let mut imports = existing.map(|row| Imports::clone(row)).unwrap_or_default();
+    let mut imports = existing.map_or_default(|row| Imports::clone(row));
     edit(&mut imports);
     state.put(Row::Imports { key, imports: Arc::new(imports) });
 }

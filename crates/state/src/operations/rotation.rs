@@ -110,7 +110,7 @@ pub(crate) fn rotate_on_demand(
 ) -> Outcome {
     let material = check_on_demand(state, target, material, at)?;
     let start = |material| start_rotation(state, target.key(), &material, at, RotationKind::OnDemand, None);
-    Ok(material.map(start).unwrap_or_default())
+    Ok(material.map_or_default(start))
 }
 
 /// Decides `StartHeldRotation`. The key keeps its current material, as it does in AWS KMS while a rotation is in

@@ -10,7 +10,7 @@ use crate::state::State;
 /// Returns a copy of a key's rotation settings and history, or the default if the key has no rotation row.
 pub(crate) fn rotation_of(state: &State, key: KeyRef) -> Rotation {
     let rotation = state.rotation(key);
-    rotation.map(|rotation| Rotation::clone(rotation)).unwrap_or_default()
+    rotation.map_or_default(|rotation| Rotation::clone(rotation))
 }
 
 /// Returns the event that completes a pending rotation, and makes its material current.

@@ -125,7 +125,7 @@ pub enum Feature {
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 19;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 20;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {

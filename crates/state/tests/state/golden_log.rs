@@ -75,9 +75,9 @@ fn replay(name: &str) -> (BTreeSet<&'static str>, BTreeSet<&'static str>, usize)
     let mut commands = BTreeSet::new();
     let mut events = BTreeSet::new();
     let records = records(rest);
-    for (index, pair) in records.chunks_exact(2).enumerate() {
-        let proposal = decode_proposal(pair[0]).unwrap();
-        let expected = decode_applied(pair[1]).unwrap();
+    for (index, [proposal, applied]) in records.as_chunks().0.iter().enumerate() {
+        let proposal = decode_proposal(proposal).unwrap();
+        let expected = decode_applied(applied).unwrap();
         let applied = apply(&mut state, &proposal);
         assert_eq!(applied, expected, "entry {index}: {proposal:?}");
         commands.insert(proposal.command.name());

@@ -218,7 +218,7 @@ fn user_caller(state: &State, name: &str) -> Caller {
     let arn = existing.map_or(format!("arn:aws:iam::{account_id}:user/{name}"), |user| user.arn("aws"));
     let mut caller = Caller::root(state.region(), account_id);
     caller.arn = arn;
-    caller.details.unique_id = existing.map(|user| user.id.clone()).unwrap_or_default();
+    caller.details.unique_id = existing.map_or_default(|user| user.id.clone());
     caller
 }
 

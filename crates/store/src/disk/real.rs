@@ -122,7 +122,7 @@ impl RealDir {
         let create_lock_file = true;
         let lock = lock(path, create_lock_file)?;
         // The process that created the directories may have exited before it synced them.
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = path.parent().filter(|parent| !parent.is_empty());
         for dir in [path, parent.unwrap_or(Path::new("."))] {
             sync_directory(dir).io_context(dir.display(), "syncing the directory")?;
         }

@@ -105,7 +105,7 @@ fn row(index: u64, stamp: u64, size: usize) -> LogRow {
 /// Returns a log ID made of a row's index and contents, so that an ID stored for the wrong row is detected.
 fn log_id_of(index: u64, rows: &BTreeMap<u64, Vec<u8>>) -> Vec<u8> {
     let mut id = index.to_le_bytes().to_vec();
-    id.extend(rows.get(&index).map(|bytes| bytes[..8].to_vec()).unwrap_or_default());
+    id.extend(rows.get(&index).map_or_default(|bytes| bytes[..8].to_vec()));
     id
 }
 

@@ -69,7 +69,7 @@ fn gaps_and_patches_survive_a_power_loss() {
         let covered = checked_ranges(&open());
         // The rows that both the last finished step and the interrupted step keep must survive.
         let ranges_after = |step: usize| -> Ranges { ranges_after_step[step].iter().copied().collect() };
-        let before = finished_steps.checked_sub(1).map(ranges_after).unwrap_or_default();
+        let before = finished_steps.checked_sub(1).map_or_default(ranges_after);
         let next = ranges_after(finished_steps.min(steps.len() - 1));
         let dropped_by_next = before.without(&next);
         let must_survive = before.without(&dropped_by_next);

@@ -21,7 +21,7 @@ fn open(dir: &Path) -> Result<Store, StoreError> {
 }
 
 pub(crate) fn append(store: &Store, rows: Vec<LogRow>) -> Result<(), StoreError> {
-    let id = rows.last().map(|row| row.index.to_le_bytes().to_vec()).unwrap_or_default();
+    let id = rows.last().map_or_default(|row| row.index.to_le_bytes().to_vec());
     let (done, outcome) = mpsc::channel();
     store.append(rows, id, Box::new(move |result| done.send(result).unwrap()));
     outcome.recv_timeout(DEADLINE).expect("an append completes before the deadline")

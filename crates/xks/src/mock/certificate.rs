@@ -70,7 +70,7 @@ pub(super) fn tls_config(storage: &MockStorage) -> io::Result<Arc<ServerConfig>>
         .map_err(|error| invalid_file(CERTIFICATE, &error))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| invalid_file(KEY, &error))?;
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = keyrum_runtime::tls_provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(io::Error::other)?

@@ -116,7 +116,7 @@ pub(crate) fn version_of(encrypted: &ExternalCiphertext) -> Option<usize> {
 /// Returns the names of all keys.
 pub(crate) fn names(storage: &MockStorage) -> io::Result<Vec<String>> {
     let names = storage.names("keys")?.into_iter();
-    Ok(names.map(|name| String::from_utf8_lossy(&url_decode(&name)).into_owned()).collect())
+    Ok(names.map(|name| String::from_utf8_lossy_owned(url_decode(&name))).collect())
 }
 
 pub(crate) fn metadata(storage: &MockStorage, key: &str) -> Result<KeyMetadata, Rejection> {

@@ -315,7 +315,7 @@ async fn serve_text(
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec![HOST.to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = keyrum_runtime::tls_provider();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.der().clone()).unwrap();
     let verifier = match mutual_tls_version {

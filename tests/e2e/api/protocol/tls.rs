@@ -73,7 +73,7 @@ impl TestCa {
         let host = url.strip_prefix("https://").ok_or("not an https URL")?;
         let mut roots = RootCertStore::empty();
         roots.add(self.cert.clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = keyrum_runtime::tls_provider();
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

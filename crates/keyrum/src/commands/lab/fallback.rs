@@ -26,7 +26,7 @@ pub(super) fn choose_run(args: &LabSim) -> Result<LabSim, Failure> {
     }
 
     // If the trial ends without a verdict, the real run shows why.
-    let unexercised = run_trial(args)?.map(|verdict| verdict.unexercised_mechanisms()).unwrap_or_default();
+    let unexercised = run_trial(args)?.map_or_default(|verdict| verdict.unexercised_mechanisms());
     if unexercised.is_empty() {
         return Ok(args.clone());
     }

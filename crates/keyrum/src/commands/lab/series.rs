@@ -56,8 +56,7 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
             let mut text = series
                 .add_verdict(&verdict)
                 .filter(|_| has_failed || !args.is_search())
-                .map(|line| line + "\n")
-                .unwrap_or_default();
+                .map_or_default(|line| line + "\n");
             summary.merge(&verdict.summary);
             if let Some(measurements) = verdict.measurements.as_ref().filter(|_| detail == Detail::Full) {
                 text += &format!("seed {seed} measured:\n{}", measurements.topics_text());

@@ -60,7 +60,7 @@ pub(super) fn panels(subject: Subject<'_>, nodes: &[String]) -> Vec<Panel> {
             recorded: run.space_time.as_ref().unwrap_or(&nothing),
             nodes,
             is_busy,
-            causes: subject.comparison().map(causes).unwrap_or_default(),
+            causes: subject.comparison().map_or_default(causes),
             begins_ms: script_begins_us / 1_000,
             panel: Panel {
                 heading: format!("{name}: {status}"),

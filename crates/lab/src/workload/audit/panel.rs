@@ -75,8 +75,8 @@ impl Answer {
     /// Returns a finding in which `problem` follows a description of the request.
     pub(super) fn finding(&self, problem: impl fmt::Display) -> Finding {
         let Question { region_name, operation, input, caller, .. } = &self.question;
-        let key = input["KeyId"].as_str().map(|key| format!(" of {key}")).unwrap_or_default();
-        let role = caller.role.as_ref().map(|role| format!(" as the role {role}")).unwrap_or_default();
+        let key = input["KeyId"].as_str().map_or_default(|key| format!(" of {key}"));
+        let role = caller.role.as_ref().map_or_default(|role| format!(" as the role {role}"));
         let message = format!("{operation}{key}{role} on node {} {problem}", self.node);
         Finding::new(CHECK, message).in_region(region_name)
     }

@@ -56,15 +56,15 @@ pub(super) fn inherit(options: &mut SessionOptions, caller: &Caller) -> Result<(
         return Err(StsError::Validation(message.to_owned()));
     }
     let inherited = caller.conditions.get(TRANSITIVE_TAGS);
-    for tag in inherited.into_iter().flat_map(|tags| tags.chunks_exact(2)) {
-        if find_tag(&options.tags, &tag[0]).is_some() {
+    for [key, value] in inherited.into_iter().flat_map(|tags| tags.as_chunks().0) {
+        if find_tag(&options.tags, key).is_some() {
             return Err(StsError::InvalidParameter(
                 "One of the specified transitive tag keys can't be set because it conflicts with a transitive tag key \
                  from the calling session.",
             ));
         }
-        options.tags.push((tag[0].clone(), tag[1].clone()));
-        options.transitive_keys.push(tag[0].clone());
+        options.tags.push((key.clone(), value.clone()));
+        options.transitive_keys.push(key.clone());
     }
     check_count("tags", options.tags.len(), TAGS_MAX)
 }

@@ -172,7 +172,7 @@ pub(crate) fn event_text(event: &Event) -> String {
         }
         Event::KeyRotationStarted { key, material, at, kind, next } => {
             let material_number = material.id.0[0];
-            let next = next.map(|next| format!(" next={next}")).unwrap_or_default();
+            let next = next.map_or_default(|next| format!(" next={next}"));
             format!("{name} {} material={material_number} at={at} {kind}{next}", key.id)
         }
         Event::KeyReplicated { key, family, sent, .. } => {
