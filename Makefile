@@ -180,7 +180,7 @@ browser:
 	  $$as env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends chromium fonts-dejavu-core; \
 	} || { echo "make: could not install Chromium with apt-get; install it manually" >&2; exit 1; }
 	npm install --prefix $(TARGET)/axe-core --no-audit --no-fund --no-package-lock --no-save --loglevel error \
-	  axe-core@4.14.1
+	  axe-core@4.14.2
 
 # Checks that the tools needed for a build are installed.
 tools:

@@ -13,7 +13,7 @@ usage='usage: packages/release.sh STEP
 packages=$(cd "$(dirname "$0")" && pwd)
 target=${CARGO_TARGET_DIR:-${packages%/*}/target}
 tools=$target/publishing
-awscli=awscli==1.46.3 boto3=boto3==1.43.117 twine=twine==7.0.0
+awscli=awscli==1.46.3 boto3=boto3==1.45.15 twine=twine==7.0.0
 export PYTHONDONTWRITEBYTECODE=1
 
 fail() {
@@ -109,14 +109,14 @@ name_image() {
 }
 
 rehearse() {
-  local program wheel verdaccio=$tools/verdaccio-6.8.0
+  local program wheel verdaccio=$tools/verdaccio-6.10.4
   [[ $EUID == 0 ]] || fail 'the rehearsal creates namespaces and switches users; run it as root'
   for program in docker-registry gh ip newuidmap podman runc; do
     command -v "$program" >/dev/null ||
       fail "$program was not found; run: apt-get install docker-registry gh iproute2 podman python3-venv runc uidmap"
   done
 
-  use_tools "$boto3" "$twine" pypiserver==2.4.3 uv==0.14.0
+  use_tools "$boto3" "$twine" pypiserver==2.4.3 uv==0.14.1
   [[ -e $verdaccio/package-lock.json ]] ||
     npm install --prefix "$verdaccio" --ignore-scripts --no-audit --loglevel=error "verdaccio@${verdaccio##*-}"
   # The rehearsal's user has the system's Python, and PyYAML has a wheel for each version.

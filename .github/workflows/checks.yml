@@ -29,16 +29,16 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.tier == 'long' && 360 || 90 }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
         with:
-          # tests/released/clients.py takes the released packages from the history.
+          # tests/released/clients.py takes the last release's examples from the history.
           fetch-depth: 0
       - uses: actions/setup-node@v6
         with:
-          node-version: 22
+          node-version: 26
       - name: Install the tools
         run: |
           apt-get update -q

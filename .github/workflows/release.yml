@@ -20,6 +20,9 @@ jobs:
     runs-on: ubuntu-24.04
     steps: &build-and-test
       - uses: actions/checkout@v6
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: packages/release.sh build
       - run: packages/release.sh test target/tested
       - uses: actions/upload-artifact@v7
@@ -76,10 +79,9 @@ jobs:
       id-token: write
     steps:
       - uses: actions/checkout@v6
-      # Trusted publishing needs npm 11.5.1 and Node.js 22.14, or newer. Node.js 22 still comes with npm 10.
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       - uses: actions/download-artifact@v8
         with:
           pattern: tested-*

@@ -24,7 +24,7 @@ OUTPUT = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve() /
 TOOLS, BOOK, SITE = OUTPUT / "tools", OUTPUT / "book", OUTPUT / "site"
 PAGES = BOOK / "src"
 
-MDBOOK_VERSION = "0.5.2"
+MDBOOK_VERSION = "0.5.4"
 MERMAID_VERSION = "12.4.0"
 IMAGES = {".gif", ".jpg", ".png", ".svg"}
 # Matches a code block, a code span, or a relative link's path. Code comes first, because it contains no links.
