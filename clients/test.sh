@@ -148,11 +148,11 @@ elif ! prepare python pyproject.toml "$tools/python/.venv" install_python; then
 else
   [[ $scope == others || $scope == orders ]] || lint_python
   [[ $scope == orders ]] || test_python
-  in_each_order python .venv/bin/pytest --quiet -n 2 -o 'keyrum_flags=--seed ../controls-seed.yaml' tests/controls.py \
+  in_each_order python .venv/bin/pytest --quiet -n 2 -o 'keyrum_flags=--seed-file ../controls-seed.yaml' tests/controls.py \
     --shuffle=
 fi
-if ! node -e 'process.exitCode = Number(parseInt(process.versions.node) < 20)' 2>/dev/null || ! command -v npm >/dev/null; then
-  skip node npm 'install Node.js 20 or newer, with npm'
+if ! node -e 'process.exitCode = Number(parseInt(process.versions.node) < 26)' 2>/dev/null || ! command -v npm >/dev/null; then
+  skip node npm 'install Node.js 26 or newer, with npm'
 elif ! prepare node package.json "$tools/node/node_modules" install_node; then
   skip npm-packages npm 'check access to the npm registry'
 else

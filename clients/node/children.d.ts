@@ -1,8 +1,12 @@
+declare const _exports: {
+    interceptChildren: typeof interceptChildren;
+    latestChild: {
+        startedAt: number;
+    };
+};
+export = _exports;
 /**
  * Replaces the variables of each new child process, until the returned function is called.
  * @param {(pairs: string[]) => string[]} childVariables
  */
-export function interceptChildren(childVariables: (pairs: string[]) => string[]): () => void;
-export namespace latestChild {
-    let startedAt: number;
-}
+declare function interceptChildren(childVariables: (pairs: string[]) => string[]): () => void;

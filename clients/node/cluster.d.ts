@@ -1,3 +1,24 @@
+export { Cluster };
+export { fixtureParts };
+import { Review } from './review.js';
+import { Roles, sessionVariables } from './roles.js';
+import { RunningTests } from './running-tests.js';
+import type { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js';
+import type { FailoverOptions, Session, Workload } from './index.js';
+/**
+ * The private parts of each cluster that its fixture drives.
+ * @type {WeakMap<Cluster, {
+ *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
+ *   report: (causes: string[] | Promise<string[]>) => Promise<string>
+ * }>}
+ */
+declare const fixtureParts: WeakMap<Cluster, {
+    roles: Roles;
+    tests: RunningTests;
+    review: Review;
+    diagnose: (errors: any[]) => Promise<string[]>;
+    report: (causes: string[] | Promise<string[]>) => Promise<string>;
+}>;
 /**
  * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed. Ctrl-C
  * does not reach it, so clean-up code can still call it.
@@ -12,15 +33,16 @@
  * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process. It
  * fails to start if it requires IAM enforcement and that cluster has none.
  */
-export class Cluster {
+declare class Cluster {
+    #private;
+    /** @param {Options} [options] */
+    constructor(options?: Options);
     /**
      * Starts a cluster.
      * @param {Options} [options]
      * @returns {Promise<Cluster>}
      */
     static start(options?: Options): Promise<Cluster>;
-    /** @param {Options} [options] */
-    constructor(options?: Options);
     /**
      * Starts the cluster and waits until it accepts requests.
      * @returns {Promise<this>}
@@ -31,6 +53,8 @@ export class Cluster {
      * Outside `useCluster`, it then prints the cluster's notices, or fails with them if the cluster is `strict`.
      */
     stop(): Promise<void>;
+    /** Stops the cluster at the end of an `await using` block. */
+    [Symbol.asyncDispose](): Promise<void>;
     /** Whether the cluster's process is running. */
     get isRunning(): boolean;
     /**
@@ -199,7 +223,7 @@ export class Cluster {
      * @param {string} [other]
      * @returns {Promise<FaultScope & void>}
      */
-    cut(party: string, other?: string | undefined): Promise<FaultScope & void>;
+    cut(party: string, other?: string): Promise<FaultScope & void>;
     /**
      * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
      * @overload
@@ -207,7 +231,7 @@ export class Cluster {
      * @param {string} [other]
      * @returns {Promise<void>}
      */
-    cut(party: string, other?: string | undefined): Promise<void>;
+    cut(party: string, other?: string): Promise<void>;
     /**
      * Injects an error, a delay or a broken response into matching requests.
      * @template T
@@ -259,23 +283,23 @@ export class Cluster {
      * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
      *   connection reset, or `truncate` for half of the response body.
      * @param {Calls | string} [calls]
-     * @param {...(Calls | string)} more
+     * @param {...(Calls | string)[]} more
      * @returns {Promise<FaultScope & void>}
      */
-    answer(how: string, calls?: string | Calls | undefined, ...more: (Calls | string)[]): Promise<FaultScope & void>;
+    answer(how: string, calls?: Calls | string, ...more: (Calls | string)[]): Promise<FaultScope & void>;
     /**
      * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
      * @overload
      * @param {string} how
      * @param {Calls | string} [calls]
-     * @param {...(Calls | string)} more
+     * @param {...(Calls | string)[]} more
      * @returns {Promise<void>}
      */
-    answer(how: string, calls?: string | Calls | undefined, ...more: (Calls | string)[]): Promise<void>;
+    answer(how: string, calls?: Calls | string, ...more: (Calls | string)[]): Promise<void>;
     /**
      * Takes a Region down, for clients and for the other Regions. The default mode is `unavailable`.
-     * With `kmsOnly`, or KEYRUM_OUTAGE_KMS_ONLY=1, STS and IAM stay up. With `allServices`, which overrides that variable,
-     * the Region's requests that `--forward` passes to another emulator fail too.
+     * With `kmsOnly`, STS and IAM stay up. With `allServices`, the Region's requests that `--forward` passes to another
+     * emulator fail too.
      * @overload
      * @param {string} region
      * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean, allServices?: boolean }} [mode]
@@ -285,7 +309,7 @@ export class Cluster {
         mode?: OutageMode;
         kmsOnly?: boolean;
         allServices?: boolean;
-    } | undefined): Promise<FaultScope>;
+    }): Promise<FaultScope>;
     /**
      * Takes a Region down, for clients and for the other Regions. The default mode is `unavailable`.
      * @template T
@@ -317,7 +341,7 @@ export class Cluster {
      */
     lag(region?: string | {
         region?: string;
-    } | undefined): Promise<FaultScope>;
+    }): Promise<FaultScope>;
     /**
      * Hides new writes from reads in one Region, or by default in all Regions.
      * @template T
@@ -345,7 +369,7 @@ export class Cluster {
      */
     hold(key?: string | {
         key?: string;
-    } | undefined): Promise<FaultScope>;
+    }): Promise<FaultScope>;
     /**
      * Holds the messages between Regions, for one key ID or all keys, so that states such as `Creating` do not finish.
      * @template T
@@ -459,21 +483,11 @@ export class Cluster {
      * AWS client errors are retried, because requests can fail until a new leader is elected.
      * @template T
      * @template [Wanted=T] The type that the caller assigns the result to, which need not allow null or undefined.
-     * @overload
      * @param {() => T | Promise<T>} condition
      * @param {number} [within] The timeout in milliseconds (default: 10,000).
      * @returns {Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>}
      */
-    waitFor<T, Wanted = T>(condition: () => T | Promise<T>, within?: number | undefined): Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>;
-    /**
-     * The signature that subclasses and mocks implement.
-     * @template T
-     * @overload
-     * @param {() => T | Promise<T>} condition
-     * @param {number} [within]
-     * @returns {Promise<T>}
-     */
-    waitFor<T>(condition: () => T | Promise<T>, within?: number | undefined): Promise<T>;
+    waitFor<T, Wanted = T>(condition: () => T | Promise<T>, within?: number): Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>;
     /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
     output(): string;
     /**
@@ -482,36 +496,4 @@ export class Cluster {
      * @returns {Promise<string>}
      */
     report(): Promise<string>;
-    /** Stops the cluster at the end of an `await using` block. */
-    [Symbol.asyncDispose](): Promise<void>;
-    #private;
 }
-/**
- * The private parts of each cluster that its fixture drives.
- * @type {WeakMap<Cluster, {
- *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
- *   report: (causes: string[] | Promise<string[]>) => Promise<string>
- * }>}
- */
-export const fixtureParts: WeakMap<Cluster, {
-    roles: Roles;
-    tests: RunningTests;
-    review: Review;
-    diagnose: (errors: any[]) => Promise<string[]>;
-    report: (causes: string[] | Promise<string[]>) => Promise<string>;
-}>;
-import type { Facts } from './index.js';
-import type { Scope } from './index.js';
-import type { Session } from './index.js';
-import type { Workload } from './index.js';
-import type { FaultScope } from './index.js';
-import type { Calls } from './index.js';
-import type { OutageMode } from './index.js';
-import type { Step } from './index.js';
-import type { FailoverOptions } from './index.js';
-import type { Call } from './index.js';
-import type { ActiveFault } from './index.js';
-import type { Options } from './index.js';
-import { Roles } from "./roles.js";
-import { RunningTests } from "./running-tests.js";
-import { Review } from "./review.js";

@@ -19,7 +19,7 @@ const { Review } = require('./review.js');
 const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
 const { RunningTests } = require('./running-tests.js');
-const { ASYNC_DISPOSE, createScope, extractCallback, rejectCallbacks, runScope } = require('./scope.js');
+const { createScope, extractCallback, rejectCallbacks, runScope } = require('./scope.js');
 const { addHeaders, patchSdk } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
 const { isOn } = require('./variables.js');
@@ -166,7 +166,7 @@ class Cluster {
   }
 
   /** Stops the cluster at the end of an `await using` block. */
-  async [ASYNC_DISPOSE]() {
+  async [Symbol.asyncDispose]() {
     await this.stop();
   }
 
@@ -278,7 +278,7 @@ class Cluster {
    * @param {string} role
    * @param {string | undefined} sourceArn
    * @param {string[]} otherFlags
-   * @returns {Promise<{ session: Session, path: string | undefined }>}
+   * @returns {Promise<{ session: Session, path: string }>}
    */
   async #createSession(role, sourceArn, otherFlags) {
     // A client whose endpoint is in its options never reads the role's URL.
@@ -302,16 +302,9 @@ class Cluster {
    * @param {string[]} otherFlags
    */
   async #issue(role, sourceArn, otherFlags) {
-    const { session, path: rolePath } = await this.#createSession(role, sourceArn, otherFlags);
-    if (!rolePath) {
-      throw new KeyrumError(
-        'the `keyrum` binary is older than this package, and cannot make a child process run as a role: ' +
-          'upgrade it, or correct KEYRUM_BIN',
-      );
-    }
-
-    issuedPaths.add(rolePath);
-    return { session, path: rolePath };
+    const issued = await this.#createSession(role, sourceArn, otherFlags);
+    issuedPaths.add(issued.path);
+    return issued;
   }
 
   /**
@@ -425,7 +418,7 @@ class Cluster {
   async kill(node, ...more) {
     const [callback] = extractCallback(more);
     if (callback) return this.fault(`kill ${node}`, callback);
-    const printed = await this.#controlCommand('cluster', 'kill', node);
+    const printed = await this.#controlCommand('fault', 'kill', node);
     return /[\w-]+\/\d+/.exec(printed)?.[0] ?? node;
   }
 
@@ -458,7 +451,7 @@ class Cluster {
   async pause(node, ...more) {
     const [callback] = extractCallback(more);
     if (callback) return this.fault(`pause ${node}`, callback);
-    await this.#controlCommand('cluster', 'pause', node);
+    await this.#controlCommand('fault', 'pause', node);
   }
 
   /**
@@ -543,6 +536,7 @@ class Cluster {
     return this.#injectByCommand('cut', other == null ? [party] : [party, other], false, callback);
   }
 
+  // In an overload, TypeScript 7 takes `...T` for a rest parameter of the type `T`, so `more` has an array type.
   /**
    * Injects an error, a delay or a broken response into matching requests.
    * @template T
@@ -590,7 +584,7 @@ class Cluster {
    * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
    *   connection reset, or `truncate` for half of the response body.
    * @param {Calls | string} [calls]
-   * @param {...(Calls | string)} more
+   * @param {...(Calls | string)[]} more
    * @returns {Promise<FaultScope & void>}
    */
   /**
@@ -598,7 +592,7 @@ class Cluster {
    * @overload
    * @param {string} how
    * @param {Calls | string} [calls]
-   * @param {...(Calls | string)} more
+   * @param {...(Calls | string)[]} more
    * @returns {Promise<void>}
    */
   /**
@@ -621,8 +615,8 @@ class Cluster {
 
   /**
    * Takes a Region down, for clients and for the other Regions. The default mode is `unavailable`.
-   * With `kmsOnly`, or KEYRUM_OUTAGE_KMS_ONLY=1, STS and IAM stay up. With `allServices`, which overrides that variable,
-   * the Region's requests that `--forward` passes to another emulator fail too.
+   * With `kmsOnly`, STS and IAM stay up. With `allServices`, the Region's requests that `--forward` passes to another
+   * emulator fail too.
    * @overload
    * @param {string} region
    * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean, allServices?: boolean }} [mode]
@@ -652,8 +646,7 @@ class Cluster {
   async outage(region, ...more) {
     const [callback, mode, options] = extractCallback(more);
     const { kmsOnly, allServices, ...settings } = { ...named('mode', mode), ...named('mode', options) };
-    // An older `keyrum` binary rejects `all_services`, even if it is false.
-    const services = { kms_only: kmsOnly, all_services: allServices || undefined };
+    const services = { kms_only: kmsOnly, all_services: allServices };
     const fault = { mode: 'unavailable', ...services, ...settings, fault: 'outage', region };
     return this.#inject(fault, `outage of ${region} (${fault.mode})`, callback);
   }
@@ -933,21 +926,9 @@ class Cluster {
    * AWS client errors are retried, because requests can fail until a new leader is elected.
    * @template T
    * @template [Wanted=T] The type that the caller assigns the result to, which need not allow null or undefined.
-   * @overload
    * @param {() => T | Promise<T>} condition
    * @param {number} [within] The timeout in milliseconds (default: 10,000).
    * @returns {Promise<[NonNullable<T>] extends [Wanted] ? Wanted : T>}
-   */
-  /**
-   * The signature that subclasses and mocks implement.
-   * @template T
-   * @overload
-   * @param {() => T | Promise<T>} condition
-   * @param {number} [within]
-   * @returns {Promise<T>}
-   */
-  /**
-   * @param {() => unknown} condition
    */
   async waitFor(condition, within = 10_000) {
     // Unlike `Date`, this clock keeps running under a test framework's fake timers.
@@ -956,7 +937,7 @@ class Cluster {
       let failed;
       try {
         const value = await condition();
-        if (value) return value;
+        if (value) return /** @type {any} */ (value);
       } catch (error) {
         // The AWS SDK adds `$metadata` to every request error.
         if (!(error instanceof Error && '$metadata' in error)) throw error;
@@ -1019,4 +1000,5 @@ function camelCase(object) {
   return Object.fromEntries(Object.entries(object).map(([name, value]) => [rename(name), value]));
 }
 
-module.exports = { Cluster, fixtureParts };
+exports.Cluster = Cluster;
+exports.fixtureParts = fixtureParts;

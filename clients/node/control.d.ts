@@ -1,14 +1,9 @@
-/**
- * Returns whether the cluster accepts an unknown access key, which shows that it does not enforce IAM.
- * @param {string} endpoint
- */
-export function acceptsUnknownKey(endpoint: string): Promise<boolean>;
-/**
- * Returns whether `error` is a control API response with this HTTP status code.
- * @param {unknown} error
- * @param {number} status
- */
-export function hasStatus(error: unknown, status: number): boolean;
+declare const _exports: {
+    acceptsUnknownKey: typeof acceptsUnknownKey;
+    hasStatus: typeof hasStatus;
+    request: typeof request;
+};
+export = _exports;
 /**
  * Sends a request to the control API, and returns the parsed response body.
  * @param {string} endpoint
@@ -17,7 +12,18 @@ export function hasStatus(error: unknown, status: number): boolean;
  * @param {{ body?: object, timeout?: number }} [options] `timeout` is in milliseconds (default: none).
  * @returns {Promise<any>}
  */
-export function request(endpoint: string, method: string, path: string, { body, timeout }?: {
+declare function request(endpoint: string, method: string, path: string, { body, timeout }?: {
     body?: object;
     timeout?: number;
 }): Promise<any>;
+/**
+ * Returns whether the cluster accepts an unknown access key, which shows that it does not enforce IAM.
+ * @param {string} endpoint
+ */
+declare function acceptsUnknownKey(endpoint: string): Promise<boolean>;
+/**
+ * Returns whether `error` is a control API response with this HTTP status code.
+ * @param {unknown} error
+ * @param {number} status
+ */
+declare function hasStatus(error: unknown, status: number): boolean;

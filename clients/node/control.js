@@ -29,11 +29,20 @@ class ControlError extends KeyrumError {
 async function request(endpoint, method, path, { body, timeout } = {}) {
   const url = `${endpoint}/_keyrum/${path}`;
   const headers = body === undefined ? {} : { 'content-type': 'application/json' };
-  const { status, text } = await send(url, { method, headers, timeout }, body && JSON.stringify(body));
+  const { status, text } = await send(url, { method, headers, timeout }, body && JSON.stringify(body, wellFormed));
   const parsed = parse(text);
   if (status === 200 && parsed !== undefined) return parsed;
   const message = parsed?.error ?? parsed?.Message ?? `${method} ${url} returned ${status}: ${text.trim()}`;
   throw new ControlError(message, status);
+}
+
+/**
+ * Replaces half of a surrogate pair, as in a test's name or a truncated message, which the cluster would reject.
+ * @param {string} _name
+ * @param {unknown} value
+ */
+function wellFormed(_name, value) {
+  return typeof value === 'string' ? value.toWellFormed() : value;
 }
 
 /**

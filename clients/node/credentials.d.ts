@@ -1,4 +1,11 @@
+declare const _exports: {
+    adjustCredentials: typeof adjustCredentials;
+    expireSessions: typeof expireSessions;
+};
+export = _exports;
 export type Provider = (options?: object) => Promise<any>;
+/** Makes the clients that have assumed a role assume it again before their next request. */
+declare function expireSessions(): void;
 /**
  * Makes a client ask for its credentials before each request, instead of keeping its first ones.
  *
@@ -7,15 +14,8 @@ export type Provider = (options?: object) => Promise<any>;
  * @param {() => Promise<{ endpoint?: string, isRedirected: boolean, hasFixture: boolean }>} destination
  * @returns {(url: string) => string}
  */
-export function adjustCredentials(config: any, destination: () => Promise<{
+declare function adjustCredentials(config: any, destination: () => Promise<{
     endpoint?: string;
     isRedirected: boolean;
     hasFixture: boolean;
 }>): (url: string) => string;
-/** Makes the clients that have assumed a role assume it again before their next request. */
-export function expireSessions(): void;
-/**
- * Sets whether a client keeps the credentials of its first request, instead of following `process.env`.
- * @param {boolean} keeps
- */
-export function keepClientIdentity(keeps: boolean): void;

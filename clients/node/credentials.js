@@ -3,22 +3,12 @@
 
 const { selectedIdentity, selectedProvider } = require('./identity.js');
 const { issuedPath, kmsEndpoint } = require('./role-url.js');
-const { Roles, selectedCredentials } = require('./roles.js');
+const { Roles } = require('./roles.js');
 
 /** @typedef {(options?: object) => Promise<any>} Provider */
 
 /** Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued. */
 let generation = 0;
-
-let keepsIdentity = false;
-
-/**
- * Sets whether a client keeps the credentials of its first request, instead of following `process.env`.
- * @param {boolean} keeps
- */
-function keepClientIdentity(keeps) {
-  keepsIdentity = keeps;
-}
 
 /** Makes the clients that have assumed a role assume it again before their next request. */
 function expireSessions() {
@@ -61,11 +51,6 @@ function adjustCredentials(config, destination) {
     }
     hasOwnCredentials = Boolean(config.profile || (supplied && !isFromVariables));
     if (hasOwnCredentials) return supplied ?? own(options);
-    if (keepsIdentity) {
-      const first = await own(options);
-      // A session of `asRole` still ends with its scope.
-      if (!selectedCredentials.has(first.accessKeyId)) return first;
-    }
     const identity = selectedIdentity();
     if (selected?.identity !== identity) selected = { identity, provider: renewing(selectedProvider(config)) };
     return selected.provider(options);
@@ -79,7 +64,7 @@ function adjustCredentials(config, destination) {
   return (url) => {
     if (config.isCustomEndpoint && issuedPath(url)) return issuedPath(url);
     // The URL in the environment applies only together with the credentials there.
-    return hasOwnCredentials ? '' : issuedPath(keepsIdentity ? url : kmsEndpoint(process.env));
+    return hasOwnCredentials ? '' : issuedPath(kmsEndpoint(process.env));
   };
 }
 
@@ -108,4 +93,4 @@ function renewing(provider) {
   };
 }
 
-module.exports = { adjustCredentials, expireSessions, keepClientIdentity };
+module.exports = { adjustCredentials, expireSessions };

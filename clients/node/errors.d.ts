@@ -1,13 +1,17 @@
+export { KeyrumError };
+export { forwardWarnings };
+export { warn };
 /** Keyrum failed to start, or a Keyrum command failed. */
-export class KeyrumError extends Error {
+declare class KeyrumError extends Error {
+    name: string;
 }
-/**
- * Emits the warnings in the output of a `keyrum` command.
- * @param {string} output
- */
-export function forwardWarnings(output: string): void;
 /**
  * Emits a process warning, if there is a message.
  * @param {string | undefined} message
  */
-export function warn(message: string | undefined): void;
+declare function warn(message: string | undefined): void;
+/**
+ * Emits the warnings in the output of a `keyrum` command.
+ * @param {string} output
+ */
+declare function forwardWarnings(output: string): void;

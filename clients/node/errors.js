@@ -21,4 +21,6 @@ function forwardWarnings(output) {
   for (const [, message] of output.matchAll(/^warning: (.*)/gm)) warn(message);
 }
 
-module.exports = { KeyrumError, forwardWarnings, warn };
+exports.KeyrumError = KeyrumError;
+exports.forwardWarnings = forwardWarnings;
+exports.warn = warn;

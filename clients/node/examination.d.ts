@@ -1,7 +1,8 @@
-/**
- * A statement, or the header of a block, with the offset at which it ends. `header` is that of its enclosing block, if
- * no condition in that block precedes it. `depth` counts the blocks around it.
- */
+declare const _exports: {
+    examinesCaughtError: typeof examinesCaughtError;
+};
+export = _exports;
+import type { FailedCall } from './failed-calls.js';
 export type Statement = {
     text: string;
     end: number;
@@ -13,5 +14,4 @@ export type Statement = {
  * @param {unknown} failure
  * @param {FailedCall} call
  */
-export function examinesCaughtError(failure: unknown, call: FailedCall): boolean;
-import type { FailedCall } from './failed-calls.js';
+declare function examinesCaughtError(failure: unknown, call: FailedCall): boolean;

@@ -1,3 +1,9 @@
+declare const _exports: {
+    failedCalls: FailedCall[];
+    framesOf: typeof framesOf;
+    recordFailure: typeof recordFailure;
+};
+export = _exports;
 export type Frame = {
     name: string;
     file: string;
@@ -10,17 +16,15 @@ export type FailedCall = {
     plaintext: string;
     stacks: Frame[][];
 };
-/** @type {FailedCall[]} */
-export const failedCalls: FailedCall[];
 /**
  * Returns the frames of the test and the application in an error's stack, innermost first.
  * @param {any} error
  * @returns {Frame[]}
  */
-export function framesOf(error: any): Frame[];
+declare function framesOf(error: any): Frame[];
 /**
  * Returns the result of a call, and records its failure.
  * @param {any} input
  * @param {Promise<unknown>} response
  */
-export function recordFailure(input: any, response: Promise<unknown>): Promise<unknown>;
+declare function recordFailure(input: any, response: Promise<unknown>): Promise<unknown>;

@@ -1,19 +1,16 @@
+declare const _exports: {
+    fixture: typeof fixture;
+};
+export = _exports;
+import { Cluster, fixtureParts } from './cluster.js';
+import type { TestInfo } from './running-tests.js';
+import type { Outcome } from './summary.js';
 export type Hook = (context?: any) => Promise<void>;
-/**
- * A framework's functions that register a hook, with a timeout in milliseconds.
- *
- * `afterAll` must run its hook after the block's other hooks. `first` registers a hook ahead of those of its kind that
- * precede the fixture's, and does nothing if there are none. `postpone` runs a step after the clean-up that follows all
- * hooks, and returns whether it will.
- */
-export type Hooks = Record<"beforeAll" | "beforeEach" | "afterAll", (hook: Hook, timeout: number) => void> & {
-    first?: (kind: "beforeAll" | "beforeEach", hook: Hook, timeout: number) => void;
+export type Hooks = Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: Hook, timeout: number) => void> & {
+    first?: (kind: 'beforeAll' | 'beforeEach', hook: Hook, timeout: number) => void;
 } & {
     postpone?: (step: () => Promise<void>) => boolean;
 };
-/**
- * The steps after a test. Each takes the argument of the test's `beforeEach` hook.
- */
 export type Fixture = {
     cluster: Cluster;
     /**
@@ -43,7 +40,4 @@ export type Fixture = {
  * @param {(context?: any) => TestInfo} [describe] Receives the same argument.
  * @returns {Fixture}
  */
-export function fixture(options: import("./index.js").FixtureOptions | undefined, hooks: Hooks, classify?: (context?: any) => "alone" | "concurrent" | "subtest" | "concurrent-subtest", describe?: (context?: any) => TestInfo): Fixture;
-import { Cluster } from "./cluster.js";
-import type { Outcome } from './summary.js';
-import type { TestInfo } from './running-tests.js';
+declare function fixture(options: import('./index.js').FixtureOptions | undefined, hooks: Hooks, classify?: (context?: any) => 'alone' | 'concurrent' | 'subtest' | 'concurrent-subtest', describe?: (context?: any) => TestInfo): Fixture;

@@ -2,14 +2,12 @@
 'use strict';
 
 const { Cluster, fixtureParts } = require('./cluster.js');
-const { keepClientIdentity } = require('./credentials.js');
 const { blockEnvironment, restoreEnvironment, setEnvironment } = require('./environment.js');
 const { KeyrumError } = require('./errors.js');
 const { hasUpstream, startsWithUnseededKeys, withOwnAuditDirectory } = require('./flags.js');
 const { holdRequests, patchSdk } = require('./sdk.js');
 const { START_LIMIT } = require('./server.js');
 const { Summary } = require('./summary.js');
-const { isOn } = require('./variables.js');
 
 /** @import { TestInfo } from './running-tests.js' */
 /** @import { Outcome } from './summary.js' */
@@ -57,7 +55,6 @@ patchSdk();
 /** A cluster that is started for a block of tests, and prepared for each of them. */
 class TestCluster {
   #environment;
-  #keepsIdentity;
   #forwards;
   #needsFirstReset;
   #skipsReset;
@@ -66,20 +63,12 @@ class TestCluster {
 
   /** @param {import('./index.js').FixtureOptions} options */
   constructor(options) {
-    const {
-      environment = true,
-      reset = 'initial',
-      resetSubtests = isOn('KEYRUM_RESET_SUBTESTS'),
-      keepClientIdentity: keepsIdentity = isOn('KEYRUM_KEEP_CLIENT_IDENTITY'),
-      ...others
-    } = options;
+    const { environment = true, reset = 'initial', ...others } = options;
     if (!RESET_MODES.includes(reset)) {
       throw new KeyrumError(`the reset option is ${reset}, but must be one of: ${RESET_MODES.join(', ')}`);
     }
     this.reset = reset;
-    this.resetSubtests = resetSubtests;
     this.#environment = environment;
-    this.#keepsIdentity = keepsIdentity;
 
     const { flags = [] } = others;
     const isExplored = Boolean(process.env.KEYRUM_EXPLORE_READY_FILE);
@@ -103,7 +92,6 @@ class TestCluster {
     // The role's variables go on top of the others.
     roles.withdraw();
     if (this.#environment) setEnvironment(cluster, this.#forwards);
-    keepClientIdentity(this.#keepsIdentity);
     roles.export();
   }
 
@@ -163,8 +151,8 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   const beginTest = async (context) => {
     begun.delete(context);
     const relation = classify(context);
-    // By default, a subtest is a part of its parent, whose keys, faults and environment must stay.
-    const isPrepared = own.resetSubtests || !relation.endsWith('subtest');
+    // A subtest is a part of its parent, whose keys, faults and environment must stay.
+    const isPrepared = !relation.endsWith('subtest');
     const isConcurrent = relation.startsWith('concurrent');
     const info = describe(context);
     if (isPrepared) {

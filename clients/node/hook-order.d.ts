@@ -1,12 +1,17 @@
+declare const _exports: {
+    moveToEnd: typeof moveToEnd;
+    moveToStart: typeof moveToStart;
+};
+export = _exports;
 /**
  * @template T
  * @param {T[]} hooks
  * @param {T} hook
  */
-export function moveToEnd<T>(hooks: T[], hook: T): void;
+declare function moveToStart<T>(hooks: T[], hook: T): void;
 /**
  * @template T
  * @param {T[]} hooks
  * @param {T} hook
  */
-export function moveToStart<T>(hooks: T[], hook: T): void;
+declare function moveToEnd<T>(hooks: T[], hook: T): void;

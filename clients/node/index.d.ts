@@ -1,3 +1,9 @@
+export { Cluster };
+export { KeyrumError };
+export { findProgram };
+import { Cluster } from './cluster.js';
+import { KeyrumError } from './errors.js';
+import { findProgram } from './program.js';
 /**
  * One node's ID, addresses, data directory and process ID.
  */
@@ -31,7 +37,7 @@ export type Facts = {
     regions: Record<string, {
         nodes: Node[];
     }>;
-    stacks?: Stack[];
+    stacks?: Stack[] | undefined;
 };
 export type Options = {
     /**
@@ -188,22 +194,15 @@ export type FailoverOptions = {
  *
  * `reset` selects the state in which each test starts: `initial` (the default), `snapshot` for the state after the
  * `beforeAll` hooks, or `never` for the state that the other tests left. Concurrent tests require `never`.
- *
- * With `resetSubtests`, or KEYRUM_RESET_SUBTESTS=1, the subtests of node:test get a reset too.
- *
- * With `keepClientIdentity`, or KEYRUM_KEEP_CLIENT_IDENTITY=1, a client that has sent a request ignores a session or
- * profile that a test later puts into `process.env`.
  */
 export type FixtureOptions = Options & {
-    environment?: boolean;
-    reset?: "initial" | "snapshot" | "never";
-    resetSubtests?: boolean;
-    keepClientIdentity?: boolean;
+    environment?: boolean | undefined;
+    reset?: 'initial' | 'snapshot' | 'never' | undefined;
 };
 /**
  * How a Region fails in an outage: with HTTP status 503, with a connection reset, or with no response.
  */
-export type OutageMode = "unavailable" | "503" | "refused" | "hanging";
+export type OutageMode = 'unavailable' | '503' | 'refused' | 'hanging';
 /**
  * A handle that ends its scope when you call `clear`, or at the end of an `await using` block.
  */
@@ -300,7 +299,7 @@ export type Decision = {
     transientKey?: {
         id: string;
         state: string;
-    } | undefined;
+    };
     /**
      * Under `--require-waits`, the position, from 1, of the material that the call
      * encrypted with or began to rotate away.
@@ -383,7 +382,3 @@ export type Step = {
      */
     waiting: number;
 };
-import { Cluster } from "./cluster.js";
-import { KeyrumError } from "./errors.js";
-import { findProgram } from "./program.js";
-export { Cluster, KeyrumError, findProgram };

@@ -88,15 +88,7 @@ const { findProgram } = require('./program.js');
  *
  * `reset` selects the state in which each test starts: `initial` (the default), `snapshot` for the state after the
  * `beforeAll` hooks, or `never` for the state that the other tests left. Concurrent tests require `never`.
- *
- * With `resetSubtests`, or KEYRUM_RESET_SUBTESTS=1, the subtests of node:test get a reset too.
- *
- * With `keepClientIdentity`, or KEYRUM_KEEP_CLIENT_IDENTITY=1, a client that has sent a request ignores a session or
- * profile that a test later puts into `process.env`.
- * @typedef {Options & {
- *   environment?: boolean, reset?: 'initial' | 'snapshot' | 'never', resetSubtests?: boolean,
- *   keepClientIdentity?: boolean
- * }} FixtureOptions
+ * @typedef {Options & { environment?: boolean, reset?: 'initial' | 'snapshot' | 'never' }} FixtureOptions
  */
 
 /**
@@ -186,4 +178,6 @@ const { findProgram } = require('./program.js');
  * @property {number} waiting The number of messages that are still waiting.
  */
 
-module.exports = { Cluster, KeyrumError, findProgram };
+exports.Cluster = Cluster;
+exports.KeyrumError = KeyrumError;
+exports.findProgram = findProgram;

@@ -1,23 +1,24 @@
-/**
- * The response to an injection.
- */
+export { InjectedFaults };
+import { PendingWarnings } from './warnings.js';
+import type { Cluster, FaultScope } from './index.js';
 export type Injected = {
     number: number;
     warning?: string;
 };
 export type Callback = ((scope: FaultScope) => unknown) | undefined;
-export class InjectedFaults {
-    /**
-     * @param {Pick<Cluster, 'endpoint' | 'isRunning' | 'faults'>} cluster
-     * @param {() => unknown} currentServer Returns a value that changes when the cluster is stopped or started.
-     */
-    constructor(cluster: Pick<Cluster, "endpoint" | "isRunning" | "faults">, currentServer: () => unknown);
+declare class InjectedFaults {
+    #private;
+    warnings: PendingWarnings;
     /**
      * Descriptions of the fault scopes that have ended since the last reset or restore.
      * @type {string[]}
      */
     ended: string[];
-    warnings: PendingWarnings;
+    /**
+     * @param {Pick<Cluster, 'endpoint' | 'isRunning' | 'faults'>} cluster
+     * @param {() => unknown} currentServer Returns a value that changes when the cluster is stopped or started.
+     */
+    constructor(cluster: Pick<Cluster, 'endpoint' | 'isRunning' | 'faults'>, currentServer: () => unknown);
     /** Forgets the faults that have ended. */
     forget(): void;
     /**
@@ -40,8 +41,4 @@ export class InjectedFaults {
      * @param {Callback} callback
      */
     run({ number, warning }: Injected, describe: () => Promise<string | undefined>, callback: Callback): Promise<any>;
-    #private;
 }
-import type { FaultScope } from './index.js';
-import { PendingWarnings } from "./warnings.js";
-import type { Cluster } from './index.js';

@@ -117,4 +117,4 @@ class InjectedFaults {
   }
 }
 
-module.exports = { InjectedFaults };
+exports.InjectedFaults = InjectedFaults;

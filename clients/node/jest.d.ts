@@ -1,7 +1,8 @@
+export { useCluster };
 /** @import { Hook, Hooks } from './fixture.js' */
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
  * @param {import('./index.js').FixtureOptions} [options]
  * @returns {import('./index.js').Cluster}
  */
-export function useCluster(options?: import("./index.js").FixtureOptions): import("./index.js").Cluster;
+declare function useCluster(options?: import('./index.js').FixtureOptions): import('./index.js').Cluster;

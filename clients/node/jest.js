@@ -103,4 +103,4 @@ function hasConcurrentTest(entry) {
   return entry?.mode !== 'skip' && Boolean(entry?.concurrent || entry?.children?.some(hasConcurrentTest));
 }
 
-module.exports = { useCluster };
+exports.useCluster = useCluster;

@@ -18,14 +18,13 @@ const skipped = new WeakSet();
  * @returns {import('./index.js').Cluster}
  */
 function useCluster(options) {
-  /** @type {Set<{ fullName?: string }>} */
+  /** @type {Set<{ fullName: string }>} */
   const running = new Set();
   const ranAfterEach = new WeakSet();
   // A subtest inherits the `beforeEach` hooks of its parent.
   const classify = (/** @type {any} */ test) => {
     if (!test) return 'alone';
-    // Before Node.js 20.16, a subtest cannot be told from a concurrent test.
-    const parents = [...running].filter(({ fullName }) => !fullName || test.fullName.startsWith(`${fullName} > `));
+    const parents = [...running].filter(({ fullName }) => test.fullName.startsWith(`${fullName} > `));
     const isConcurrent = parents.length < running.size;
     running.add(test);
     test.after(() => running.delete(test));
@@ -171,8 +170,7 @@ function outcomeOf(test) {
 function describeTest(test) {
   // The runner wraps each error. A failed subtest has been reported on its own.
   const errors = () => (test.error && test.error.failureType !== 'subtestsFailed' ? [test.error.cause] : []);
-  // Node.js 18 does not expose the test's error.
-  return { name: test.fullName ?? test.name, errors: 'error' in test ? errors : undefined };
+  return { name: test.fullName, errors };
 }
 
-module.exports = { useCluster };
+exports.useCluster = useCluster;

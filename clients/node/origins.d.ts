@@ -1,5 +1,9 @@
+export { Variables };
+export { leadingArguments };
+import type { Statement } from './examination.js';
 /** The variables of a test. Whatever is not known to be an error or a constant is data. */
-export class Variables {
+declare class Variables {
+    #private;
     /** @param {Statement[]} statements All statements of the file. */
     constructor(statements: Statement[]);
     /**
@@ -17,12 +21,10 @@ export class Variables {
      * @param {string} code
      */
     hasData(code: string): boolean;
-    #private;
 }
 /**
  * Returns the first arguments in the text that follows a call's opening parenthesis.
  * @param {string} text
  * @param {number} count
  */
-export function leadingArguments(text: string, count: number): string;
-import type { Statement } from './examination.js';
+declare function leadingArguments(text: string, count: number): string;

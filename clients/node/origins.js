@@ -108,7 +108,7 @@ class Variables {
    */
   #isFixed(name, depth = DEPTH_MAX) {
     if (/^(?=[A-Z])\w*(Error|Exception)$/.test(name)) return true;
-    const declaration = new RegExp(`\\b(const|let|var|function) ${name.replaceAll('$', '\\$')}(?![\\w$])`);
+    const declaration = new RegExp(`\\b(const|let|var|function) ${RegExp.escape(name)}(?![\\w$])`);
     const declared = this.#statements.filter(({ text }) => declaration.test(text));
     const isFixed = (/** @type {Statement} */ statement) => {
       if (/^const [\w$]+ = [\d\s]+$/.test(statement.text)) return true;
@@ -164,4 +164,5 @@ function freeVariablesIn(code) {
   return variablesIn(withoutKeys).filter((name) => !locals.includes(name));
 }
 
-module.exports = { Variables, leadingArguments };
+exports.Variables = Variables;
+exports.leadingArguments = leadingArguments;

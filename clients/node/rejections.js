@@ -7,11 +7,11 @@
 const { inspect } = require('node:util');
 const { promiseHooks } = require('node:v8');
 
-/** The files that call a test's function. */
-const RUNNER = /^node:internal\/test_runner\/test$|node_modules\/(jest-circus|jest-each|@vitest\/runner)\//;
+/** The files that call a test's function. Vitest's has a generated name, so its fixture finds that file at run time. */
+const RUNNER = /^node:internal\/test_runner\/test$|node_modules\/(jest-circus|jest-each)\//;
 
-/** The files that act for their caller. Built-in functions have no file. */
-const TRANSPARENT = /^$|^node:(assert|async_hooks|internal\/promise_hooks)$|node_modules\/(@vitest\/)?(expect|chai)\//;
+/** The other files that act for their caller. Built-in functions have no file. */
+const TRANSPARENT = /^$|^node:(assert|async_hooks|internal\/promise_hooks)$|node_modules\/(@?vitest|expect|chai)\//;
 
 /** Enough frames to lead through an assertion library to the runner. */
 const FRAMES_MAX = 12;
@@ -21,19 +21,21 @@ const PROMISES_MAX = 50_000;
 
 /**
  * Watches the promises that tests wait for, until the returned function is called.
+ * @param {string | undefined} runnerFile A further file that calls a test's function.
  * @param {() => (error: unknown) => void} onWait Runs when a wait begins, and returns the listener for its rejection.
  */
-function watchRejections(onWait) {
+function watchRejections(runnerFile, onWait) {
+  const isRunner = (/** @type {NodeJS.CallSite} */ site) => fileOf(site) === runnerFile || RUNNER.test(fileOf(site));
   const tests = new Set();
   const waits = new WeakMap();
   let count = 0;
   const init = (/** @type {Promise<unknown>} */ derived, /** @type {Promise<unknown> | undefined} */ awaited) => {
     if (++count > PROMISES_MAX) return;
-    const [waiter, caller] = callSites();
-    if (!waiter || RUNNER.test(waiter.getFileName())) return;
-    const id = [waiter.getFileName(), waiter.getEnclosingLineNumber(), waiter.getEnclosingColumnNumber()].join();
+    const [waiter, caller] = callSites().filter((site) => isRunner(site) || !TRANSPARENT.test(fileOf(site)));
+    if (!waiter || isRunner(waiter)) return;
+    const id = [fileOf(waiter), waiter.getEnclosingLineNumber(), waiter.getEnclosingColumnNumber()].join();
     // The runner is on the stack only until the test's first `await`.
-    if (RUNNER.test(caller?.getFileName()) && !/^node:|\/node_modules\//.test(id)) tests.add(id);
+    if (caller && isRunner(caller) && !/^node:|\/node_modules\//.test(id)) tests.add(id);
     if (awaited && tests.has(id)) waits.set(derived, { awaited, listener: onWait() });
   };
   const before = (/** @type {Promise<unknown>} */ derived) => {
@@ -51,7 +53,7 @@ function watchRejections(onWait) {
 
 /**
  * Returns the synchronous callers, innermost first.
- * @returns {any[]}
+ * @returns {NodeJS.CallSite[]}
  */
 function callSites() {
   const { prepareStackTrace, stackTraceLimit } = Error;
@@ -59,9 +61,12 @@ function callSites() {
   Error.stackTraceLimit = FRAMES_MAX;
   const sites = /** @type {unknown} */ (new Error().stack);
   Object.assign(Error, { prepareStackTrace, stackTraceLimit });
-  return (Array.isArray(sites) ? sites : []).filter(
-    (site) => !site.isAsync() && site.getFileName() !== __filename && !TRANSPARENT.test(site.getFileName() ?? ''),
-  );
+  return (Array.isArray(sites) ? sites : []).filter((site) => !site.isAsync() && fileOf(site) !== __filename);
+}
+
+/** @param {NodeJS.CallSite} site */
+function fileOf(site) {
+  return site.getFileName() ?? '';
 }
 
 module.exports = { watchRejections };

@@ -1,10 +1,15 @@
+declare const _exports: {
+    diagnose: typeof diagnose;
+    report: typeof report;
+};
+export = _exports;
 /**
- * Returns what the cluster knows about the cause of a failed test. An older binary and a dead cluster know nothing.
+ * Returns what the cluster knows about the cause of a failed test. A dead cluster knows nothing.
  * @param {string} endpoint
  * @param {number[]} faults The numbers of the faults that were active when the test failed, but have ended since.
  * @returns {Promise<string[]>}
  */
-export function diagnose(endpoint: string, faults: number[]): Promise<string[]>;
+declare function diagnose(endpoint: string, faults: number[]): Promise<string[]>;
 /**
  * Returns the causes, the cluster's recent calls, its faults and the end of its output. A failed query is reported in
  * the text.
@@ -15,7 +20,7 @@ export function diagnose(endpoint: string, faults: number[]): Promise<string[]>;
  * @param {string} parts.output
  * @param {boolean} parts.isDetailed Whether to show the messages of failed calls, and collapse repeated calls.
  */
-export function report(endpoint: string, { causes: diagnosis, endedFaults, output, isDetailed }: {
+declare function report(endpoint: string, { causes: diagnosis, endedFaults, output, isDetailed }: {
     causes: string[] | Promise<string[]>;
     endedFaults: string[];
     output: string;

@@ -10,7 +10,7 @@ const CALLS_SHOWN = 50;
 const QUERY_LIMIT = 4000;
 
 /**
- * Returns what the cluster knows about the cause of a failed test. An older binary and a dead cluster know nothing.
+ * Returns what the cluster knows about the cause of a failed test. A dead cluster knows nothing.
  * @param {string} endpoint
  * @param {number[]} faults The numbers of the faults that were active when the test failed, but have ended since.
  * @returns {Promise<string[]>}

@@ -1,9 +1,12 @@
-export class Review {
-    /** @param {boolean} isStrict Whether a notice is a failure. */
-    constructor(isStrict: boolean);
+export { Review };
+export { printNotices };
+declare class Review {
+    #private;
+    isStrict: boolean;
     /** Whether a fixture takes the notices, which therefore outlast a stop of the cluster. */
     hasFixture: boolean;
-    isStrict: boolean;
+    /** @param {boolean} isStrict Whether a notice is a failure. */
+    constructor(isStrict: boolean);
     /**
      * Begins to collect the notices of a cluster. The explorer's cluster is never reviewed.
      * @param {string} endpoint
@@ -24,7 +27,6 @@ export class Review {
      * @param {string[]} notices
      */
     conclude(notices: string[]): void;
-    #private;
 }
 /** @param {string[]} notices */
-export function printNotices(notices: string[]): void;
+declare function printNotices(notices: string[]): void;

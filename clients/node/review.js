@@ -54,7 +54,7 @@ class Review {
   async collect(endedOnly = false) {
     if (!this.#endpoint) return;
     const options = { body: endedOnly ? { ended_only: true } : {}, timeout: REVIEW_LIMIT };
-    // An older `keyrum` binary lacks the route, and a dead cluster has already failed the test.
+    // A dead cluster has already failed the test.
     const { notices = [] } = await request(this.#endpoint, 'POST', 'review', options).catch(() => ({}));
     this.#notices.push(...notices);
   }
@@ -96,4 +96,5 @@ async function concludeAll() {
   }
 }
 
-module.exports = { Review, printNotices };
+exports.Review = Review;
+exports.printNotices = printNotices;

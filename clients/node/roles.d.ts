@@ -1,14 +1,11 @@
+export { Roles };
+export { sessionVariables };
+import type { Session } from './index.js';
 export type Environment = Record<string, string | undefined>;
-/**
- * A session of a role, and the path of the role's URL.
- */
 export type Issued = {
     session: Session;
     path: string;
 };
-/**
- * One choice of a role, or of none. A stale session is kept, so that a child is rejected instead of being root.
- */
 export type Selection = {
     role?: string | null;
     sourceArn?: string;
@@ -16,7 +13,14 @@ export type Selection = {
     valid?: Promise<Issued>;
 };
 /** The roles that are selected for one cluster. The latest selection is in effect. */
-export class Roles {
+declare class Roles {
+    #private;
+    selections: Selection[];
+    /**
+     * @param {(role: string, sourceArn?: string) => Promise<Issued>} createSession
+     * @param {Selection} initial
+     */
+    constructor(createSession: (role: string, sourceArn?: string) => Promise<Issued>, initial: Selection);
     /**
      * Returns the roles of the cluster at an endpoint, if a role is in effect there.
      * @param {string | undefined} endpoint
@@ -33,17 +37,6 @@ export class Roles {
      * @returns {Record<string, string>}
      */
     static suspendedUrls(env: Environment): Record<string, string>;
-    /**
-     * Returns whether `asRole(null)` is in effect at an endpoint, which also overrides the URL of `environmentOf`.
-     * @param {string | undefined} url
-     */
-    static "__#private@#isSuspended"(url: string | undefined): boolean;
-    /**
-     * @param {(role: string, sourceArn?: string) => Promise<Issued>} createSession
-     * @param {Selection} initial
-     */
-    constructor(createSession: (role: string, sourceArn?: string) => Promise<Issued>, initial: Selection);
-    selections: Selection[];
     /**
      * Puts a role into effect, or fails without a change.
      * @param {Selection} selection
@@ -83,17 +76,10 @@ export class Roles {
     export(): void;
     /** Removes the URL and the session from this process's environment. */
     withdraw(): void;
-    #private;
 }
-/**
- * The access keys and tokens of all selections. A client may have read one from the environment.
- * @type {Set<string | undefined>}
- */
-export const selectedCredentials: Set<string | undefined>;
 /** @param {Session} session */
-export function sessionVariables({ accessKeyId, secretAccessKey, sessionToken }: Session): {
+declare function sessionVariables({ accessKeyId, secretAccessKey, sessionToken }: Session): {
     AWS_ACCESS_KEY_ID: string;
     AWS_SECRET_ACCESS_KEY: string;
     AWS_SESSION_TOKEN: string;
 };
-import type { Session } from './index.js';

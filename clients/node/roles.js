@@ -232,4 +232,5 @@ function sessionVariables({ accessKeyId, secretAccessKey, sessionToken }) {
   return { AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey, AWS_SESSION_TOKEN: sessionToken };
 }
 
-module.exports = { Roles, selectedCredentials, sessionVariables };
+exports.Roles = Roles;
+exports.sessionVariables = sessionVariables;

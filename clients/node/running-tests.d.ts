@@ -1,12 +1,12 @@
-/**
- * A framework's view of a test. `errors` is missing if the framework does not expose them.
- */
+export { RunningTests };
 export type TestInfo = {
     name: string;
     errors?: () => any[];
+    runnerFile?: string;
 };
 /** The running tests of one cluster. */
-export class RunningTests {
+declare class RunningTests {
+    #private;
     /**
      * @param {() => string | undefined} explorer Returns the explorer's endpoint.
      * @param {(callback: () => Promise<void>) => Promise<void>} setup Runs a callback whose calls get no faults.
@@ -19,7 +19,7 @@ export class RunningTests {
      * @param {TestInfo} info
      * @param {boolean} isConcurrent
      */
-    begin({ name, errors }: TestInfo, isConcurrent: boolean): Promise<() => Promise<void>>;
+    begin({ name, errors, runnerFile }: TestInfo, isConcurrent: boolean): Promise<() => Promise<void>>;
     /** Reports a failed assertion in an `afterEach` hook. A KMS error in a cleanup says nothing about the test. */
     reportLateErrors(): Promise<void>;
     /** @param {() => unknown} condition */
@@ -29,5 +29,4 @@ export class RunningTests {
      * @param {() => any} callback
      */
     mayFail(callback: () => any): any;
-    #private;
 }

@@ -5,7 +5,7 @@ const { performance } = require('node:perf_hooks');
 const { inspect } = require('node:util');
 
 const { latestChild } = require('./children.js');
-const { hasStatus, request } = require('./control.js');
+const { request } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
 const { examinesCaughtError } = require('./examination.js');
 const { failedCalls } = require('./failed-calls.js');
@@ -13,8 +13,9 @@ const { watchRejections } = require('./rejections.js');
 const { failedAssertion, hasRaised, judge } = require('./verdict.js');
 
 /**
- * A framework's view of a test. `errors` is missing if the framework does not expose them.
- * @typedef {{ name: string, errors?: () => any[] }} TestInfo
+ * A framework's view of a test. `errors` is missing if the framework does not expose them. `runnerFile` is the file
+ * that calls the test's function, if its name is not fixed.
+ * @typedef {{ name: string, errors?: () => any[], runnerFile?: string }} TestInfo
  */
 
 /** The property that marks an error from `mayFail`. It is enumerable, because Vitest reports only a copy. */
@@ -54,14 +55,14 @@ class RunningTests {
    * @param {TestInfo} info
    * @param {boolean} isConcurrent
    */
-  async begin({ name, errors }, isConcurrent) {
+  async begin({ name, errors, runnerFile }, isConcurrent) {
     await this.reportLateErrors();
     const test = { invariants: [], isConcurrent };
     const [firstCall, acceptedCount] = [failedCalls.length, this.#acceptedCount];
     this.#running.push(test);
     if (errors) await this.#notify('test', { event: 'start' });
     if (this.#running[0] === test) this.#startedAt = performance.now();
-    const stopWatching = errors && this.#explorer() ? watchRejections(markReached) : undefined;
+    const stopWatching = errors && this.#explorer() ? watchRejections(runnerFile, markReached) : undefined;
     return async () => {
       stopWatching?.();
       this.#running = this.#running.filter((other) => other !== test);
@@ -156,12 +157,7 @@ class RunningTests {
    */
   async #notify(route, body) {
     const endpoint = this.#explorer();
-    if (!endpoint) return;
-    await request(endpoint, 'POST', `explore/${route}`, { body }).catch(async (error) => {
-      // An older `keyrum` binary lacks some routes and kinds, and takes a failure without a report as safe.
-      if (!hasStatus(error, 400) && !hasStatus(error, 404)) throw error;
-      if (![undefined, 'safe', 'unclear'].includes(body?.kind)) await this.#notify(route, { kind: 'unclear' });
-    });
+    if (endpoint) await request(endpoint, 'POST', `explore/${route}`, { body });
   }
 }
 
@@ -185,4 +181,4 @@ function requireTrue(name, result) {
   if (isUndecided) throw new TypeError(`${name} returned a collection, which is always true: use every()`);
 }
 
-module.exports = { RunningTests };
+exports.RunningTests = RunningTests;

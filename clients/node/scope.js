@@ -2,12 +2,6 @@
 'use strict';
 
 /**
- * The key that `await using` calls. Node.js has `Symbol.asyncDispose` since version 18.18.
- * @type {typeof Symbol.asyncDispose}
- */
-const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose');
-
-/**
  * Returns a handle that calls `end` when it is cleared or disposed. After `end` has succeeded, clearing does nothing.
  * @param {() => Promise<void>} end
  * @returns {import('./index.js').Scope}
@@ -20,7 +14,7 @@ function createScope(end) {
       ending = undefined;
       throw error;
     }));
-  return /** @type {any} */ ({ clear, [ASYNC_DISPOSE]: clear });
+  return { clear, [Symbol.asyncDispose]: clear };
 }
 
 /**
@@ -78,4 +72,4 @@ function isCallback(argument) {
   return typeof argument === 'function' && !('task' in argument);
 }
 
-module.exports = { ASYNC_DISPOSE, createScope, extractCallback, rejectCallbacks, runScope };
+module.exports = { createScope, extractCallback, rejectCallbacks, runScope };

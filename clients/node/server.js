@@ -159,4 +159,7 @@ function readFacts(readyFile) {
   return JSON.parse(fs.readFileSync(readyFile, 'utf8'));
 }
 
-module.exports = { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT };
+exports.DevServer = DevServer;
+exports.ExplorerServer = ExplorerServer;
+exports.POLL_INTERVAL = POLL_INTERVAL;
+exports.START_LIMIT = START_LIMIT;

@@ -1,11 +1,13 @@
-export type Outcome = "passed" | "failed" | "skipped";
+export { Summary };
+export type Outcome = 'passed' | 'failed' | 'skipped';
 /** @typedef {'passed' | 'failed' | 'skipped'} Outcome */
-export class Summary {
+declare class Summary {
+    #private;
     /**
      * @param {import('./review.js').Review} review
      * @param {boolean} sharesFaults Whether the active faults of a test stay for the next.
      */
-    constructor(review: import("./review.js").Review, sharesFaults: boolean);
+    constructor(review: import('./review.js').Review, sharesFaults: boolean);
     /**
      * Begins a test whose cluster has been prepared.
      * @param {unknown} context
@@ -21,5 +23,4 @@ export class Summary {
     end(context: unknown, outcome: Outcome): Promise<void>;
     /** Prints the summary of a cluster that has stopped. In strict mode, fails for a notice that has failed no test. */
     print(): void;
-    #private;
 }

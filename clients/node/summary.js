@@ -78,4 +78,4 @@ class Summary {
   }
 }
 
-module.exports = { Summary };
+exports.Summary = Summary;

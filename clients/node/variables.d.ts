@@ -1,5 +1,15 @@
+export { Override };
+export { isOn };
+export { realProcess };
+/**
+ * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
+ * inherits the environment of the original.
+ * @type {NodeJS.Process}
+ */
+declare const realProcess: NodeJS.Process;
 /** Sets variables in `process`, and in the real process if that is another one. */
-export class Override {
+declare class Override {
+    #private;
     /** @param {Record<string, string | undefined>} settings `undefined` unsets a variable. */
     set(settings: Record<string, string | undefined>): void;
     /**
@@ -12,16 +22,9 @@ export class Override {
      * @param {string[]} [names] The variables to restore (default: all).
      */
     undo(names?: string[]): void;
-    #private;
 }
 /**
  * Returns the value of an on/off variable.
  * @param {string} variable
  */
-export function isOn(variable: string): boolean;
-/**
- * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
- * inherits the environment of the original.
- * @type {NodeJS.Process}
- */
-export const realProcess: NodeJS.Process;
+declare function isOn(variable: string): boolean;

@@ -70,4 +70,6 @@ function isOn(variable) {
   throw new KeyrumError(`${variable} is ${value}: set it to 1 or 0`);
 }
 
-module.exports = { Override, isOn, realProcess };
+exports.Override = Override;
+exports.isOn = isOn;
+exports.realProcess = realProcess;

@@ -156,8 +156,7 @@ function failedAssertion(failure) {
     lines.push(`actual: ${actual.replace(/\s+/g, ' ')}`);
   }
 
-  // The round trip replaces half of a surrogate pair, which the explorer would reject.
-  const output = lines.map((line) => Buffer.from(line.slice(0, LINE_CHARACTERS_MAX)).toString());
+  const output = lines.map((line) => line.slice(0, LINE_CHARACTERS_MAX));
   return { location: framesOf(failure)[0]?.line ?? null, output };
 }
 

@@ -1,7 +1,7 @@
+export type SuiteHooks = Record<'beforeAll' | 'afterAll' | 'beforeEach' | 'afterEach' | 'aroundAll', Function[]>;
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
  * @param {import('./index.js').FixtureOptions} [options]
  * @returns {import('./index.js').Cluster}
  */
-export function useCluster(options?: import("./index.js").FixtureOptions): import("./index.js").Cluster;
-export type SuiteHooks = Record<"beforeAll" | "afterAll" | "beforeEach" | "afterEach" | "aroundAll", Function[]>;
+export declare function useCluster(options?: import('./index.js').FixtureOptions): import('./index.js').Cluster;

@@ -1,4 +1,6 @@
 /** The Keyrum fixture for Vitest. */
+import { getCallSites } from 'node:util';
+
 import * as vitest from 'vitest';
 
 import { fixture } from './fixture.js';
@@ -10,7 +12,9 @@ import { fixture } from './fixture.js';
 // Vitest 4.1 has moved these exports. A literal would fail the import analysis in a version without these modules.
 const FORMER_MODULES = { functions: 'vitest/suite', runners: 'vitest/runners' };
 const importFormer = (/** @type {string} */ name) => import(name).catch(() => undefined);
+/** @type {any} */
 const runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_MODULES.functions));
+/** @type {any} */
 const Runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_MODULES.runners))?.VitestTestRunner;
 
 /** @type {(suite: unknown) => SuiteHooks} */
@@ -34,10 +38,14 @@ export function useCluster(options) {
 
   const endTask = (/** @type {{ task: unknown }} */ { task }) => steps.endTest(task);
   const watched = new WeakSet();
+  /** @type {string | undefined} */
+  let runnerFile;
   /** @type {(hook: Hook) => (context: import('vitest').TestContext) => Promise<void>} */
   const forTask = (hook) => {
     // With `test.extend`, Vitest requires a hook to destructure its argument.
     return async ({ task, onTestFailed, onTestFinished }) => {
+      // The file that calls the hooks also calls the tests.
+      runnerFile ??= getCallSites(2, { sourceMap: false })[1].scriptName;
       await hook(task);
       if (watched.has(task)) return;
       watched.add(task);
@@ -55,7 +63,7 @@ export function useCluster(options) {
   };
 
   const hooks = runner && Runner ? surroundingHooks(forTask) : plainHooks(forTask);
-  const steps = fixture(options, hooks, classify, describeTest);
+  const steps = fixture(options, hooks, classify, (task) => ({ ...describeTest(task), runnerFile }));
   return steps.cluster;
 }
 

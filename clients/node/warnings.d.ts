@@ -1,7 +1,9 @@
+export { PendingWarnings };
 /** Each warning waits until its fault ends, because the test may still create the key or alias that the fault names. */
-export class PendingWarnings {
+declare class PendingWarnings {
+    #private;
     /** @param {() => Promise<import('./index.js').ActiveFault[]>} listFaults */
-    constructor(listFaults: () => Promise<import("./index.js").ActiveFault[]>);
+    constructor(listFaults: () => Promise<import('./index.js').ActiveFault[]>);
     /**
      * @param {number} number
      * @param {string | undefined} reason The cluster's warning about a new fault.
@@ -15,5 +17,4 @@ export class PendingWarnings {
     end(number: number, otherwise?: string): Promise<void>;
     /** Warns before all faults end. */
     endAll(): Promise<void>;
-    #private;
 }

@@ -44,4 +44,4 @@ class PendingWarnings {
   }
 }
 
-module.exports = { PendingWarnings };
+exports.PendingWarnings = PendingWarnings;

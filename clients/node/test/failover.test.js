@@ -13,7 +13,7 @@ const STACK = path.join(__dirname, '../../failover-stack.yaml');
 
 // Catches an option that does not reach the check, and a pass despite a finding, a typo or an unread Region.
 test('the failover assertion passes only if every selected use survives', async (t) => {
-  const cluster = await Cluster.start({ nodes: 1, flags: ['--seed', STACK] });
+  const cluster = await Cluster.start({ nodes: 1, flags: ['--seed-file', STACK] });
   t.after(() => cluster.stop());
   const kms = cluster.client(KMSClient);
   const KeyId = (await kms.send(new CreateKeyCommand({ MultiRegion: true }))).KeyMetadata?.KeyId ?? '';

@@ -98,29 +98,14 @@ test('no client is root by accident', async (context) => {
   }
 });
 
-// Catches an administrator's client that cannot be kept from following `environmentOf`, as it was in 1.4.0.
-test('an existing client keeps its identity on request', async () => {
-  for (const [options, KEYRUM_KEEP_CLIENT_IDENTITY, expected] of [
-    ['{}', '', 'existing: app'],
-    ['{}', '1', 'existing: root'],
-    ['{"keepClientIdentity":true}', '0', 'existing: root'],
-    ['{"keepClientIdentity":false}', '1', 'existing: app'],
-  ]) {
-    const args = ['test/frameworks/existing-client.js', options];
-    const { status, output } = await run(process.execPath, args, { KEYRUM_KEEP_CLIENT_IDENTITY });
-    assert.ok(status === 0 && output.includes(expected), output);
-  }
+// Catches a client that keeps the identity of its first request, although the test has applied `environmentOf`.
+test('an existing client follows the environment', async () => {
+  const { status, output } = await run(process.execPath, ['test/frameworks/existing-client.js']);
+  assert.equal(status, 0, output);
 });
 
-// Catches a suite that relies on a reset before each subtest, and cannot get one.
-test('subtests are reset on request', async () => {
-  for (const [options, KEYRUM_RESET_SUBTESTS, expected] of [
-    ['{}', '', 'keys: 1'],
-    ['{}', '1', 'keys: 0'],
-    ['{"resetSubtests":true}', '0', 'keys: 0'],
-    ['{}', 'maybe', 'set it to 1 or 0'],
-  ]) {
-    const { output } = await run(process.execPath, ['test/frameworks/subtests.js', options], { KEYRUM_RESET_SUBTESTS });
-    assert.ok(output.includes(expected), output);
-  }
+// Catches a reset before a subtest, which deletes the keys of its parent.
+test("a subtest shares its parent's state", async () => {
+  const { status, output } = await run(process.execPath, ['test/frameworks/subtests.js']);
+  assert.equal(status, 0, output);
 });

@@ -3,6 +3,7 @@
 
 const { execFile } = require('node:child_process');
 const path = require('node:path');
+const { stripVTControlCharacters } = require('node:util');
 
 const ROOT = path.dirname(__dirname);
 
@@ -24,7 +25,7 @@ function run(program, args, variables) {
   delete env.NODE_TEST_CONTEXT;
   return new Promise((resolve) => {
     const child = execFile(program, args, { cwd: ROOT, env, maxBuffer: Infinity }, (_, stdout, stderr) =>
-      resolve({ status: child.exitCode, output: stdout + stderr }),
+      resolve({ status: child.exitCode, output: stripVTControlCharacters(stdout + stderr) }),
     );
   });
 }

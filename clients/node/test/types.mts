@@ -10,11 +10,6 @@ export const mistaken: number = await cluster.waitFor(() => 'a');
 // Without a wanted type, the result has the condition's type.
 const waited = { name: await cluster.waitFor(() => ['a'].find(Boolean)) };
 waited.name = undefined;
-export class Eager extends Cluster {
-  override async waitFor<T>(condition: () => T | Promise<T>): Promise<T> {
-    return condition();
-  }
-}
 
 export const killed: string = await cluster.kill('us-east-1/leader');
 export const results: number[] = [

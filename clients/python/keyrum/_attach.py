@@ -7,7 +7,7 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
-from ._control import ControlApi, ControlError
+from ._control import ControlApi
 from ._process import read_ready_file
 from ._program import KeyrumError
 from ._scope import Scope
@@ -27,13 +27,8 @@ def explorer_facts() -> Facts | None:
 
 def notify_explorer(route: str, body: Mapping[str, object] | None = None) -> None:
     """Send a report to the explorer, if this process runs under it."""
-    try:
-        if explorer := explorer_facts():
-            ControlApi(explorer["endpoint"]).request("POST", f"explore/{route}", body)
-    except ControlError:
-        # An older `keyrum` binary lacks some routes and kinds, and takes a failure without a report as safe.
-        if body and body.get("kind") not in (None, "safe", "unclear"):
-            notify_explorer(route, {"kind": "unclear"})
+    if explorer := explorer_facts():
+        ControlApi(explorer["endpoint"]).request("POST", f"explore/{route}", body)
 
 
 def accept_failure(error: BaseException | None) -> None:

@@ -51,7 +51,7 @@ class ControlApi:
 
     def request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> Any:
         """Send a request for a path below `/_keyrum/`, and return the decoded response."""
-        content = None if body is None else json.dumps(body).encode()
+        content = None if body is None else _encode(body)
         headers = {} if body is None else {"Content-Type": "application/json"}
         status, text = self.send(method, f"/_keyrum/{path}", content, headers)
         if status != http.client.OK:
@@ -82,6 +82,11 @@ class ControlApi:
             context.check_hostname = False
             context.verify_flags = ssl.VerifyFlags(VERIFY_X509_PARTIAL_CHAIN)
         return http.client.HTTPSConnection(url.netloc, timeout=self._timeout, context=context)
+
+
+def _encode(body: Mapping[str, object]) -> bytes:
+    """Return JSON in which `?` replaces each lone surrogate, as in a test's message, which the cluster would reject."""
+    return json.dumps(body, ensure_ascii=False).encode(errors="replace")
 
 
 def _error_message(body: str) -> str:

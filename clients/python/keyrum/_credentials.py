@@ -6,7 +6,6 @@ gets a substitute, which starts empty and lasts until the next reset. The STS cl
 redirected like any other client.
 
 A client that has only the default credentials follows the environment, in which a test may select a role or a profile.
-With `keeps_identity`, it instead keeps the credentials that it was created with, as it would without Keyrum.
 """
 
 from __future__ import annotations
@@ -32,8 +31,7 @@ class ConfiguredUrl(str):
 class ClusterCredentials:
     """The substitutes for the credentials of the clients that use a cluster."""
 
-    def __init__(self, cluster: Cluster, default: DefaultIdentity, *, keeps_identity: bool) -> None:
-        self._keeps_identity = keeps_identity
+    def __init__(self, cluster: Cluster, default: DefaultIdentity) -> None:
         self._default = default
         self._selected: dict[object, Any] = {}
         self._cluster = cluster
@@ -61,12 +59,9 @@ class ClusterCredentials:
         # The URL in the environment applies only together with the credentials there.
         if not (own is None or own.method == "env" or self._follows_environment(own, AMBIENT_METHODS)):
             return ""
-        return issued_path(url if self._keeps_identity else kms_endpoint(os.environ))
+        return issued_path(kms_endpoint(os.environ))
 
     def _follows_environment(self, own: Any, unusable: tuple[str, ...]) -> bool:
-        if self._keeps_identity:
-            # A session of `as_role` still ends with its scope.
-            return _method(own) is None and getattr(own, "access_key", None) in self._cluster._roles.issued
         if own is None or _method(own) in unusable:
             return self._default.is_replaced()
         if _method(own) or own.method not in CONFIGURED_METHODS:

@@ -113,8 +113,7 @@ def explore(
     cases = [case for call in result["calls"] for case in call["cases"].values()]
     if {case["verdict"] for case in cases} == {"skipped"}:
         status = "skipped"
-    # An older `keyrum` binary reports no selectors.
-    selectors = result.get("selectors", {})
+    selectors = result["selectors"]
     reasons = [reason for reason in result["reasons"] if not _is_about_shared(reason, selectors, is_shared)]
     if status == "inconclusive" and result["calls"] and not reasons:
         status = "passed"
@@ -133,7 +132,7 @@ def _list_unclear(calls: Sequence[Mapping[str, Any]]) -> list[str]:
     for call in calls:
         for fault, case in call["cases"].items():
             if case["verdict"] == "unclear" and not case["accepted"]:
-                # An older `keyrum` binary reports no assertion.
+                # A test that has not reported its failure has no assertion.
                 assertion = case.get("assertion", {})
                 place = ": ".join(filter(None, [assertion.get("location"), *assertion.get("output", [])[:1]]))
                 operation = call["id"].split("/")[1]

@@ -5,9 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 
-# The former name of each renamed flag, which `keyrum` still accepts.
-FORMER_NAMES = {"--seed-file": "--seed", "--output": "--report"}
-
 ENFORCE_IAM = "--enforce-iam"
 
 
@@ -23,10 +20,9 @@ def extract_all(flags: Sequence[str], name: str) -> tuple[list[str], list[str]]:
     remaining = iter(flags)
     for flag in remaining:
         given, equals, joined = flag.partition("=")
-        matches = given in (name, FORMER_NAMES.get(name))
-        if matches and equals:
+        if given == name and equals:
             values.append(joined)
-        elif matches and (following := next(remaining, None)) is not None:
+        elif given == name and (following := next(remaining, None)) is not None:
             values.append(following)
         else:
             others.append(flag)

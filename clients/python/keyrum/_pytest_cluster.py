@@ -35,7 +35,6 @@ from ._pytest_settings import (
     dev_flags,
     first_region,
     item_settings,
-    keeps_client_identity,
     seed_files,
     uses_cluster,
     xdist_worker,
@@ -336,8 +335,7 @@ class ClusterPlugin:
                 return is_keyrum or (is_aws(url) and not keeps_iam and not is_moto_active())
             return url in self._endpoints or is_aws(url) or url in self._configured
 
-        keeps_identity = keeps_client_identity(self._config)
-        credentials = ClusterCredentials(self._cluster, self._default_identity, keeps_identity=keeps_identity)
+        credentials = ClusterCredentials(self._cluster, self._default_identity)
         stack.enter_context(default_region(first_region(self._config)))
         stack.enter_context(redirect_clients(endpoint, is_replaced, credentials, lambda: self._replaced_url))
 

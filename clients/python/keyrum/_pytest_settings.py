@@ -46,12 +46,6 @@ def add_options(parser: pytest.Parser) -> None:
         default=True,
     )
     parser.addini(
-        "keyrum_keep_client_identity",
-        "Whether an existing client ignores a session or profile that a test puts into the environment",
-        type="bool",
-        default=None,
-    )
-    parser.addini(
         "keyrum_strict",
         "Whether a notice fails its test, such as that of a fault that affected nothing",
         type="bool",
@@ -95,16 +89,6 @@ def first_region(config: pytest.Config) -> str:
     """Return the Region of a client that has none, before the cluster has started."""
     regions = config.getini("keyrum_regions") or [_flags.setting(config.getini("keyrum_flags"), "--regions")]
     return str(regions[0] or "us-east-1").split(",")[0]
-
-
-def keeps_client_identity(config: pytest.Config) -> bool:
-    """Return the option `keyrum_keep_client_identity`, or else the value of its variable."""
-    return _option_or_variable(config, "keyrum_keep_client_identity", "KEYRUM_KEEP_CLIENT_IDENTITY")
-
-
-def _option_or_variable(config: pytest.Config, option: str, variable: str) -> bool:
-    value = config.getini(option)
-    return value if isinstance(value, bool) else is_switched_on(variable)
 
 
 def xdist_worker(config: pytest.Config) -> str | None:
@@ -153,8 +137,9 @@ def item_settings(item: pytest.Item) -> ItemSettings:
     config = item.config
     environment, explore = config.getini("keyrum_environment"), True
     explore_args = session_explore_args(config)
+    strict = config.getini("keyrum_strict")
     try:
-        strict = _option_or_variable(config, "keyrum_strict", STRICT_VARIABLE)
+        strict = strict if isinstance(strict, bool) else is_switched_on(STRICT_VARIABLE)
     except KeyrumError as error:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
 

@@ -19,7 +19,7 @@ listeners: list[Callable[[list[str]], None]] = []
 
 
 def ask_for_lines(control: ControlApi, route: str, body: Mapping[str, object], member: str) -> list[str]:
-    """Return the lines of a review or a diagnosis. A dead cluster and an older `keyrum` binary have none."""
+    """Return the lines of a review or a diagnosis. A dead cluster has none."""
     with contextlib.suppress(KeyrumError):
         return list(control.request("POST", route, body)[member])
     return []

@@ -83,12 +83,7 @@ class Roles:
     def issue(self, role: str, source_arn: str | None, *flags: str) -> tuple[Credentials, str]:
         """Return a new session of a role, and the path of the role's URL."""
         created = self._create_session(role, source_arn, *flags)
-        if not (path := created.get("EndpointPath")):
-            raise KeyrumError(
-                "the `keyrum` binary is older than this package, and cannot make a child process run as a role: "
-                "upgrade it, or correct KEYRUM_BIN"
-            )
-
+        path = created["EndpointPath"]
         issued_paths.add(path)
         _all_roles.add(self)
         _patch_signer("botocore", "")

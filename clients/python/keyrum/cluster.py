@@ -328,8 +328,7 @@ class Cluster:
 
         `restart` or `heal` brings the node back with all acknowledged writes.
         """
-        # An older `keyrum` binary does not report the name.
-        return str(self._control.request("POST", "nodes", {"do": "kill", "node": node}).get("node", node))
+        return str(self._control.request("POST", "nodes", {"do": "kill", "node": node})["node"])
 
     def restart(self, node: str) -> None:
         """Restart a node."""
@@ -394,21 +393,18 @@ class Cluster:
         region: str,
         mode: Literal["unavailable", "503", "refused", "hanging"] = "unavailable",
         *,
-        kms_only: bool | None = None,
+        kms_only: bool = False,
         all_services: bool = False,
     ) -> FaultScope:
         """Take a Region down, for clients and for the other Regions.
 
         mode: `unavailable` or `503` responds with HTTP status 503, `refused` resets the connection, and `hanging`
             sends no response.
-        kms_only: keep STS and IAM up. By default they fail too, unless KEYRUM_OUTAGE_KMS_ONLY is 1.
+        kms_only: keep STS and IAM up. By default they fail too.
         all_services: also fail the Region's requests that `--forward` passes to another emulator, such as those of S3.
-            This overrides KEYRUM_OUTAGE_KMS_ONLY, and cannot be combined with `kms_only`.
+            This cannot be combined with `kms_only`.
         """
-        # An older `keyrum` binary rejects the member, even if it is false.
-        return self._inject(
-            fault="outage", region=region, mode=mode, kms_only=kms_only, all_services=all_services or None
-        )
+        return self._inject(fault="outage", region=region, mode=mode, kms_only=kms_only, all_services=all_services)
 
     def lag(self, region: str | None = None) -> FaultScope:
         """Keep new writes invisible, in one Region or in all Regions.
@@ -491,10 +487,8 @@ class Cluster:
             "accept_keys": accept_keys,
             "accept_aliases": accept_aliases,
             "accept_principals": accept_principals,
+            "accept_gaps": accept_gaps,
         }
-        # An older binary rejects this member.
-        if accept_gaps:
-            lists["accept_gaps"] = accept_gaps
         selectors = {name: [value] if isinstance(value, str) else list(value) for name, value in lists.items()}
         body = {"lose": lose, "to": to, "standby": dict(standby or {}), **selectors}
         report = self._control.without_timeout().request("POST", "failover/check", body)

@@ -119,17 +119,17 @@ def test_a_fault_warns_when_it_ends(keyrum_cluster: keyrum.Cluster, end: str) ->
     assert f"fault {later.number} " not in str(caught[0].message)
 
 
-@pytest.mark.parametrize("source", ["option", "variable", "command"])
-def test_an_outage_can_leave_sts_and_iam_up(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
-    """Catches an outage of KMS alone that fails an IAM write or an undeclared role, or misses the cluster's setting."""
-    monkeypatch.setenv("KEYRUM_OUTAGE_KMS_ONLY", "0" if source == "option" else "1")
+def test_a_request_may_contain_a_lone_surrogate(keyrum_cluster: keyrum.Cluster) -> None:
+    """Catches JSON that the cluster cannot parse, such as the report of a failure with an undecodable file name."""
+    with pytest.raises(keyrum.KeyrumError, match=r"Key\?"):
+        keyrum_cluster.arn("Key\udc80")
+
+
+def test_an_outage_can_leave_sts_and_iam_up() -> None:
+    """Catches an outage of KMS alone that fails an IAM write or an undeclared role."""
     with keyrum.Cluster() as cluster:
-        monkeypatch.delenv("KEYRUM_OUTAGE_KMS_ONLY")
         for region in cluster.regions:
-            if source == "command":
-                cluster.command("fault", "outage", region)
-            else:
-                cluster.outage(region, kms_only=True if source == "option" else None)
+            cluster.outage(region, kms_only=True)
             with pytest.raises(ClientError, match="ServiceUnavailable"):
                 _client(cluster, region).list_keys()
             cluster.client("sts", region).assume_role(RoleArn="arn:aws:iam::000000000000:role/a", RoleSessionName="ab")

@@ -125,7 +125,7 @@ def test_the_verdict_becomes_the_outcome(pytester: pytest.Pytester) -> None:
         [pytest]
         addopts = -n 2 --junitxml=junit.xml
         keyrum_regions = eu-west-1
-        keyrum_flags = --seed seed.yaml --audit audit --account 111122223333
+        keyrum_flags = --seed-file seed.yaml --audit audit --account 111122223333
         keyrum_explore_args = --budget 1ms
         """
     )
@@ -194,7 +194,8 @@ def test_a_required_failover_must_match_a_call(pytester: pytest.Pytester, patter
 def test_a_whole_suite_runs_under_the_explorer(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(CONFTEST)
     pytester.makepyfile(SUITE)
-    explorer = [keyrum.find_program(), "lab", "explore", "--fault=throttle", "--call=ListKeys", "--json=result.json"]
+    explorer = [keyrum.find_program(), "lab", "explore", "--fault=throttle", "--call=ListKeys"]
+    explorer += ["--json-file=result.json"]
     assert pytester.run(*explorer, "--", sys.executable, "-m", "pytest", "--keyrum-explore").ret == 1
     (finding,) = json.loads((pytester.path / "result.json").read_text())["findings"]
     assert "ListKeys" in finding["replay"]
@@ -338,7 +339,7 @@ def test_a_marker_replaces_the_seed_file(pytester: pytest.Pytester) -> None:
 def test_seed_flags_keep_their_meaning() -> None:
     """Catches a lost seed file of the same level, and a Python value that a template's condition would misread."""
     closer = ["--seed-file=b", "--seed-file", "c"]
-    assert override(["--seed", "a", "--nodes=1"], closer) == ["--nodes=1", *closer]
+    assert override(["--seed-file", "a", "--nodes=1"], closer) == ["--nodes=1", *closer]
     assert override(closer, ["--nodes=1"]) == [*closer, "--nodes=1"]
     values = json.loads('{"A": true, "B": ["x", 1]}')
     assert for_seeds([], values) == ["--seed-parameter=A=true", "--seed-parameter=B=x,1"]
@@ -346,7 +347,7 @@ def test_seed_flags_keep_their_meaning() -> None:
 
 @pytest.mark.gate
 def test_dev_flags_become_explorer_arguments() -> None:
-    flags = "--seed s.yaml --audit=a --audit-required --tls-cert c --tls-key k --account 1 --request-quotas=0.1"
+    flags = "--seed-file s.yaml --audit=a --audit-required --tls-cert c --tls-key k --account 1 --request-quotas=0.1"
     assert cluster_arguments(["--require-waits", *flags.split(), "--seed-file=b=t.yaml"]) == [
         "--seed-file=s.yaml",
         "--seed-file=b=t.yaml",

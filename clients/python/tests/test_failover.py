@@ -14,7 +14,7 @@ STACK = Path(__file__).parents[2] / "failover-stack.yaml"
 @pytest.mark.gate
 def test_the_assertion_passes_only_if_every_selected_use_survives() -> None:
     """Catches an option that does not reach the check, and a pass despite a finding, a typo or an unread Region."""
-    with keyrum.Cluster(nodes=1, flags=["--seed", str(STACK)]) as cluster:
+    with keyrum.Cluster(nodes=1, flags=["--seed-file", str(STACK)]) as cluster:
         kms = cluster.client("kms")
         key = kms.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
         kms.replicate_key(KeyId=key, ReplicaRegion="eu-west-1")

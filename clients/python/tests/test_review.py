@@ -5,13 +5,11 @@ from __future__ import annotations
 import json
 import re
 import sys
-from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 
 import keyrum
-from keyrum._control import ControlApi
 from keyrum._diagnostics import sections
 
 IDLE = """
@@ -179,20 +177,6 @@ def test_a_cluster_that_is_never_stopped_reports_at_exit(pytester: pytest.Pytest
     """Catches notices that need a call of `stop`."""
     result = pytester.run(sys.executable, "-c", "import keyrum; keyrum.Cluster().start().answer('reset', 'Sign')")
     result.stderr.fnmatch_lines(["keyrum: fault * affected nothing: *"])
-
-
-def test_an_older_binary_has_no_notices(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    """Catches an error about a route that release 1.9.0 lacks."""
-    send = ControlApi.send
-
-    def send_to_older(control: ControlApi, method: str, path: str, *more: Any) -> tuple[int, str]:
-        return send(control, method, re.sub("review|diagnosis", "unknown", path), *more)
-
-    monkeypatch.setattr(ControlApi, "send", send_to_older)
-    with keyrum.Cluster(["us-east-1"], strict=True) as cluster:
-        cluster.outage("us-east-1")
-        assert cluster._diagnose(None) == []
-    assert capsys.readouterr().err == ""
 
 
 @pytest.mark.gate

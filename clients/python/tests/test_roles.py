@@ -10,7 +10,6 @@ from subprocess import PIPE, Popen
 import pytest
 
 import keyrum
-from keyrum._program import find_program
 
 STACK = Path(__file__).parents[2] / "app-stack.yaml"
 
@@ -93,7 +92,7 @@ def test_it(keyrum_cluster, monkeypatch):
 
     for variable, value in keyrum_cluster.environment_of("app").items():
         monkeypatch.setenv(variable, value)
-    assert {name(client.get_caller_identity()) for client in (existing, imported)} == {os.environ["EXPECTED"]}
+    assert {name(client.get_caller_identity()) for client in (existing, imported)} == {"app"}
     assert {child(), name(boto3.client("sts").get_caller_identity())} == {"app"}
 """
 
@@ -143,19 +142,10 @@ def test_no_client_is_root_by_accident(
     result.assert_outcomes(passed=1 if is_for_suite else 7)
 
 
-@pytest.mark.parametrize(
-    ("variable", "option", "expected"),
-    [("", None, "app"), ("1", None, "root"), ("0", "true", "root"), ("1", "false", "app")],
-)
-def test_an_existing_client_can_keep_its_identity(
-    project: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, variable: str, option: str | None, expected: str
-) -> None:
-    """Catches an administrator's client that cannot be kept from following `environment_of`, as it was in 1.4.0."""
-    monkeypatch.setenv("KEYRUM_KEEP_CLIENT_IDENTITY", variable)
-    monkeypatch.setenv("EXPECTED", expected)
+def test_an_existing_client_follows_the_environment(project: pytest.Pytester) -> None:
+    """Catches a client that keeps its first identity, although the test has applied `environment_of`."""
     project.makepyfile(CLIENTS + EXISTING_CLIENT)
-    arguments = ["-o", f"keyrum_keep_client_identity={option}"] if option else []
-    project.runpytest_subprocess(*arguments).assert_outcomes(passed=1)
+    project.runpytest_subprocess().assert_outcomes(passed=1)
 
 
 @pytest.mark.parametrize("way", ["flag", "profile"])
@@ -181,22 +171,6 @@ def test_a_missing_role_is_an_error() -> None:
         cluster.reset()
         with pytest.raises(keyrum.KeyrumError, match="AWSServiceRoleForRDS does not exist"):
             cluster.client().list_keys()
-
-
-def test_an_older_binary_is_an_error(tmp_path: Path) -> None:
-    """Catches a selection that goes on without its URL, so that a child with made-up keys would be root."""
-    older = tmp_path / "keyrum"
-    older.write_text(
-        f"""#!/bin/sh
-[ "$1" = identity ] || exec "{find_program(None)}" "$@"
-"{find_program(None)}" "$@" | sed s/EndpointPath/Unknown/
-"""
-    )
-    older.chmod(0o755)
-    with keyrum.Cluster(seed_files=[STACK], program=older) as cluster:
-        for select in (cluster.as_role, cluster.environment_of):
-            with pytest.raises(keyrum.KeyrumError, match="older than this package"):
-                select("app")
 
 
 def test_a_role_url_ends_with_its_scope_without_the_fixture() -> None:

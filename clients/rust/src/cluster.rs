@@ -117,7 +117,7 @@ impl Cluster {
     /// Kills a node as if it had crashed. [`restart`](Self::restart) or [`heal`](Self::heal) brings it back with all
     /// acknowledged writes.
     pub fn kill(&self, node: &str) -> Result<(), Error> {
-        self.control(&["cluster", "kill", node])
+        self.control(&["fault", "kill", node])
     }
 
     /// Restarts a node.
@@ -127,7 +127,7 @@ impl Cluster {
 
     /// Pauses a node. Its connections stay open, but it stops responding.
     pub fn pause(&self, node: &str) -> Result<(), Error> {
-        self.control(&["cluster", "pause", node])
+        self.control(&["fault", "pause", node])
     }
 
     /// Resumes a paused node.

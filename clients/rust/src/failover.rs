@@ -20,8 +20,6 @@ pub struct Failover {
     accept_keys: Vec<String>,
     accept_aliases: Vec<String>,
     accept_principals: Vec<String>,
-    /// An older binary rejects this member.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     accept_gaps: Vec<String>,
     standby: BTreeMap<String, String>,
 }

@@ -84,7 +84,7 @@ impl Cluster {
         report
     }
 
-    /// Returns what Keyrum knows about the cause of a failure. A cluster that is older than 1.10.0 knows nothing.
+    /// Returns what Keyrum knows about the cause of a failure. A cluster that has stopped knows nothing.
     fn causes(&self) -> Vec<String> {
         if self.is_explored() {
             return Vec::new();

@@ -28,7 +28,7 @@ pub(crate) fn is_strict_by_default() -> Result<bool, Error> {
 }
 
 impl Cluster {
-    /// Returns the notices since the last reset. There are none if the cluster has stopped, or is older than 1.10.0.
+    /// Returns the notices since the last reset. There are none if the cluster has stopped.
     pub(crate) fn review(&self) -> Review {
         if self.is_explored() {
             return Review::default();

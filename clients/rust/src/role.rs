@@ -62,17 +62,9 @@ impl Cluster {
     pub fn as_role(&self, role: &str, source_arn: Option<&str>) -> Result<Role, Error> {
         let generation = self.commands.generation.load(Ordering::Relaxed);
         let created = self.commands.create_session(role, source_arn, LASTING)?;
-        let Some(path) = created.endpoint_path else {
-            return Err(Error(
-                "the `keyrum` binary is older than this package, and cannot make a child process run as a role: \
-                 upgrade it, or correct KEYRUM_BIN"
-                    .to_owned(),
-            ));
-        };
-
         Ok(Role {
             commands: self.commands.clone(),
-            endpoint: format!("{}{path}", self.endpoint()),
+            endpoint: format!("{}{}", self.endpoint(), created.endpoint_path),
             name: role.to_owned(),
             source_arn: source_arn.map(str::to_owned),
             latest: Arc::new(Mutex::new(Some((generation, created.credentials)))),

@@ -40,8 +40,8 @@ impl Cluster {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CreatedSession {
     pub(crate) credentials: Session,
-    /// The path of the role's URL. An older `keyrum` binary has none.
-    pub(crate) endpoint_path: Option<String>,
+    /// The path of the role's URL.
+    pub(crate) endpoint_path: String,
 }
 
 impl Commands {

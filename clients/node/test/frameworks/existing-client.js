@@ -1,4 +1,4 @@
-/** Prints who an existing client is once `environmentOf` is in `process.env`. The argument has the fixture's options. */
+/** Checks who an existing client is once `environmentOf` is in `process.env`. */
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -10,7 +10,7 @@ const { useCluster } = require('../../node-test.js');
 const { callerOf } = require('../caller.js');
 const { STACK } = require('../isolation.js');
 
-const cluster = useCluster({ seedFiles: [STACK], ...JSON.parse(process.argv[2]) });
+const cluster = useCluster({ seedFiles: [STACK] });
 
 test('an existing client', async () => {
   const existing = new KMS();
@@ -19,5 +19,5 @@ test('an existing client', async () => {
 
   Object.assign(process.env, await cluster.environmentOf('app'));
   assert.equal(await callerOf(new KMS()), 'app');
-  console.log('existing:', await callerOf(existing));
+  assert.equal(await callerOf(existing), 'app');
 });

@@ -13,5 +13,5 @@ else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);
 else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll, beforeEach, afterEach, afterAll, forgetModules: jest.resetModules });
-else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect });
+else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect, spy: jest.fn });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

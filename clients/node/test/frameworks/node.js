@@ -1,6 +1,6 @@
 'use strict';
 
-const { after, afterEach, before, beforeEach, describe, test } = require('node:test');
+const { after, afterEach, before, beforeEach, describe, mock, test } = require('node:test');
 
 const { useCluster } = require('../../node-test.js');
 const { hooks } = require('./hooks.js');
@@ -16,5 +16,5 @@ else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);
 else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll: before, beforeEach, afterEach, afterAll: after });
-else if (process.env.VERDICTS) verdicts(useCluster(), { test });
+else if (process.env.VERDICTS) verdicts(useCluster(), { test, spy: (body) => mock.fn(body) });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

@@ -102,6 +102,7 @@ const EXAMINATIONS = {
       await PROGRAMS.correctWraps([]);
     } catch (error) {
       if (error.code !== 403) {
+        // eslint-disable-next-line preserve-caught-error -- With a cause, the failure would carry the call's error.
         throw new Error('wrong error');
       }
     }
@@ -187,9 +188,9 @@ const EXAMINATIONS = {
 
 /**
  * @param {import('../../index.js').Cluster} cluster
- * @param {{ test: Function, expect?: Function }} framework
+ * @param {{ test: Function, expect?: Function, spy: Function }} framework
  */
-function verdicts(cluster, { test, expect }) {
+function verdicts(cluster, { test, expect, spy }) {
   const define = (name, body) => new RegExp(process.env.VERDICTS).test(name) && test(name, body);
   for (const [programName, program] of Object.entries(PROGRAMS)) {
     for (const way of ['block', 'invariant', 'undeclared']) {
@@ -231,6 +232,9 @@ function verdicts(cluster, { test, expect }) {
   }
   for (const [name, examine] of Object.entries(EXAMINATIONS)) define(`${name} examined`, examine.bind(null, expect));
   define('buggyLoses returned', () => PROGRAMS.buggyLoses([]));
+  // The framework calls this function too, but it is not a test.
+  const swallow = async () => void (await encrypt().catch(() => {}));
+  define('buggyLoses in a spy', async () => void (await spy(swallow)()));
   define('buggyLoses detached', () => new Promise((end) => setImmediate(() => encrypt().catch(() => end()))));
   const request = "new (require('@aws-sdk/client-kms').KMS)({ maxAttempts: 1 }).createKey({})";
   for (const [name, code] of Object.entries({ correct: request, buggy: `${request}.catch(() => {})` })) {

@@ -1,4 +1,4 @@
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest';
 
 import { useCluster } from '../../vitest.mjs';
 import { hooks } from './hooks.js';
@@ -13,5 +13,5 @@ else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);
 else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll, beforeEach, afterEach, afterAll, hasCleanUps: true });
-else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect });
+else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect, spy: vi.fn });
 else suite(useCluster({ regions: ['eu-west-1'] }), test.extend({ unused: 0 }));
