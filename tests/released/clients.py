@@ -1,22 +1,21 @@
 #!/usr/bin/env python3
-"""Runs the README examples of recent releases' Python, npm and Rust packages against the binary in KEYRUM_BIN.
+"""Runs the last release's README examples on this version's Python, npm and Rust packages and the binary in KEYRUM_BIN.
 
     clients/test.sh              # installs boto3, pytest, the AWS SDK and Vitest, which this script reuses
-    tests/released/clients.py [latest|earlier]
+    tests/released/clients.py
 
-A user can keep an older package while `KEYRUM_BIN` or the `PATH` supplies a newer binary. Each release's packages come
-from Git, so a shallow clone skips them, and says so.
+A program that follows the last release's manual must keep working. The READMEs come from Git, so a shallow clone skips
+the check, and says so.
 
 Most examples are fragments. Each section of a README therefore has a *frame* in `frames/`: a test file whose line
 `# EXAMPLE` or `// EXAMPLE` is replaced by the section's code. A section with code but without a frame is an error.
 
-The Rust crates are compiled with `rustc` against the libraries of the `e2e` tests, because a Cargo project of their own
-would build the AWS SDK again.
+The Rust examples are compiled with `rustc` against the libraries of the `e2e` tests, because a Cargo project of their
+own would build the AWS SDK again.
 """
 
 from __future__ import annotations
 
-import functools
 import json
 import os
 import re
@@ -28,19 +27,13 @@ import textwrap
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+CLIENTS = ROOT / "clients"
 FRAMES = Path(__file__).resolve().parent / "frames"
 TOOLS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "clients"
 PYTHON = TOOLS / "python/.venv/bin/python"
 NODE_MODULES = TOOLS / "node/node_modules"
 
-RELEASES = {
-    "1.9.0": "83d206d1",
-    "1.8.0": "88bea0c4",
-    "1.7.0": "49b63d4a",
-    "1.6.0": "a7bc8f18",
-    "1.5.0": "c01b2104",
-    "1.4.0": "fb273ad7",
-}
+RELEASE, RELEASE_COMMIT = "1.10.0", "12cd9475"
 # Ends a command that hangs.
 COMMAND_SECONDS_MAX = 600
 # The explorer tries only this fault, because each of its cases starts the test runner again.
@@ -67,20 +60,20 @@ RUST_FRAMES: dict[str, str | None] = {
     "Assert that keys survive the loss of a Region": "failover.rs.txt",
     "Find the failures that break a test": "explored.rs.txt",
 }
-# The crates that the Rust packages and their frames use.
-RUST_LIBRARIES = ["aws_sdk_kms", "aws_smithy_http_client", "serde", "serde_json", "tokio"]
+# The crates that the Rust examples and their frames use.
+RUST_LIBRARIES = ["aws_sdk_kms", "aws_smithy_http_client", "keyrum", "tokio"]
 
 
 class CheckError(Exception):
-    """A released package does not work with the binary, or its examples cannot be run."""
+    """An example fails, or cannot be run."""
 
 
-def examples(readme: Path, language: str) -> dict[str, str]:
+def examples(readme: str, language: str) -> dict[str, str]:
     """Return the code of each section of a README that has any, by the section's heading."""
     found: dict[str, str] = {}
     heading = ""
     heading_or_block = re.compile(r"^#+ (?P<heading>[^\n]+)|^```(?P<language>\w*)\n(?P<code>.*?)^```$", re.M | re.S)
-    for match in heading_or_block.finditer(readme.read_text()):
+    for match in heading_or_block.finditer(readme):
         if match["heading"]:
             heading = match["heading"]
         elif match["language"] == language:
@@ -88,10 +81,10 @@ def examples(readme: Path, language: str) -> dict[str, str]:
     return found
 
 
-def framed_examples(package: Path, language: str, frames: dict[str, str | None]) -> dict[str, str]:
-    """Return a complete test file for each section of a package's README that has code, by the section's heading."""
+def framed_examples(readme: str, language: str, frames: dict[str, str | None]) -> dict[str, str]:
+    """Return a complete test file for each section of a README that has code, by the section's heading."""
     files = {}
-    for heading, code in examples(package / "README.md", language).items():
+    for heading, code in examples(readme, language).items():
         if heading not in frames:
             raise CheckError(f"the section {heading!r} has no frame; add one in {FRAMES}")
 
@@ -135,18 +128,15 @@ def run(command: list[str | Path], project: Path, variables: dict[str, str]) -> 
         raise CheckError(f"`{' '.join(map(str, command))}` exited with {done.returncode}:\n{done.stdout}{done.stderr}")
 
 
-def check_python(package: Path, project: Path, binary: str) -> int:
-    """Run the examples of a Python package, and explore those about failures. Return the number of sections."""
-    files = framed_examples(package, "python", PYTHON_FRAMES)
+def check_python(readme: str, project: Path, binary: str) -> int:
+    """Run the examples of the Python README, and explore those about failures. Return the number of sections."""
+    files = framed_examples(readme, "python", PYTHON_FRAMES)
     for heading, text in files.items():
         (project / f"test_{file_stem(heading)}.py").write_text(text)
     shutil.copy(FRAMES / "invariant.py.txt", project / "test_invariant.py")
 
-    # The tools' environment has the current package, which the released one must hide.
-    variables = {"KEYRUM_BIN": binary, "PYTHONPATH": str(package)}
-    is_released = f"import keyrum; assert keyrum.__file__.startswith({str(package)!r}), keyrum.__file__"
-    run([PYTHON, "-c", is_released], project, variables)
-
+    # The tools' environment has a copy of the package, which may be stale.
+    variables = {"KEYRUM_BIN": binary, "PYTHONPATH": str(CLIENTS / "python"), "PYTHONDONTWRITEBYTECODE": "1"}
     pytest: list[str | Path] = [PYTHON, "-m", "pytest", "--quiet", "-o", "keyrum_flags=--seed-file stack.yaml"]
     run(pytest, project, variables)
     explored = [f"test_{file_stem('Explore failures')}.py", "test_invariant.py"]
@@ -154,17 +144,16 @@ def check_python(package: Path, project: Path, binary: str) -> int:
     return len(files)
 
 
-def check_node(package: Path, project: Path, binary: str) -> int:
-    """Run the examples of an npm package, and explore the one about failures. Return the number of sections."""
+def check_node(readme: str, project: Path, binary: str) -> int:
+    """Run the examples of the npm README, and explore the one about failures. Return the number of sections."""
     modules = project / "node_modules"
-    shutil.copytree(package, modules / "keyrum")
+    shutil.copytree(CLIENTS / "node", modules / "keyrum", ignore=shutil.ignore_patterns("node_modules", "test"))
     for tool in ["@aws-sdk", "@smithy", "vitest"]:
         (modules / tool).symlink_to(NODE_MODULES / tool)
 
-    # Vitest compiles TypeScript files, which lets them use `await using` with any version of Node.js.
-    files = framed_examples(package, "js", NODE_FRAMES)
+    files = framed_examples(readme, "js", NODE_FRAMES)
     for heading, text in files.items():
-        name = "explored.mjs" if "keyrum/node-test';" in text else f"{file_stem(heading)}.test.ts"
+        name = "explored.mjs" if "keyrum/node-test';" in text else f"{file_stem(heading)}.test.mjs"
         (project / name).write_text(text)
 
     variables = {"KEYRUM_BIN": binary}
@@ -174,7 +163,6 @@ def check_node(package: Path, project: Path, binary: str) -> int:
     return len(files)
 
 
-@functools.cache
 def rust_library_flags() -> list[str]:
     """Build the `e2e` tests if necessary, and return the `rustc` flags that link their libraries."""
     build = [os.environ.get("CARGO", "cargo"), "test", "--workspace", "--no-run", "--test=e2e"]
@@ -183,20 +171,23 @@ def rust_library_flags() -> list[str]:
         raise CheckError(f"the `e2e` tests do not build:\n{done.stderr}")
 
     # A library that a procedural macro uses too has a second, unoptimized copy.
-    artifacts = [message for message in map(json.loads, done.stdout.splitlines()) if "filenames" in message]
-    artifacts.sort(key=lambda artifact: artifact["profile"]["opt_level"])
-    files = {artifact["target"]["name"]: Path(artifact["filenames"][0]) for artifact in artifacts}
-    return [f"-Ldependency={files['serde'].parent}", *(f"--extern={name}={files[name]}" for name in RUST_LIBRARIES)]
+    messages = map(json.loads, done.stdout.splitlines())
+    libraries = [message for message in messages if "filenames" in message and not message["executable"]]
+    libraries.sort(key=lambda library: library["profile"]["opt_level"])
+    files = {library["target"]["name"]: library["filenames"] for library in libraries}
+
+    # Cargo gives each crate its own directory.
+    directories = {Path(file).parent for library in libraries for file in library["filenames"]}
+    search_path = [f"-Ldependency={directory}" for directory in sorted(directories)]
+    return [*search_path, *(f"--extern={name}={file}" for name in RUST_LIBRARIES for file in files[name])]
 
 
-def check_rust(package: Path, project: Path, binary: str) -> int:
-    """Run the examples of a Rust package, and explore the one about failures. Return the number of sections."""
-    files = framed_examples(package, "rust", RUST_FRAMES)
+def check_rust(readme: str, project: Path, binary: str) -> int:
+    """Run the examples of the Rust README, and explore the one about failures. Return the number of sections."""
+    files = framed_examples(readme, "rust", RUST_FRAMES)
     (project / "examples.rs").write_text("\n".join([(FRAMES / "prelude.rs.txt").read_text(), *files.values()]))
 
-    rustc: list[str | Path] = ["rustc", "--edition=2024", *rust_library_flags()]
-    run([*rustc, "--crate-type=lib", "--crate-name=keyrum", package / "src/lib.rs"], project, {})
-    run([*rustc, "--test", "--extern=keyrum=libkeyrum.rlib", "examples.rs"], project, {})
+    run(["rustc", "--edition=2024", *rust_library_flags(), "--test", "examples.rs"], project, {})
 
     variables = {"KEYRUM_BIN": binary}
     run(["./examples"], project, variables)
@@ -204,33 +195,36 @@ def check_rust(package: Path, project: Path, binary: str) -> int:
     return len(files)
 
 
-def check_release(version: str, commit: str, binary: str, scratch: Path) -> bool:
-    """Check the packages of a release, print a line for each, and return whether none has failed."""
-    git = ["git", "-C", str(ROOT)]
-    if subprocess.run([*git, "cat-file", "-e", commit], capture_output=True, check=False).returncode != 0:
-        print(f"skipped: the packages of {version}, because this clone lacks {commit}; run `git fetch --unshallow`")
-        return True
+def git(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run Git in the repository."""
+    command = ["git", "-C", str(ROOT), *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
 
-    archive = scratch / "clients.tar"
-    subprocess.run([*git, "archive", "--output", str(archive), commit, "clients"], check=True)
-    shutil.unpack_archive(archive, scratch)
 
+def check_packages(binary: str, scratch: Path) -> bool:
+    """Check each package, print a line for it, and return whether none has failed."""
     has_passed = True
     for language, check in [("python", check_python), ("node", check_node), ("rust", check_rust)]:
         project = scratch / language
         project.mkdir()
         shutil.copy(FRAMES / "stack.yaml", project)
         try:
-            sections = check(scratch / "clients" / language, project, binary)
-            print(f"the {language} package of {version}: the examples of {sections} sections pass", flush=True)
+            readme = git("show", f"{RELEASE_COMMIT}:clients/{language}/README.md")
+            if readme.returncode != 0:
+                raise CheckError(f"cannot read the README: {readme.stderr}")
+            sections = check(readme.stdout, project, binary)
+            print(f"the {language} package: {RELEASE}'s examples of {sections} sections pass", flush=True)
         except CheckError as error:
-            print(f"the {language} package of {version} FAILED: {error}", flush=True)
+            print(f"the {language} package FAILED with {RELEASE}'s examples: {error}", flush=True)
             has_passed = False
     return has_passed
 
 
 def main() -> int:
-    """Check each release, and return the exit status."""
+    """Check the packages, and return the exit status."""
+    if sys.argv[1:]:
+        sys.exit("expected no argument")
+
     binary = Path(os.environ.get("KEYRUM_BIN", ROOT / "target/release/keyrum")).resolve()
     for needed, advice in [
         (binary, "set KEYRUM_BIN"),
@@ -240,16 +234,12 @@ def main() -> int:
         if not needed.exists():
             sys.exit(f"{needed} does not exist; {advice}")
 
-    releases = list(RELEASES.items())
-    selected = {"": releases, "latest": releases[:1], "earlier": releases[1:]}.get(" ".join(sys.argv[1:]))
-    if selected is None:
-        sys.exit("expected no argument, `latest` or `earlier`")
+    if git("cat-file", "-e", RELEASE_COMMIT).returncode != 0:
+        print(f"skipped: {RELEASE}'s examples, because this clone lacks {RELEASE_COMMIT}; run `git fetch --unshallow`")
+        return 0
 
-    results = []
-    for version, commit in selected:
-        with tempfile.TemporaryDirectory() as scratch:
-            results.append(check_release(version, commit, str(binary), Path(scratch).resolve()))
-    return 0 if all(results) else 1
+    with tempfile.TemporaryDirectory() as scratch:
+        return 0 if check_packages(str(binary), Path(scratch).resolve()) else 1
 
 
 if __name__ == "__main__":
