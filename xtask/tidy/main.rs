@@ -14,3 +14,4 @@ mod planted_bugs;
 mod profiles;
 mod repository;
 mod skipped_tests;
+mod unicode_tables;

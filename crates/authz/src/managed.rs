@@ -21,7 +21,7 @@ const RECORDED_ACCOUNT: &str = "111111111111";
 fn recorded_policy(alias: &AliasName) -> Option<&'static str> {
     let mut entries = RECORDED_POLICIES.split("\n\n").filter_map(|part| part.split_once('\n'));
     let (_, policy) = entries.find(|(name, _)| *name == alias.as_str())?;
-    Some(policy.trim_end())
+    Some(policy.trim_ascii_end())
 }
 
 /// Returns the policy of a service's AWS managed key, formatted as AWS KMS stores it.

@@ -1,5 +1,6 @@
 //! The errors with which the state machine rejects a command.
 
+use keyrum_types::unicode::Quoted;
 use keyrum_types::{
     AliasName, ConnectionState, GrantId, GrantOperation, KeySpec, KeyState, KeyStoreId, KeyUsage, MaterialId, NodeId,
     Origin, Region, UnixMillis,
@@ -384,7 +385,7 @@ pub enum Refusal {
         store: KeyStoreId,
     },
     /// Another custom key store of the account has that name.
-    #[error("a custom key store named {name:?} already exists")]
+    #[error("a custom key store named {} already exists", Quoted(name))]
     KeyStoreNameInUse { name: String },
     /// The account has reached its quota of custom key stores.
     #[error("the account has reached its quota of {limit} custom key stores")]

@@ -31,6 +31,7 @@ mod suggestion;
 mod tagging;
 mod terminal;
 pub mod text;
+pub mod unicode;
 mod units;
 
 pub use alias::{ALIAS_NAME_CHARS_MAX, AliasName, InvalidAliasName};

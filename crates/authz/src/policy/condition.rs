@@ -6,6 +6,8 @@
 use std::cmp::Ordering;
 use std::net::IpAddr;
 
+use keyrum_types::unicode::Quoted;
+
 use crate::policy::error::{MalformedPolicy, syntax};
 use crate::policy::json::Json;
 use crate::policy::pattern::{ArnPattern, Case, InvalidValue, Literal, Pattern};
@@ -138,7 +140,7 @@ impl Condition {
         }
 
         let texts = scalar_values(values).ok_or_else(|| syntax(format!("the values of {key} are not texts")))?;
-        let invalid_value = |text: &str| syntax(format!("{operator} cannot be compared with {text:?}"));
+        let invalid_value = |text: &str| syntax(format!("{operator} cannot be compared with {}", Quoted(text)));
         let (negated, test) = parse_test(name, &texts, options.supports_variables)
             .ok_or_else(unknown)?
             .map_err(|text| invalid_value(&text))?;

@@ -9,6 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::unicode::Quoted;
+
 /// A JSON value. Members keep their order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Json {
@@ -163,7 +165,7 @@ impl Parser<'_> {
             let name = self.string()?;
             let end = self.at;
             if !self.consume(b':') {
-                return self.fail(end, format!("a colon is missing behind {name:?}"));
+                return self.fail(end, format!("a colon is missing behind {}", Quoted(&name)));
             }
 
             let value = self.value(depth)?;
@@ -199,7 +201,7 @@ impl Parser<'_> {
         if !self.allows_duplicates {
             let mut occurrences = members.iter().zip(offsets).filter(|((member_name, _), _)| member_name == name);
             self.duplicate_offset = occurrences.nth(1).map(|(_, offset)| *offset);
-            return self.fail(self.at, format!("{name:?} is there twice"));
+            return self.fail(self.at, format!("{} is there twice", Quoted(name)));
         }
         // Collecting into a map keeps the last value of each name.
         let last: BTreeMap<String, Json> = members.into_iter().collect();

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use keyrum_types::ArnParts;
+use keyrum_types::unicode::is_whitespace;
 
 /// The number of colon-separated parts in `arn:partition:service:region:account:resource`.
 const ARN_PARTS: usize = 6;
@@ -87,7 +88,7 @@ fn parse_variable(rest: &str) -> Option<(Token, usize)> {
         return Some((Token::Text(escaped.to_owned()), 2));
     }
     let end = rest.find(['}', ','])?;
-    let key = rest[..end].trim();
+    let key = rest[..end].trim_matches(is_whitespace);
     if key.is_empty() || key.contains(['$', '{', '\'', '*', '?']) {
         return None;
     }
@@ -95,10 +96,10 @@ fn parse_variable(rest: &str) -> Option<(Token, usize)> {
     if rest[end..].starts_with('}') {
         return Some((Token::Variable(key, None), end + 1));
     }
-    let quoted = rest[end + 1..].trim_start();
+    let quoted = rest[end + 1..].trim_start_matches(is_whitespace);
     let default = quoted.strip_prefix('\'')?;
     let close = default.find('\'')?;
-    let after = default[close + 1..].trim_start();
+    let after = default[close + 1..].trim_start_matches(is_whitespace);
     let after = after.strip_prefix('}')?;
     let token = Token::Variable(key, Some(default[..close].to_owned()));
     Some((token, rest.len() - after.len()))

@@ -12,6 +12,8 @@ pub(crate) mod inspect;
 
 use std::collections::BTreeMap;
 
+use keyrum_types::unicode::Quoted;
+
 use crate::policy::condition::{Condition, ConditionOptions};
 use crate::policy::error::{MalformedPolicy, syntax};
 use crate::policy::json::Json;
@@ -452,7 +454,7 @@ fn parse_resources(
         // A stored policy with a malformed variable is parsed again, with variables disabled.
         let pattern = Pattern::parse(text, options.supports_variables)
             .or_else(|error| if options.is_stored { Pattern::parse(text, false) } else { Err(error) });
-        patterns.push(pattern.map_err(|_| syntax(format!("{text:?} is not a resource")))?);
+        patterns.push(pattern.map_err(|_| syntax(format!("{} is not a resource", Quoted(text))))?);
         if options.kind != PolicyKind::Key {
             completed.extend(Pattern::complete_arn(text, options.supports_variables));
         }

@@ -78,7 +78,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
 /// Returns the policies that deny an action that Keyrum serves. In their file, an empty line separates two policies,
 /// each of which is a path and name followed by one statement per line.
 fn denying_policies() -> impl Iterator<Item = AwsPolicy> {
-    include_str!("aws_policies.txt").trim_end().split("\n\n").map(|text| {
+    include_str!("aws_policies.txt").trim_ascii_end().split("\n\n").map(|text| {
         let (path_and_name, statements) = text.split_once('\n').expect("each policy has statements");
         let (path, name) = path_and_name.split_once(' ').expect("each policy has a path");
         AwsPolicy {

@@ -6,6 +6,7 @@
 
 use keyrum_authz::{ControlKind, Policy, PolicyKind};
 use keyrum_types::AccountId;
+use keyrum_types::unicode::{self, Quoted};
 
 use crate::records::identity::{AccessKey, Account, Identity, Role, SessionKey, User};
 use crate::{Group, InstanceProfile, ManagedPolicy, Organization, Refusal, StoredPolicy};
@@ -71,7 +72,7 @@ pub(super) fn check(identity: &Identity, include_parse_cause: bool) -> Result<()
 pub(super) fn check_seeded(identity: &Identity) -> Result<(), Refusal> {
     let check_entity = |name: &str, path: &str, id: &str, prefix: &str| {
         check_name(name, LONG_NAME_CHARS_MAX)?;
-        require(path.starts_with('/') && path.ends_with('/'), || format!("the path {path:?} lacks a slash"))?;
+        require(path.starts_with('/') && path.ends_with('/'), || format!("the path {} lacks a slash", Quoted(path)))?;
         check_id(id, prefix)
     };
     // The parsed form is cached, and the first request would need it anyway.
@@ -108,14 +109,15 @@ fn check_account(account: &Account) -> Validation {
     if let Some(alias) = &account.alias {
         let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         require((3..=63).contains(&alias.len()) && alias.bytes().all(is_allowed), || {
-            format!("the alias {alias:?} is not 3 to 63 of a-z, 0-9 and -")
+            format!("the alias {} is not 3 to 63 of a-z, 0-9 and -", Quoted(alias))
         })?;
     }
     if let Some(path) = &account.organization {
         require(is_organization(path), || {
             format!(
-                "the organization {path:?} is neither an id such as o-a1b2c3d4e5 nor a path such as \
-                 o-a1b2c3d4e5/r-ab12/ou-ab12-11111111/"
+                "the organization {} is neither an id such as o-a1b2c3d4e5 nor a path such as \
+                 o-a1b2c3d4e5/r-ab12/ou-ab12-11111111/",
+                Quoted(path)
             )
         })?;
     }
@@ -141,7 +143,7 @@ fn is_organizations_id(text: &str, prefix: &str) -> bool {
 pub fn check_organization(organization: &Organization) -> Result<(), String> {
     let Organization { id, root, management_account, members, policies, attachments } = organization;
     let check_id = |id: &str, prefix: &str, example: &str| {
-        require(is_organizations_id(id, prefix), || format!("{id:?} is not an ID such as {prefix}{example}"))
+        require(is_organizations_id(id, prefix), || format!("{} is not an ID such as {prefix}{example}", Quoted(id)))
     };
     check_id(id, "o-", "a1b2c3d4e5")?;
     check_id(root, "r-", "ab12")?;
@@ -155,14 +157,16 @@ pub fn check_organization(organization: &Organization) -> Result<(), String> {
 
     for (target, numbers) in attachments {
         let is_target = target == root || is_organizations_id(target, "ou-") || target.parse::<AccountId>().is_ok();
-        require(is_target, || format!("the target {target:?} is neither its root, nor a unit, nor an account"))?;
+        require(is_target, || {
+            format!("the target {} is neither its root, nor a unit, nor an account", Quoted(target))
+        })?;
         require(numbers.iter().all(|number| *number < policies.len()), || format!("a policy of {target} is missing"))?;
     }
 
     for policy in policies {
         let name = &policy.name;
         require(!name.is_empty() && !name.contains(|c: char| c.is_ascii_control()), || {
-            format!("the policy name {name:?} is empty, or has a control character")
+            format!("the policy name {} is empty, or has a control character", Quoted(name))
         })?;
         require(policy.arn.bytes().all(|byte| byte.is_ascii_graphic()), || {
             format!("the policy {name} has an invalid ID")
@@ -244,7 +248,7 @@ fn is_name(text: &str, chars_max: usize) -> bool {
 
 fn check_name(name: &str, chars_max: usize) -> Validation {
     require(is_name(name, chars_max), || {
-        format!("the name {name:?} is not 1 to {chars_max} letters, digits and _+=,.@-")
+        format!("the name {} is not 1 to {chars_max} letters, digits and _+=,.@-", Quoted(name))
     })
 }
 
@@ -253,7 +257,7 @@ fn check_path(path: &str) -> Validation {
     let has_reserved_chars = path.contains(['*', '?', ':']);
     let has_slashes = path == "/" || (path.len() > 2 && path.starts_with('/') && path.ends_with('/'));
     require(has_slashes && printable && !has_reserved_chars && path.len() <= PATH_CHARS_MAX, || {
-        format!("the path {path:?} is not / or /such/as/this/ of at most {PATH_CHARS_MAX} characters")
+        format!("the path {} is not / or /such/as/this/ of at most {PATH_CHARS_MAX} characters", Quoted(path))
     })
 }
 
@@ -261,7 +265,7 @@ fn check_path(path: &str) -> Validation {
 fn check_id(id: &str, prefix: &str) -> Validation {
     let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
     require(id.starts_with(prefix) && (16..=32).contains(&id.len()) && id.bytes().all(is_allowed), || {
-        format!("the unique id {id:?} is not {prefix} and capital letters and digits")
+        format!("the unique id {} is not {prefix} and capital letters and digits", Quoted(id))
     })
 }
 
@@ -273,12 +277,12 @@ fn check_tags(tags: &std::collections::BTreeMap<String, String>) -> Validation {
     // Condition keys are case-insensitive, so a policy could not distinguish such tags.
     require(lowercase_names.len() == tags.len(), || "two tags differ in the case of letters alone".to_owned())?;
     for (name, value) in tags {
-        let allowed = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_.:/=+-@".contains(c);
+        let allowed = |c: char| unicode::is_alphanumeric(c) || unicode::is_whitespace(c) || "_.:/=+-@".contains(c);
         let is_valid = (1..=TAG_NAME_CHARS_MAX).contains(&name.chars().count())
             && value.chars().count() <= TAG_VALUE_CHARS_MAX
             && name.chars().chain(value.chars()).all(allowed)
             && !name.to_ascii_lowercase().starts_with("aws:");
-        require(is_valid, || format!("the tag {name:?} cannot be one"))?;
+        require(is_valid, || format!("the tag {} cannot be one", Quoted(name)))?;
     }
     Ok(())
 }
@@ -293,7 +297,7 @@ fn check_policies(
     })?;
     for (name, policy) in policies {
         require(is_name(name, LONG_NAME_CHARS_MAX), || {
-            format!("the policy's name {name:?} is not 1 to {LONG_NAME_CHARS_MAX} letters, digits and _+=,.@-")
+            format!("the policy's name {} is not 1 to {LONG_NAME_CHARS_MAX} letters, digits and _+=,.@-", Quoted(name))
         })?;
         let what = format!("the policy {name}");
         let kind = (PolicyKind::Identity, include_parse_cause);
@@ -328,7 +332,7 @@ fn check_policy(
 
 /// Returns the length of a policy without white space. Source: "IAM and AWS STS quotas", IAM name and character limits.
 pub fn policy_length(text: &str) -> usize {
-    text.chars().filter(|c| !c.is_whitespace()).count()
+    text.chars().filter(|&c| !unicode::is_whitespace(c)).count()
 }
 
 fn check_access_keys(keys: &[AccessKey]) -> Validation {
@@ -344,7 +348,7 @@ fn check_access_keys(keys: &[AccessKey]) -> Validation {
             && !key.id.bytes().all(|byte| byte.is_ascii_digit())
             && !key.id.starts_with("ASIA");
         require(is_valid, || {
-            format!("the access key id {:?} is not 16 to 128 letters and digits, such as AKIA...", key.id)
+            format!("the access key id {} is not 16 to 128 letters and digits, such as AKIA...", Quoted(&key.id))
         })?;
         require(!key.secret.0.is_empty(), || format!("the access key {} has no secret", key.id))?;
     }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{ControlKind, Policy};
 use keyrum_types::AccountId;
+use keyrum_types::unicode::Quoted;
 use serde::{Deserialize, Serialize};
 
 use crate::records::stored_policy::StoredPolicy;
@@ -152,7 +153,7 @@ impl Organization {
             None if is_member => "has it as a member".to_owned(),
             None => "does not have it as a member".to_owned(),
         };
-        Err(format!("the account {account} has organization = {declared:?}, but {} {place}", self.id))
+        Err(format!("the account {account} has organization = {}, but {} {place}", Quoted(declared), self.id))
     }
 
     /// Returns about how many bytes the record takes in a log entry or a message.
