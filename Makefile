@@ -10,6 +10,8 @@ PROFILE = release
 TARGET = $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BUILT = KEYRUM_BIN=$(TARGET)/debug/keyrum \
   KEYRUM_POWERLOSS_LIBRARY=$(TARGET)/debug/libkeyrum_powerloss.so
+# Fails on any warning, including Cargo's own about unused dependencies.
+CLIPPY = CARGO_BUILD_WARNINGS=deny $(CARGO) clippy
 # Installs Python packages into a directory below the target directory.
 PIP = python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/$(1)
 # Runs targets in a make of their own without this one's job server, which would limit cargo to one job.
@@ -124,8 +126,8 @@ model-drift:
 # `--all-targets` leaves out the end-to-end tests.
 verify: tools
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --features keyrum-fuzz/targets -- -D warnings
-	$(CARGO) clippy --workspace --test '*' -- -D warnings
+	$(CLIPPY) --workspace --all-targets --features keyrum-fuzz/targets
+	$(CLIPPY) --workspace --test '*'
 	$(CARGO) test --workspace --test tidy
 
 # Model-checks every interleaving of multi-Region commands and messages, with a larger bound than `make test` uses.

@@ -55,7 +55,7 @@ train() {
 }
 
 keyrum_symbols() {
-  grep -o '_ZN[0-9]*keyrum_[0-9A-Za-z_]*17h[0-9a-f]*E' | sort -u
+  grep -o '_R[0-9A-Za-z_]*[0-9]keyrum_[0-9A-Za-z_]*' | sort -u
 }
 
 [[ ${KEYRUM_PGO:-1} == [01] ]] || fail "KEYRUM_PGO is '$KEYRUM_PGO'; set it to 0 or 1"

@@ -33,7 +33,9 @@ def crates(target: str) -> list[dict[str, str]]:
 def texts(crate: dict[str, str]) -> set[str]:
     """Return the contents of a crate's license files."""
     folder = pathlib.Path(crate["manifest_path"]).parent
-    files = (file for file in folder.iterdir() if file.is_file() and file.name.lower().startswith(NAMES))
+    # A crate that bundles a C library keeps that library's license in a subdirectory.
+    candidates = [*folder.glob("*"), *folder.glob("*/LICENSE*")]
+    files = (file for file in candidates if file.is_file() and file.name.lower().startswith(NAMES))
     return {file.read_text(errors="replace").strip() for file in files}
 
 

@@ -14,7 +14,18 @@ use crate::{Failure, versions};
 pub(crate) const INSTALL: &str = "apt-get install valgrind";
 
 /// The functions through which Rust calls mimalloc to allocate or to resize.
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+const ALLOCATORS: &[&str] = &[
+    "mi_malloc",
+    "mi_malloc_aligned",
+    "mi_wmalloc_small",
+    "mi_zalloc",
+    "mi_zalloc_aligned",
+    "mi_wzalloc_small",
+    "mi_realloc",
+    "mi_realloc_aligned",
+    "mi_rezalloc",
+    "mi_rezalloc_aligned",
+];
 
 /// The work of one or more processes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
