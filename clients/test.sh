@@ -89,7 +89,7 @@ lint_python() {
       "$xtask/managed_policies.py" "$tests/released/clients.py" "$tests/plans/record.py" \
       "$benches/explore_pytest.py" "$examples/secret-failover"
     # One run cannot check two modules named `record`.
-    mypy "$xtask/site" "$tests/released/record.py"
+    mypy "$xtask/site" "$tests/released/record.py" "$tests/released/reference.py"
   )
 }
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Checks that the binary in KEYRUM_BIN opens the data and serves the programs of each release whose files are available.
-# Needs boto3 and cryptography.
+# Checks that the binary in KEYRUM_BIN opens the data of each release whose files are available, and serves the programs
+# of the latest one. Needs boto3 and cryptography.
 #
 # It also opens the latest release's data 400 days later. With `all`, it does that for every release. Two releases
 # are checked at a time.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-latest=83d206d1
+latest=12cd9475
 export CORRECTED=$PWD/tests/released/corrected.txt
 
 # Checks the release in this directory, and prints the output in one piece.
@@ -23,11 +23,15 @@ check_release() {
     if [[ $scope == all || $release == */$latest/ ]]; then
       python3 "$release/check.py" 400 || exit
     fi
-    python3 "$release/surface.py"
+    if [[ $release == */$latest/ ]]; then
+      python3 "$release/surface.py"
+    fi
   ) || result=1
   printf 'compatibility with %s:\n%s\n' "$(basename "$release")" "$output"
   return "$result"
 }
+
+tests/released/reference.py "$latest"
 
 export -f check_release
 export latest scope=${1-}

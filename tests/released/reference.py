@@ -1,0 +1,66 @@
+#!/usr/bin/env python3
+"""Fails if a name has left the generated reference since a release, unless the changelog's first section names it.
+
+    tests/released/reference.py COMMIT
+
+A name is a command, flag, route, metric, variable or field. The check is skipped in a clone without that commit.
+"""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = ["cli", "control-api", "environment", "identities", "metrics", "scenario", "seed", "topology"]
+
+
+def names(page: str) -> set[tuple[str, str]]:
+    """Return the names that a page defines, each with its heading: commands, routes, and the subjects of rows and items."""
+    found: set[tuple[str, str]] = set()
+    heading = ""
+    for line in page.splitlines():
+        if line.startswith("#"):
+            heading = line.lstrip("# ").strip("`")
+            if re.match(r"keyrum |[A-Z]+ /", heading):
+                found.add(("", heading.removeprefix("keyrum ")))
+        elif subject := re.match(r"(?: *- |\| )(`[^`]+`(?:, `[^`]+`)*)", line):
+            spans = re.findall(r"`([^`]+)`", subject[1])
+            # Leave out the placeholder of a flag's value, and positional arguments.
+            words = (word.strip(",") for span in spans for word in re.sub(r"[=\[]*[<\[].*", "", span).split())
+            found.update((heading, word) for word in words)
+    return found
+
+
+def released_page(commit: str, path: str) -> str | None:
+    """Return a file as the release had it, or None if the clone lacks it."""
+    shown = subprocess.run(["git", "show", f"{commit}:{path}"], cwd=ROOT, capture_output=True, text=True, check=False)
+    return shown.stdout if shown.returncode == 0 else None
+
+
+def main(commit: str) -> int:
+    """Print each name that was removed without notice, and return the exit status."""
+    if released_page(commit, "README.md") is None:
+        print(f"skipped: the comparison of the reference, because this clone lacks the commit {commit}")
+        return 0
+
+    changes = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+
+    def is_announced(name: str) -> bool:
+        return re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", " ".join(re.findall(r"`[^`]+`", changes))) is not None
+
+    status = 0
+    for path in (f"docs/reference/{page}.md" for page in PAGES):
+        current = names((ROOT / path).read_text())
+        removed = names(released_page(commit, path) or "") - current
+        # A removed command or route takes its flags and fields with it.
+        removed_sections = {name for heading, name in removed if not heading}
+        for heading, name in sorted(removed):
+            if heading.removeprefix("keyrum ") not in removed_sections and not is_announced(name):
+                print(f"{path} has lost `{name}` ({heading or 'heading'}); restore it, or add an upgrade step to CHANGELOG.md")
+                status = 1
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
