@@ -1,9 +1,8 @@
-//! Sends control API requests over a plain socket, to avoid a dependency on an HTTP client.
+//! Sends requests to a cluster's control API.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -17,8 +16,7 @@ pub(crate) struct Request<'a> {
     root: &'static str,
     /// The path below `root`.
     path: &'a str,
-    /// The header lines besides `Host` and `Content-Length`.
-    headers: String,
+    headers: Vec<(&'static str, String)>,
     body: String,
     timeout: Option<Duration>,
 }
@@ -29,7 +27,7 @@ impl<'a> Request<'a> {
             method,
             root: "/_keyrum/",
             path,
-            headers: "Content-Type: application/json\r\n".to_owned(),
+            headers: vec![("Content-Type", "application/json".to_owned())],
             body: String::new(),
             timeout: None,
         }
@@ -41,10 +39,14 @@ impl<'a> Request<'a> {
         let signature = "0".repeat(64);
         Self {
             root: "/",
-            headers: format!(
-                "Authorization: AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature={signature}\r\n\
-                 Content-Type: application/x-www-form-urlencoded\r\nX-Amz-Date: 20260101T000000Z\r\n"
-            ),
+            headers: vec![
+                (
+                    "Authorization",
+                    format!("AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature={signature}"),
+                ),
+                ("Content-Type", "application/x-www-form-urlencoded".to_owned()),
+                ("X-Amz-Date", "20260101T000000Z".to_owned()),
+            ],
             body: "Action=GetCallerIdentity&Version=2011-06-15".to_owned(),
             ..Self::new("POST", "")
         }
@@ -63,31 +65,25 @@ impl<'a> Request<'a> {
 
     /// Sends the request, and returns the response regardless of its status.
     pub(crate) fn send(&self, endpoint: &str) -> Result<Response, Error> {
-        let failed = |cause: &str| {
-            let Self { method, root, path, .. } = self;
-            Error(format!("{method} {endpoint}{root}{path} failed: {cause}"))
-        };
-        let address = endpoint
-            .strip_prefix("http://")
-            .ok_or_else(|| failed("this crate does not support HTTPS: start the cluster without --tls-cert"))?;
-        let text = self.exchange(address).map_err(|error| failed(&error.to_string()))?;
-        Response::parse(&text).ok_or_else(|| failed("the response is not valid HTTP"))
+        let url = format!("{endpoint}{}{}", self.root, self.path);
+        let failed = |cause: &str| Error(format!("{} {url} failed: {cause}", self.method));
+        if !url.starts_with("http://") {
+            return Err(failed("this crate does not support HTTPS: start the cluster without --tls-cert"));
+        }
+        self.exchange(&url).map_err(|error| failed(&error.to_string()))
     }
 
-    fn exchange(&self, address: &str) -> io::Result<String> {
-        let Self { method, root, path, headers, body, timeout } = self;
-        let length = body.len();
-        // An HTTP/1.0 response is never chunked, and ends when the connection closes.
-        let request = format!(
-            "{method} {root}{path} HTTP/1.0\r\nHost: {address}\r\n\
-             {headers}Content-Length: {length}\r\n\r\n{body}"
-        );
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(*timeout)?;
-        stream.write_all(request.as_bytes())?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        Ok(response)
+    fn exchange(&self, url: &str) -> Result<Response, ureq::Error> {
+        let mut request = ureq::http::Request::builder().method(self.method).uri(url);
+        for (name, value) in &self.headers {
+            request = request.header(*name, value);
+        }
+
+        // A proxy from the environment cannot reach a cluster on this machine.
+        let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(self.timeout);
+        let mut response = config.build().new_agent().run(request.body(self.body.as_str())?)?;
+        let body = response.body_mut().with_config().read_to_string()?;
+        Ok(Response { status: response.status().as_u16(), body })
     }
 }
 
@@ -99,12 +95,6 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    fn parse(text: &str) -> Option<Self> {
-        let (head, body) = text.split_once("\r\n\r\n")?;
-        let status = head.split(' ').nth(1)?.parse().ok()?;
-        Some(Self { status, body: body.to_owned() })
-    }
-
     /// Returns the parsed body of a successful response, or the error in any other response.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
         self.check()?;
@@ -127,12 +117,6 @@ impl Response {
 
 /// Returns `text` percent-encoded for use in a path or a query.
 pub(crate) fn encode(text: &str) -> String {
-    let encode_byte = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    text.bytes().map(encode_byte).collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(text, RESERVED).collect()
 }

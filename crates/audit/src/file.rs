@@ -23,6 +23,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Wri
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use keyrum_runtime::files;
 use keyrum_types::LogIndex;
 use serde::{Deserialize, Serialize};
 
@@ -372,12 +373,7 @@ impl TrailFile {
     pub(crate) fn write_checkpoint(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let mut line = serde_json::to_vec(checkpoint)?;
         line.push(b'\n');
-        let temporary_path = self.temporary_path();
-        let mut file = File::create(&temporary_path)?;
-        file.write_all(&line)?;
-        file.sync_data()?;
-        fs::rename(temporary_path, self.checkpoint_path())?;
-        sync_directory(&self.directory)
+        files::replace_via(&self.temporary_path(), &self.checkpoint_path(), &line, 0o666)
     }
 
     /// Syncs the current file, and writes and syncs a temporary file beside it, because a record cannot be taken back.

@@ -19,10 +19,9 @@ use std::time::Duration;
 use aws_lc_rs::rsa::{OaepPublicEncryptingKey, PublicEncryptingKey};
 use aws_lc_rs::signature::{ECDSA_P384_SHA384_FIXED, UnparsedPublicKey};
 use der::Decode;
-use keyrum_types::{Entropy, UnixMillis, text};
+use keyrum_types::{Entropy, UnixMillis, pem};
 use pkcs8::spki::SubjectPublicKeyInfoRef;
 use ring::digest::{SHA256, digest};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime, alg_id};
 use webpki::aws_lc_rs::ECDSA_P384_SHA384;
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, anchor_from_trusted_cert};
@@ -57,15 +56,9 @@ pub struct AttestationRoots {
 /// Why a PEM file cannot be used as the attestation roots.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAttestationRoots {
-    /// The file is not valid PEM.
-    #[error("the attestation root certificate file is not valid PEM: {cause}")]
-    NotPem {
-        /// The parser's error message.
-        cause: String,
-    },
-    /// The file contains no certificate.
-    #[error("the attestation root certificate file contains no certificate")]
-    Empty,
+    /// The file has no certificates in PEM format.
+    #[error("the attestation root certificate file cannot be read: {0}")]
+    NotPem(#[from] pem::PemError),
     /// A certificate cannot be parsed.
     #[error("certificate {number} in the file cannot be used as an attestation root: {cause}")]
     NotARoot {
@@ -154,15 +147,8 @@ impl Default for AttestationRoots {
 
 impl AttestationRoots {
     /// Parses a PEM file, and trusts every certificate in it as a root.
-    pub fn from_pem(pem: &[u8]) -> Result<Self, InvalidAttestationRoots> {
-        let not_pem = |cause: String| InvalidAttestationRoots::NotPem { cause };
-        let pem = text::decode_pem(pem).map_err(|error| not_pem(error.to_string()))?;
-        let certificates: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(pem.as_bytes())
-            .collect::<Result<_, _>>()
-            .map_err(|error| not_pem(error.to_string()))?;
-        if certificates.is_empty() {
-            return Err(InvalidAttestationRoots::Empty);
-        }
+    pub fn from_pem(file: &[u8]) -> Result<Self, InvalidAttestationRoots> {
+        let certificates = pem::certificates(file)?;
 
         let anchors = certificates.iter().zip(1..).map(|(certificate, number)| {
             let anchor = anchor_from_trusted_cert(certificate).map_err(|error| InvalidAttestationRoots::NotARoot {

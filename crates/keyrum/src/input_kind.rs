@@ -66,7 +66,7 @@ pub(crate) fn of_file(file: &Path) -> Option<&'static str> {
     let read = File::open(file).and_then(|file| file.take(SEARCHED_BYTES_MAX).read_to_end(&mut bytes));
     // A container that ran as another user may have left its ready file, which only that user can read.
     read.ok()?;
-    of_text(&text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
+    of_text(&text::decode_lossy(&bytes))
 }
 
 /// Returns whether a cluster has created this file in its data directory. The user may keep other files there.

@@ -153,8 +153,7 @@ impl FaultRules {
     fn write(&self, name: &str, writer: &str, bytes: &[u8]) -> io::Result<()> {
         let temporary = self.dir.join(format!("{name}.{writer}.tmp"));
         files::create_private_dir(&self.dir)
-            .and_then(|()| fs::write(&temporary, bytes))
-            .and_then(|()| fs::rename(temporary, self.dir.join(name)))
+            .and_then(|()| files::replace_via(&temporary, &self.dir.join(name), bytes, 0o600))
             .map_err(|cause| with_path(&self.dir, cause))
     }
 }

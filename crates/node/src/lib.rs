@@ -6,11 +6,12 @@ pub mod assembly;
 pub mod data;
 pub mod deployment;
 pub mod fault_rules;
-pub mod files;
 pub mod key_stores;
 pub mod parse_errors;
 pub mod ports;
 pub mod topology;
+
+pub use keyrum_runtime::files;
 
 /// With glibc's allocator, allocation took a fifth of a CreateKey's CPU time. mimalloc needs half as much. Every
 /// allocation passes through code that is generated here, and the binary's own crate is not optimized.

@@ -23,7 +23,6 @@ use keyrum_runtime::{Blocking, FileStamps, World, lock};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Clock, NodeId, Region, UnixMillis};
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -34,7 +33,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::certs::certificate::{Certificate, pem_text, read_pem};
+use crate::certs::certificate::{Certificate, read_pem, read_private_key};
 use crate::certs::paths::{authority_path, next_path, node_paths, operator_name, server_name};
 use crate::operator;
 use crate::revocation::RemovedNodes;
@@ -390,9 +389,7 @@ impl CredentialFiles {
         let provider = keyrum_runtime::tls_provider();
         let read_matching = |path: &Path| {
             let unusable = |reason: String| TlsCredentialsError::File { path: path.to_owned(), reason };
-            let text = pem_text(path).map_err(|error| unusable(error.to_string()))?;
-            let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
-            let key = key.map_err(|error| unusable(error.to_string()))?;
+            let key = read_private_key(path).map_err(unusable)?;
             match CertifiedKey::from_der(chain.to_vec(), key.clone_key(), &provider) {
                 Ok(_) => Ok(key),
                 Err(error) => Err(TlsCredentialsError::Mismatch {

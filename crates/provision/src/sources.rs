@@ -82,14 +82,6 @@ fn read_text(path: &Path) -> Result<String, SeedFileError> {
     let located =
         |error: TextDecodeError| SeedFileError::invalid(&Position::new(path, error.line as u64), error.problem);
 
-    // A large state is plain UTF-8, and is not copied.
-    let bytes = match String::from_utf8(bytes) {
-        Ok(text) if !(text.contains('\r') || text.contains('\0') || text.contains(text::BYTE_ORDER_MARK)) => {
-            return text::normalize_line_ends(text).map_err(located);
-        }
-        Ok(text) => text.into_bytes(),
-        Err(error) => error.into_bytes(),
-    };
     let text = text::decode(&bytes).map_err(|error| {
         let ascii = String::from_iter(bytes.iter().filter(|byte| (1..128).contains(*byte)).copied().map(char::from));
         if deployed::recognize(&ascii).is_none() && !unknown_format::resembles_seed_file(&ascii) {

@@ -8,6 +8,7 @@ mod blocking;
 mod deadline;
 pub mod descriptors;
 mod disk_latency;
+pub mod files;
 mod idle_connections;
 pub mod lock;
 mod network;

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 use crate::hex;
 
@@ -214,16 +215,8 @@ fn reencode(text: &str) -> Vec<u8> {
 
 /// Percent-encodes every byte except the unreserved characters of RFC 3986.
 pub fn percent_encode(text: impl AsRef<[u8]>) -> String {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let digit = |value: u8| char::from(HEX[usize::from(value)]);
-    let mut out = String::with_capacity(text.as_ref().len());
-    for &byte in text.as_ref() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte.into()),
-            _ => out.extend(['%', digit(byte >> 4), digit(byte & 15)]),
-        }
-    }
-    out
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    percent_encoding::percent_encode(text.as_ref(), RESERVED).collect()
 }
 
 /// Returns a request's path as every service except S3 signs it: normalized, with each segment encoded once more.

@@ -49,21 +49,10 @@ fn fill<const N: usize>(mut pattern: [u8; N], at: u64) -> [u8; N] {
     pattern
 }
 
-/// Parses the fixed-length format of a `Date` header, such as `Sun, 06 Nov 1994 08:49:37 GMT`, as Unix seconds. Source:
-/// RFC 9110, section 5.6.7.
+/// Parses a `Date` header, such as `Sun, 06 Nov 1994 08:49:37 GMT`, as Unix seconds.
 pub fn parse_http(text: &str) -> Option<u64> {
-    const MONTHS: &[u8; 36] = b"JanFebMarAprMayJunJulAugSepOctNovDec";
-    let text: &[u8; 29] = text.as_bytes().try_into().ok()?;
-    // Each row is a byte offset and the separator that must be there.
-    let separators = [(3, b','), (4, b' '), (7, b' '), (11, b' '), (16, b' '), (19, b':'), (22, b':')];
-    if separators.iter().any(|&(at, separator)| text[at] != separator) || &text[25..] != b" GMT" {
-        return None;
-    }
-    let month = MONTHS.chunks(3).position(|month| month == &text[8..11])?;
-    unix_seconds(
-        [parse_digits(&text[12..16])?, month as u64 + 1, parse_digits(&text[5..7])?],
-        [parse_digits(&text[17..19])?, parse_digits(&text[20..22])?, parse_digits(&text[23..25])?],
-    )
+    let time = httpdate::parse_http_date(text).ok()?;
+    Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs())
 }
 
 /// Returns a timestamp as a string slice.
@@ -110,6 +99,8 @@ mod tests {
         assert_eq!(as_str(&basic(u64::MAX)).len(), 16);
         let http = "Sun, 06 Nov 1994 08:49:37 GMT";
         assert_eq!(parse_http(http), Some(784_111_777));
+        // RFC 9110, section 5.6.7, requires a recipient to accept this obsolete format too.
+        assert_eq!(parse_http("Sunday, 06-Nov-94 08:49:37 GMT"), Some(784_111_777));
     }
 
     /// Catches invalid text that is accepted as a date.
@@ -133,12 +124,8 @@ mod tests {
         ] {
             assert_eq!(parse_basic(text), None, "{text}");
         }
-        for text in [
-            "Sun, 06 Nov 1994 08:49:37 UTC",
-            "Sunday, 06-Nov-94 08:49:37 GMT",
-            "Sun, 06 Nov 1994 08.49.37 GMT",
-            "Sun, 06 nov 1994 08:49:37 GMT",
-        ] {
+        for text in ["Sun, 06 Nov 1994 08:49:37 UTC", "Sun, 06 Nov 1994 08.49.37 GMT", "Sun, 06 nov 1994 08:49:37 GMT"]
+        {
             assert_eq!(parse_http(text), None, "{text}");
         }
     }

@@ -20,6 +20,7 @@ mod import;
 mod key_store;
 mod mechanism;
 mod operation;
+pub mod pem;
 pub mod planted;
 mod principal_name;
 pub mod record;

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use keyrum_types::text;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
+use keyrum_types::pem;
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use zeroize::Zeroizing;
 
@@ -75,14 +74,9 @@ impl TlsSettings {
         let invalid_ca = |reason: String| InvalidProxy::CaCertificates { reason };
         let name = ServerName::try_from(proxy.host.clone()).map_err(|_| invalid_host())?;
 
-        let pem = text::decode_pem(&proxy.ca_certificates).map_err(|error| invalid_ca(error.to_string()))?;
         let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-            let certificate = certificate.map_err(|error| invalid_ca(error.to_string()))?;
+        for certificate in pem::certificates(&proxy.ca_certificates).map_err(|error| invalid_ca(error.to_string()))? {
             roots.add(certificate).map_err(|error| invalid_ca(error.to_string()))?;
-        }
-        if roots.is_empty() {
-            return Err(invalid_ca("no certificate was found".to_owned()));
         }
 
         let client_certificate = Arc::<NoClientCertificate>::default();

@@ -1,9 +1,8 @@
 //! The trust anchor certificate of a CloudHSM cluster.
 
-use keyrum_types::text;
+use keyrum_types::pem;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 /// The CA certificate that signed a CloudHSM cluster's own certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,9 +10,8 @@ pub struct TrustAnchor(CertificateDer<'static>);
 
 impl TrustAnchor {
     /// Parses a PEM certificate. Returns `None` if it is invalid.
-    pub fn from_pem(pem: &[u8]) -> Option<Self> {
-        let pem = text::decode_pem(pem).ok()?;
-        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    pub fn from_pem(file: &[u8]) -> Option<Self> {
+        let certificate = pem::certificates(file).ok()?.remove(0);
         // Accept only a certificate that can serve as a trust root.
         RootCertStore::empty().add(certificate.clone()).ok()?;
         Some(Self(certificate))

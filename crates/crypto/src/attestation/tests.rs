@@ -14,6 +14,8 @@ use super::testing::{
     ALWAYS_VALID, CBOR_ARRAY, CBOR_BYTES, CBOR_MAP, CBOR_NULL, CBOR_TEXT, CBOR_UNSIGNED, Enclave, Fields, Hypervisor,
     bytes, cbor_header, text,
 };
+use keyrum_types::pem::PemError;
+
 use super::*;
 use crate::testing::CountingEntropy;
 
@@ -160,10 +162,10 @@ fn root_files_are_parsed_or_rejected() {
 
     // Unusable files: without a certificate, with broken PEM, with a corrupt certificate, and with another curve.
     let error_for = |pem: &str| AttestationRoots::from_pem(pem.as_bytes()).err().unwrap();
-    assert_eq!(error_for(""), InvalidAttestationRoots::Empty);
-    assert_eq!(error_for("text"), InvalidAttestationRoots::Empty);
+    assert_eq!(error_for(""), PemError::NoCertificate.into());
+    assert_eq!(error_for("text"), PemError::NoCertificate.into());
     let truncated = &HYPERVISOR.root_pem[..200];
-    let not_pem = |error| matches!(error, InvalidAttestationRoots::NotPem { .. });
+    let not_pem = |error| matches!(error, InvalidAttestationRoots::NotPem(PemError::MalformedCertificate));
     assert!(not_pem(error_for(truncated)));
     let corrupt = HYPERVISOR.root_pem.replace("-----BEGIN", "-----");
     assert!(not_pem(error_for(&format!("{}{corrupt}", other.root_pem))));

@@ -6,6 +6,7 @@
 
 use keyrum_control::faults::grammar;
 use keyrum_types::Region;
+use keyrum_types::text::shell_quote;
 
 use super::fault_words::SWITCHES;
 
@@ -151,12 +152,7 @@ impl Words {
         };
         let options = self.options.into_iter().flat_map(|(option, value)| [Some(option), value]).flatten();
         let words = [self.name].into_iter().chain(positional.concat()).chain(options);
-
-        let quote = |word: String| {
-            let is_plain = !word.contains(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
-            if is_plain { word } else { format!("'{}'", word.replace('\'', "'\"'\"'")) }
-        };
-        Vec::from_iter(words.map(quote)).join(" ")
+        Vec::from_iter(words.map(|word| shell_quote(&word))).join(" ")
     }
 }
 

@@ -6,9 +6,8 @@ use std::path::Path;
 
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
-use keyrum_types::{UnixMillis, hex, text};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use keyrum_types::{UnixMillis, hex, pem, text};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 
 use super::error::CertsError;
@@ -55,19 +54,19 @@ impl Certificate {
 
 /// Reads the text of a PEM file, which another tool may have written.
 pub(crate) fn pem_text(path: &Path) -> io::Result<String> {
-    Ok(text::decode_pem(&fs::read(path)?)?)
+    Ok(text::decode(&fs::read(path)?)?)
 }
 
 /// Returns the DER certificates in a PEM file, in order. Fails if there are none.
 pub(crate) fn read_pem(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    parse_pem(&pem_text(path).map_err(|error| error.to_string())?)
+    let file = fs::read(path).map_err(|error| error.to_string())?;
+    pem::certificates(&file).map_err(|error| error.to_string())
 }
 
-/// Returns the DER certificates in a PEM text, in order. Fails if there are none.
-pub(crate) fn parse_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Vec<_> =
-        CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-    if certificates.is_empty() { Err("the file contains no certificate".to_owned()) } else { Ok(certificates) }
+/// Returns the private key in a PEM file.
+pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let file = fs::read(path).map_err(|error| error.to_string())?;
+    pem::private_key(&file).map_err(|error| error.to_string())
 }
 
 /// Extracts the fields from a DER certificate. Source: RFC 5280, section 4.1.

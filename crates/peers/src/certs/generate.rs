@@ -4,18 +4,19 @@
 //! host's admin commands to nodes on other hosts. A file named `NAME.next.EXT` is the staged replacement of `NAME.EXT`.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyrum_types::{NodeId, Region, UnixMillis, durability};
+use keyrum_runtime::files::{self, sync_parent_dir};
+use keyrum_types::{NodeId, Region, UnixMillis};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData,
 };
 
-use super::certificate::{Certificate, pem_text};
+use super::certificate::{Certificate, read_private_key};
 use super::error::CertsError;
 use super::paths::{
     authority_key_path, authority_path, host_name, next_path, node_paths, operator_name, operator_paths, server_name,
@@ -301,8 +302,7 @@ pub(super) fn signer(dir: &Path, cluster_id: &str) -> Result<Issuer<'static, Key
 }
 
 pub(super) fn read_key(path: &Path) -> Result<KeyPair, String> {
-    let text = pem_text(path).map_err(|error| error.to_string())?;
-    KeyPair::from_pem(&text).map_err(|error| error.to_string())
+    KeyPair::try_from(&read_private_key(path)?).map_err(|error| error.to_string())
 }
 
 /// Returns the parameters of the CA's certificate. Together with the CA's key, they are enough to sign.
@@ -330,17 +330,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, CertsError> {
 
 /// Writes through a temporary file, so that a crash leaves the whole file or none.
 pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
-    let written = (|| {
-        let temporary = path.with_extension("tmp");
-        let _ = fs::remove_file(&temporary);
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        durability::sync(|| file.sync_all())?;
-        fs::rename(&temporary, path)?;
-        // Sync the directory, so that a power loss cannot keep a certificate and lose the CA that signed it.
-        sync_parent_dir(path)
-    })();
-    written.map_err(file_error(path))
+    files::replace_via(&path.with_extension("tmp"), path, text.as_bytes(), mode).map_err(file_error(path))
 }
 
 /// Renames a file durably.
@@ -357,10 +347,6 @@ pub(super) fn remove(path: &Path) -> Result<(), CertsError> {
     };
     let removed = removed.and_then(|()| sync_parent_dir(path));
     removed.map_err(file_error(path))
-}
-
-pub(super) fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    durability::sync(|| File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all())
 }
 
 /// Returns a function that attaches `path` to an I/O error.

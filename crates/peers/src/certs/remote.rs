@@ -8,11 +8,11 @@
 
 use std::path::{Path, PathBuf};
 
-use keyrum_types::{NodeId, Region, UnixMillis};
+use keyrum_types::{NodeId, Region, UnixMillis, pem};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, SignatureAlgorithm};
 use serde::{Deserialize, Serialize};
 
-use super::certificate::{Certificate, parse_pem, pem_text, read_pem};
+use super::certificate::{Certificate, pem_text, read_pem};
 use super::error::CertsError;
 use super::generate::{
     NODE_USAGES, Validity, file_error, finish_interrupted_renewal, leaf_params, lock, operator_params, read_key,
@@ -216,12 +216,12 @@ impl CertRequestHandler<'_> {
         // The public key in the voucher, if a trusted CA has signed that voucher.
         let vouched_key = voucher.and_then(|voucher| {
             let name = next_authority_name(self.cluster_id);
-            let voucher = parse_pem(voucher).ok()?.remove(0);
+            let voucher = pem::certificates(voucher.as_bytes()).ok()?.remove(0);
             let trusted_ders = read_pem(&path).ok()?;
             tls_credentials::check_server(&voucher, &[], &trusted_ders, &name, now).ok()?;
             Some(Certificate::from_der(&voucher).ok()?.public_key)
         });
-        for offered in parse_pem(authorities).map_err(|_| untrusted())? {
+        for offered in pem::certificates(authorities.as_bytes()).map_err(|_| untrusted())? {
             let offered = Certificate::from_der(&offered).map_err(|_| untrusted())?;
             let is_trusted = trusted.iter().any(|ca| ca.fingerprint == offered.fingerprint);
             let is_vouched_for = vouched_key.as_ref() == Some(&offered.public_key);

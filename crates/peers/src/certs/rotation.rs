@@ -62,8 +62,8 @@ impl CertRotation {
         if trusted.iter().any(|t| t.fingerprint == next.fingerprint) {
             return Ok(());
         }
-        let mut text = pem_text(&path).map_err(file_error(&path))?;
-        text.push_str(&self.next_authority_pem()?);
+        let current = pem_text(&path).map_err(file_error(&path))?;
+        let text = format!("{}\n{}", current.trim_end(), self.next_authority_pem()?);
         write_file(&path, &text, 0o644)
     }
 

@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_crypto::{MaterialSecret, parse_supplied_material, supplied_material_format};
-use keyrum_types::{KeySpec, text};
+use keyrum_types::{KeySpec, pem};
 use zeroize::Zeroizing;
 
 /// One version of a key's material, as encoded in the file. It does not derive `Debug`, because the material is secret.
@@ -44,12 +44,10 @@ fn decode(encoded: &EncodedMaterial) -> Result<Zeroizing<Vec<u8>>, String> {
             let plain: Zeroizing<String> = Zeroizing::new(text.split_whitespace().collect());
             STANDARD.decode(&*plain).map(Zeroizing::new).map_err(|_| "is not base64".to_owned())
         }
-        EncodedMaterial::Pem(text) => {
-            let text = text::decode_pem(text.as_bytes())
-                .map(Zeroizing::new)
-                .map_err(|error| format!("is not valid PEM: its {error}"))?;
-            decode_private_key_pem(&text).ok_or_else(|| "is not an unencrypted private key in PEM format".to_owned())
-        }
+        EncodedMaterial::Pem(text) => match pem::private_key(text.as_bytes()) {
+            Ok(key) => Ok(Zeroizing::new(Zeroizing::new(key).secret_der().to_vec())),
+            Err(_) => Err("is not an unencrypted private key in PEM format, with its line breaks".to_owned()),
+        },
     }
 }
 
@@ -57,19 +55,4 @@ fn decode_hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(vec![0; text.len() / 2]);
     base16ct::mixed::decode(text, &mut bytes).ok()?;
     Some(bytes)
-}
-
-/// Decodes the first unencrypted private key in a PEM text (RFC 7468). Other blocks, such as curve parameters, are
-/// skipped.
-fn decode_private_key_pem(text: &str) -> Option<Zeroizing<Vec<u8>>> {
-    let begins_private_key = |line: &&str| {
-        line.strip_prefix("-----BEGIN ")
-            .and_then(|label| label.strip_suffix("PRIVATE KEY-----"))
-            .is_some_and(|kind| !kind.starts_with("ENCRYPTED"))
-    };
-
-    let mut lines = text.lines().map(str::trim);
-    lines.find(begins_private_key)?;
-    let body: Zeroizing<String> = Zeroizing::new(lines.take_while(|line| !line.starts_with("-----END ")).collect());
-    STANDARD.decode(&*body).ok().map(Zeroizing::new)
 }

@@ -14,10 +14,8 @@ use arc_swap::ArcSwap;
 use keyrum_peers::TlsCredentials;
 use keyrum_peers::certs::Certificate;
 use keyrum_runtime::{Blocking, FileStamps, lock};
-use keyrum_types::text;
+use keyrum_types::pem;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::time::{Instant, timeout};
 use zeroize::Zeroizing;
 
@@ -201,29 +199,11 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
         key: key.to_owned(),
         reason: error.to_string(),
     };
-    let read_pem = |path: &Path| {
-        fs::read(path)
-            .map(Zeroizing::new)
-            .and_then(|bytes| Ok(Zeroizing::new(text::decode_pem(&bytes)?)))
-            .map_err(|error: io::Error| file_error(path, error.to_string()))
-    };
+    let read = |path: &Path| fs::read(path).map(Zeroizing::new).map_err(|error| file_error(path, error.to_string()));
 
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(read_pem(certificate)?.as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(|error| file_error(certificate, error.to_string()))?;
-    if chain.is_empty() {
-        return Err(file_error(certificate, "the file contains no certificate".to_owned()));
-    }
+    let chain = pem::certificates(&read(certificate)?).map_err(|error| file_error(certificate, error.to_string()))?;
     let expires_at = Certificate::from_der(&chain[0]).map_or(0, |parsed| parsed.not_after);
-
-    let private_key = read_pem(key)?;
-    if private_key.contains("-----BEGIN ENCRYPTED ") || private_key.contains("Proc-Type: 4,ENCRYPTED") {
-        let reason = "the private key has a password, and Keyrum does not prompt for one: remove it with \
-             `openssl pkey -in FILE`";
-        return Err(file_error(key, reason.to_owned()));
-    }
-    let private_key = PrivateKeyDer::from_pem_slice(private_key.as_bytes())
-        .map_err(|error| file_error(key, format!("the file contains no private key ({error})")))?;
+    let private_key = pem::private_key(&read(key)?).map_err(|error| file_error(key, error.to_string()))?;
 
     let provider = keyrum_runtime::tls_provider();
     let mut config = ServerConfig::builder_with_provider(provider)

@@ -4,11 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
-use keyrum_types::text;
+use keyrum_types::pem;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
 use super::storage::MockStorage;
@@ -55,20 +53,13 @@ pub(super) fn trust_anchor(storage: &MockStorage) -> io::Result<TrustAnchor> {
 
 /// Returns the mock proxy's TLS configuration.
 pub(super) fn tls_config(storage: &MockStorage) -> io::Result<Arc<ServerConfig>> {
-    let read = |name: &str| {
-        let bytes = storage.read(name)?.unwrap_or_default();
-        text::decode_pem(&bytes).map(Zeroizing::new).map_err(|error| io::Error::other(format!("{name}: {error}")))
-    };
+    let read = |name: &str| storage.read(name).map(Option::unwrap_or_default);
     let invalid_file = |name: &str, error: &dyn std::fmt::Display| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{name}: {error}"))
     };
 
-    let certificates = read(CERTIFICATE)?;
-    let key = read(KEY)?;
-    let chain = CertificateDer::pem_slice_iter(certificates.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| invalid_file(CERTIFICATE, &error))?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| invalid_file(KEY, &error))?;
+    let chain = pem::certificates(&read(CERTIFICATE)?).map_err(|error| invalid_file(CERTIFICATE, &error))?;
+    let key = pem::private_key(&read(KEY)?).map_err(|error| invalid_file(KEY, &error))?;
 
     let provider = keyrum_runtime::tls_provider();
     let mut config = ServerConfig::builder_with_provider(provider)

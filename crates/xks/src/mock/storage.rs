@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyrum_types::durability;
-
-use keyrum_runtime::lock;
+use keyrum_runtime::{files, lock};
 use zeroize::Zeroizing;
 
 /// The suffix of a file that is being written. No key's file name has it, because `#` is escaped in those names.
@@ -46,7 +44,7 @@ impl MockStorage {
     /// Replaces a file atomically.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         match self {
-            Self::Directory(dir) => write_file(dir, name, bytes, |from, to| fs::rename(from, to)),
+            Self::Directory(dir) => write_file(dir, name, bytes),
             Self::Memory(files) => {
                 let bytes = Zeroizing::new(bytes.to_vec());
                 lock(files).insert(name.to_owned(), bytes);
@@ -58,10 +56,7 @@ impl MockStorage {
     /// Creates a file atomically. Returns `false` if it exists, so only one of several concurrent callers succeeds.
     pub(crate) fn create(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
         match self {
-            Self::Directory(dir) => match write_file(dir, name, bytes, rename_unless_present) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-                written => written.map(|()| true),
-            },
+            Self::Directory(dir) => create_file(dir, name, bytes),
             Self::Memory(files) => {
                 let mut files = lock(files);
                 let is_new = !files.contains_key(name);
@@ -131,8 +126,8 @@ impl MockStorage {
     }
 }
 
-/// Writes a temporary file durably, and has `rename` give it its name.
-fn write_file(dir: &Path, name: &str, bytes: &[u8], rename: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+/// Replaces a file durably, because a key must survive a power loss once the KMS key that uses it does.
+fn write_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = dir.join(name);
     create_parent_directory(&path)?;
 
@@ -140,23 +135,21 @@ fn write_file(dir: &Path, name: &str, bytes: &[u8], rename: fn(&Path, &Path) -> 
     static WRITES: AtomicU64 = AtomicU64::new(0);
     let number = WRITES.fetch_add(1, Ordering::Relaxed);
     let temporary = dir.join(format!("{name}.{number}.{}{TEMPORARY_SUFFIX}", std::process::id()));
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    durability::sync(|| file.sync_all())?;
-
-    rename(&temporary, &path).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    // A key must survive a power loss once the KMS key that uses it does.
-    durability::sync(|| fs::File::open(path.parent().unwrap_or(dir))?.sync_all())
+    files::replace_via(&temporary, &path, bytes, 0o600)
 }
 
-/// Renames a file under its directory's lock, because some shared volumes have no hard links.
-fn rename_unless_present(from: &Path, to: &Path) -> io::Result<()> {
-    let directory = fs::File::open(from.parent().unwrap_or(from))?;
+/// Writes a file unless it exists. It locks the directory, because some shared volumes have no hard links.
+fn create_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<bool> {
+    let path = dir.join(name);
+    create_parent_directory(&path)?;
+    let directory = fs::File::open(path.parent().unwrap_or(dir))?;
     directory.lock()?;
-    if to.is_file() {
-        return Err(io::ErrorKind::AlreadyExists.into());
+
+    let is_new = !path.is_file();
+    if is_new {
+        write_file(dir, name, bytes)?;
     }
-    fs::rename(from, to)
+    Ok(is_new)
 }
 
 fn create_parent_directory(path: &Path) -> io::Result<()> {

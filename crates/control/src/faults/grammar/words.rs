@@ -35,23 +35,7 @@ pub fn parse(words: &[String]) -> Result<FaultRequest, String> {
     Ok(request)
 }
 
-/// Splits a text into words at whitespace. As in a shell, single or double quotes keep a word together.
+/// Splits a text into words, as a shell does.
 pub fn split(text: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-    for c in text.chars() {
-        match quote {
-            Some(open) if c == open => quote = None,
-            None if matches!(c, '"' | '\'') => {
-                quote = Some(c);
-                word.get_or_insert_default();
-            }
-            None if c.is_whitespace() => words.extend(word.take()),
-            _ => word.get_or_insert_default().push(c),
-        }
-    }
-    words.extend(word);
-    match quote {
-        Some(open) => Err(format!("the closing {open} is missing")),
-        None => Ok(words),
-    }
+    shlex::split(text).ok_or_else(|| "a closing quote is missing, or the text ends with a backslash".to_owned())
 }

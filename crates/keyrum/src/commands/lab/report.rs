@@ -1,6 +1,6 @@
 //! `keyrum lab report`: creates the HTML report of a recorded experiment.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::{fs, io};
 
@@ -59,8 +59,8 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Replaces a file atomically, because a browser may reload it at any time. A report is not secret and can be
-/// regenerated, so the file gets default permissions and is not synced.
+/// Replaces a file atomically, because a browser may reload it at any time. A report is not secret, so the file gets
+/// default permissions.
 fn write_atomically(out: &Path, html: &str) -> io::Result<()> {
     if fs::metadata(out).is_ok_and(|metadata| !metadata.is_file()) {
         // A pipe or a terminal cannot be replaced by a rename.
@@ -68,10 +68,5 @@ fn write_atomically(out: &Path, html: &str) -> io::Result<()> {
     }
     let mut name = out.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
-    let temporary: PathBuf = out.with_file_name(name);
-    let written = fs::write(&temporary, html).and_then(|()| fs::rename(&temporary, out));
-    if written.is_err() {
-        let _ = fs::remove_file(&temporary);
-    }
-    written
+    keyrum_node::files::replace_via(&out.with_file_name(name), out, html.as_bytes(), 0o666)
 }

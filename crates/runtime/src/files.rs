@@ -1,4 +1,4 @@
-//! Creates, replaces and deletes files durably. Only the owner can access the files and directories that it creates.
+//! Creates, replaces and deletes files durably. By default, only the owner can access what it creates.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -27,24 +27,30 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
-    let temporary = path.with_file_name(name);
-    let mut file = create(&temporary)?;
+    replace_via(&path.with_file_name(name), path, bytes, 0o600)
+}
+
+/// Replaces a file like [`replace`], through a temporary file that no other writer uses, and with these permissions.
+pub fn replace_via(temporary: &Path, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    // A file that a crash has left behind may have other permissions.
+    let _ = std::fs::remove_file(temporary);
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(temporary)?;
     file.write_all(bytes)
         .and_then(|()| durability::sync(|| file.sync_all()))
-        .and_then(|()| std::fs::rename(&temporary, path))
-        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
+        .and_then(|()| std::fs::rename(temporary, path))
+        .inspect_err(|_| drop(std::fs::remove_file(temporary)))?;
     sync_parent_dir(path)
 }
 
 /// Gives a finished file or directory its final name, durably. After a failure it has its previous name, so that the
 /// operation can be repeated.
-pub(crate) fn publish(staging: &Path, to: &Path) -> io::Result<()> {
+pub fn publish(staging: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(staging, to)?;
     sync_parent_dir(to).inspect_err(|_| drop(std::fs::rename(to, staging)))
 }
 
 /// Creates an empty file, or empties an existing one. Nothing is synced.
-pub(crate) fn create(path: &Path) -> io::Result<File> {
+pub fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
     options.mode(0o600).open(path)
@@ -78,7 +84,8 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     durability::sync(|| File::open(dir)?.sync_all())
 }
 
-fn sync_parent_dir(path: &Path) -> io::Result<()> {
+/// Syncs the directory that contains a path.
+pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(dir) if !dir.is_empty() => sync_dir(dir),
         _ => sync_dir(Path::new(".")),
