@@ -32,14 +32,56 @@ has_flag() {
   return 1
 }
 
+# Succeeds if a volume is mounted `above` or `below` a path. The path itself counts as both. Also succeeds if the mount
+# table cannot be read. Arguments: DIRECTION PATH
+has_mount() {
+  status=0
+  direction=$1 path="$(readlink -f -- "$2")/" awk '
+    $5 != "/" {
+      # The table has octal escapes for spaces and some other characters.
+      count = split($5, parts, /\\/)
+      point = parts[1]
+      for (i = 2; i <= count; i++) {
+        code = substr(parts[i], 1, 1) * 64 + substr(parts[i], 2, 1) * 8 + substr(parts[i], 3, 1)
+        point = point sprintf("%c", code) substr(parts[i], 4)
+      }
+      if (ENVIRON["direction"] == "above" && index(ENVIRON["path"], point "/") == 1) found = 1
+      if (ENVIRON["direction"] == "below" && index(point "/", ENVIRON["path"]) == 1) found = 1
+    }
+    END { exit !found }' /proc/self/mountinfo || status=$?
+  [ $status != 1 ] || [ ! -r /proc/self/mountinfo ]
+}
+
 # Succeeds if a path, which need not exist yet, is on a volume.
 mounted() {
   path=$1
   until [ -e "$path" ]; do
     path=$(dirname -- "$path")
   done
-  awk -v path="$(readlink -f -- "$path")/" \
-    '$5 != "/" && index(path, $5 "/") == 1 { found = 1 } END { exit !found }' /proc/self/mountinfo
+  has_mount above "$path"
+}
+
+# Succeeds if a volume is mounted at a path or anywhere below it.
+contains_volume() {
+  [ -e "$1" ] && has_mount below "$1"
+}
+
+# Empties a data directory, except for the entries that contain a volume. If one of those is a Region, it needs the
+# cluster's other files, so nothing is deleted.
+erase_data() (
+  set +f
+  for key in "$1"/*/domain.key; do
+    ! contains_volume "${key%/*}" || exit 0
+  done
+  for entry in "$1"/* "$1"/.[!.]* "$1"/..?*; do
+    contains_volume "$entry" || rm -rf -- "$entry"
+  done
+)
+
+is_persistent() {
+  case ${PERSISTENCE:-0} in
+    0 | [Ff]alse | no | off) return 1 ;;
+  esac
 }
 
 is_port() {
@@ -112,10 +154,9 @@ elif [ "${KEYRUM_DATA:=$own}" = $own ] && ! mounted $own; then
     KEYRUM_DATA=/var/lib/localstack/keyrum
   elif volume=$(local_kms_volume "$@"); then
     KEYRUM_DATA=$volume/keyrum
-  else
+  elif ! is_persistent; then
     # Without a volume, a restarted container starts with no data, as LocalStack does.
-    [ ! -d $own ] || find $own -mindepth 1 -maxdepth 1 -exec rm -rf {} +
-    [ "${PERSISTENCE:-0}" = 0 ] || say "PERSISTENCE has no effect without a volume; mount one at $own to keep data"
+    erase_data $own
   fi
   export KEYRUM_DATA
 fi
@@ -134,8 +175,15 @@ data_directory() {
   echo "$directory"
 }
 
-# LocalStack's restart action may delete only data that is not on a volume.
-mounted "$(data_directory "$@")" || export KEYRUM_DISPOSABLE="${KEYRUM_DISPOSABLE:-1}"
+# LocalStack's restart action may delete only data that is neither on a volume nor meant to persist.
+data=$(data_directory "$@")
+if ! mounted "$data" && ! contains_volume "$data"; then
+  if is_persistent; then
+    say "without a volume, PERSISTENCE keeps data only until this container is removed; mount one at $data"
+  else
+    export KEYRUM_DISPOSABLE="${KEYRUM_DISPOSABLE:-1}"
+  fi
+fi
 
 # LocalStack starts with any name as its Region. Unset an invalid one, so that init scripts do not sign for it.
 for name in AWS_DEFAULT_REGION DEFAULT_REGION AWS_REGION; do

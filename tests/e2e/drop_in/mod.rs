@@ -2,6 +2,7 @@
 
 mod cbor;
 mod enforcement;
+mod entry_point;
 mod fidelity;
 mod forward;
 mod groups;
