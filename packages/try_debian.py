@@ -23,13 +23,14 @@ BINARY = pathlib.Path("/usr/bin/keyrum")
 DATA = pathlib.Path("/var/lib/keyrum")
 OPTIONS = pathlib.Path("/etc/default/keyrum")
 SERVICE = pathlib.Path("/usr/lib/systemd/system/keyrum.service")
+BOOT_LINK = pathlib.Path("/etc/systemd/system/multi-user.target.wants/keyrum.service")
 HOST = "127.0.0.1"
 PORT = 4599
 
 
 def existing_files() -> list[pathlib.Path]:
     """Return the files of an installation, including those that remain after `apt-get remove` or were added by hand."""
-    found = [path for path in (BINARY, DATA, OPTIONS, SERVICE) if os.path.lexists(path)]
+    found = [path for path in (BINARY, DATA, OPTIONS, SERVICE, BOOT_LINK) if os.path.lexists(path)]
     # A unit or a drop-in could point the service at another data directory.
     for units in ("/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system"):
         found.extend(pathlib.Path(units).glob("keyrum.service*"))
@@ -68,8 +69,9 @@ def administer(folder: pathlib.Path) -> None:
 
 
 def try_service(folder: pathlib.Path) -> None:
-    """Test the service that the installation has started: administer it, use a new Region, and restart it."""
-    run("systemctl", "is-enabled", "keyrum")
+    """Enable the service, administer it, use a new Region, and restart it."""
+    assert not is_listening(PORT), "the installation has started the service"
+    run("systemctl", "enable", "--now", "keyrum")
     run("systemctl", "is-active", "keyrum")
     call(f"http://{HOST}:{PORT}")
     administer(folder)
@@ -130,6 +132,7 @@ def debian(folder: pathlib.Path) -> None:
     try:
         run("apt-get", "install", "-qy", package)
         run("systemd-analyze", "verify", SERVICE)
+        assert not os.path.lexists(BOOT_LINK), "the installation has enabled the service"
         if has_systemd:
             try_service(folder)
         else:
@@ -142,5 +145,7 @@ def debian(folder: pathlib.Path) -> None:
             subprocess.run(["journalctl", "--unit", "keyrum", "--lines", "30", "--no-pager"], check=False)
         raise
     finally:
+        # dpkg removes only the links that it has created.
+        BOOT_LINK.unlink(missing_ok=True)
         subprocess.run(["apt-get", "purge", "-qy", "keyrum"], check=False, capture_output=True)
         shutil.rmtree(DATA, ignore_errors=True)
