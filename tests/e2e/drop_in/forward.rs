@@ -42,7 +42,7 @@ async fn other_services_are_streamed_unchanged() {
     let mut client = connect(&dev).await;
     // The start of a request arrives unchanged before its body is complete, and KMS keeps responding meanwhile.
     let head = "PUT /bucket/a%2Fb//c?partNumber=1&x HTTP/1.1\r\nHost: bucket.example\r\nx-amz-meta-MixedCase: 1\r\n\
-                Origin: https://example.com\r\nContent-Length: 2000005\r\n\r\n";
+                Content-Length: 2000005\r\n\r\n";
     client.write_all(format!("{head}first").as_bytes()).await.unwrap();
     let (mut upstream, _) = listener.accept().await.unwrap();
     assert_eq!(read_until(&mut upstream, "first").await, format!("{head}first"));
@@ -217,6 +217,37 @@ async fn a_change_that_was_not_applied_leaves_a_marker() {
         () = client => {}
         () = accept_everything(listener) => panic!("the upstream has stopped"),
     }
+}
+
+/// Catches a web page that reaches the upstream although its origin is not allowed, and an allowed page that does not.
+#[tokio::test]
+async fn only_allowed_pages_reach_the_upstream() {
+    let mut listener = World::real().network.listen("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let dev = small_cluster(&["--forward", &url, "--allow-origin", "http://localhost:3000"]).await;
+    let page = "Origin: https://page.example";
+    for (line, host, header) in [
+        ("POST /moto-api/reset", "localhost", page),
+        ("POST /stage", "a.execute-api.localhost", page),
+        ("OPTIONS /bucket/object", "localhost", &format!("{page}\r\nAccess-Control-Request-Method: PUT")),
+        ("GET /bucket/object", "localhost", "Sec-Fetch-Site: cross-site"),
+        ("GET /any?Action=CreateUser&Version=2010-05-08", "local.page.example", "Accept: image/*"),
+    ] {
+        let mut client = connect(&dev).await;
+        send(&mut client, &format!("{line} HTTP/1.1\r\nHost: {host}\r\n{header}\r\n\r\n")).await;
+        tokio::select! {
+            status = read_until(&mut client, "\r\n") => assert_eq!(status, "HTTP/1.1 403 Forbidden\r\n", "{line}"),
+            _ = listener.accept() => panic!("{line} has reached the upstream"),
+        }
+    }
+
+    // The upstream applies its own CORS rules to an allowed page.
+    let preflight = "OPTIONS /bucket/object HTTP/1.1\r\nHost: localhost\r\nOrigin: http://localhost:3000\r\n\
+                     Access-Control-Request-Method: PUT\r\n\r\n";
+    let mut client = connect(&dev).await;
+    send(&mut client, preflight).await;
+    let (mut upstream, _) = listener.accept().await.unwrap();
+    assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, preflight);
 }
 
 /// Catches the path of a role URL that reaches the upstream, which would take it for a bucket's name.

@@ -4,8 +4,11 @@
 //! also make its own host name resolve to that address. But browsers identify the page in the `Origin` header and, for
 //! some addresses, in `Sec-Fetch-Site`. SDKs and tools send neither. The rules are:
 //!
-//! - The KMS and STS APIs accept SDKs, and pages from allowed origins. They do not check the `Host` header, because
-//!   SDKs may reach the server under any name.
+//! - The AWS APIs, including those that are forwarded to another emulator, accept SDKs, and pages from allowed origins.
+//!   They do not check the `Host` header, because SDKs may reach the server under any name.
+//! - The exception is a GET that names an `Action`. Over plain HTTP, a page can send one with neither header, so the rule
+//!   for operators applies to its `Host`. SDKs use POST, except in presigned URLs, so a signed read is exempt. A signed
+//!   write to IAM is not, because a page can make up a signature that a test cluster accepts.
 //! - The routes for operators, including the admin API, have no SigV4 signatures. They reject all web pages, and
 //!   require the `Host` header to be an IP address or a name that an attacker cannot register.
 //! - The console has the same rule for `Host`, and accepts only its own page.
@@ -14,8 +17,7 @@
 //!
 //! If a request arrives through the cluster's proxy, the proxy applies these rules and the node does not check again.
 //!
-//! Limit: if a page uses DNS rebinding to fetch a presigned URL with GET over plain HTTP, the request looks like one
-//! from an SDK and is served.
+//! Limit: over plain HTTP and under a public host name, a page's other GETs look like those of an SDK and are served.
 //!
 //! Source: Fetch Standard, "HTTP extensions"; W3C, "Fetch Metadata Request Headers".
 
@@ -31,7 +33,10 @@ use hyper::{Method, Response, StatusCode, Uri};
 
 use crate::paths::{self, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH};
 use crate::protocol::error::ApiError;
+use crate::protocol::query;
 use crate::role_url::path::route_path;
+use crate::sigv4::SignatureClaim;
+use crate::{ApiAction, ApiService};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -109,9 +114,7 @@ impl BrowserPolicy {
     /// `is_loopback` states whether the request comes from this machine.
     pub(super) fn admit(&self, parts: &Parts, is_loopback: bool) -> Result<Option<HeaderValue>, ApiError> {
         let headers = &parts.headers;
-        let mut origins = headers.get_all(header::ORIGIN).iter();
-        let origin = origins.next();
-        let second_origin = origins.next();
+        let origin = headers.get(header::ORIGIN);
         let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
 
         if !self.for_operators && paths::is_console_path(parts) {
@@ -149,12 +152,35 @@ impl BrowserPolicy {
             };
         }
 
-        // The KMS and STS APIs accept SDKs, which send no origin, and pages from allowed origins.
+        self.admit_to_api(parts)
+    }
+
+    /// Accepts a request for an AWS API if it comes from an SDK, which sends no origin, or from an allowed page. Returns
+    /// that page's origin, if the request names it.
+    pub(super) fn admit_to_api(&self, parts: &Parts) -> Result<Option<HeaderValue>, ApiError> {
+        let headers = &parts.headers;
+        let mut origins = headers.get_all(header::ORIGIN).iter();
+        let origin = origins.next();
+        let second_origin = origins.next();
+        let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
+
         match (origin, site) {
+            // An image or a link, such as a presigned URL of S3, names its page only in `Referer`.
+            (None, Some(b"cross-site" | b"same-site")) if self.allows_referrer(headers) => Ok(None),
             (None, Some(b"cross-site" | b"same-site")) => Err(forbidden(
-                "This request comes from a web page but has no Origin header. Nothing was done. Use fetch with mode \
+                "This request comes from a web page but has no Origin header. Nothing was done. Allow the page's origin \
+                 with `keyrum dev --allow-origin` or `allow_origins` in the topology file, and use fetch with mode \
                  cors, as the AWS SDK for JavaScript does.",
             )),
+            (None, _)
+                if needs_trusted_host(parts)
+                    && let Some(host) = untrusted_host(parts) =>
+            {
+                Err(forbidden(format!(
+                    "This action is not served for a GET under the host name {host}, because a web page could have sent it. \
+                 Nothing was done. Use POST, an IP address or localhost."
+                )))
+            }
             (None, _) => Ok(None),
             (Some(origin), _) if second_origin.is_none() && self.allows(origin) => Ok(Some(origin.clone())),
             (Some(origin), _) => {
@@ -173,6 +199,27 @@ impl BrowserPolicy {
     fn allows(&self, origin: &HeaderValue) -> bool {
         let mut allowed = self.allowed.iter();
         allowed.any(|entry| entry.0.as_bytes() == origin.as_bytes())
+    }
+
+    fn allows_referrer(&self, headers: &HeaderMap) -> bool {
+        let referrer = headers.get(header::REFERER).map_or(&[][..], HeaderValue::as_bytes);
+        let mut paths = self.allowed.iter().filter_map(|entry| referrer.strip_prefix(entry.0.as_bytes()));
+        paths.any(|path| path.starts_with(b"/"))
+    }
+}
+
+/// Returns whether a request runs an action of the Query protocol with a method for which browsers omit `Origin`, and
+/// is not a presigned URL that must work under any host name.
+fn needs_trusted_host(parts: &Parts) -> bool {
+    if !matches!(parts.method, Method::GET | Method::HEAD) || !query::form(parts, &[]).contains_key("Action") {
+        return false;
+    }
+    let Ok(Some(claim)) = SignatureClaim::parse(parts) else {
+        return true;
+    };
+    match ApiService::of_query(parts, &[], Some(&claim)) {
+        (ApiService::Iam, action) => action.is_none_or(ApiAction::is_write),
+        (_, action) => action.is_some_and(ApiAction::is_write),
     }
 }
 

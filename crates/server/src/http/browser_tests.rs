@@ -102,6 +102,41 @@ async fn foreign_pages_are_rejected_and_sdks_are_accepted() {
     }
 }
 
+/// Catches an image at a public host name that runs an IAM or STS action, also with a made-up signature. Also catches a
+/// presigned read or a POST that is rejected because of its host name, and a rejected image of an allowed page.
+#[tokio::test(start_paused = true)]
+async fn an_image_cannot_run_an_action() {
+    let world = world();
+    let _server = start_server(&world, Routes::All).await;
+    let presigned = |service: &str, action: &str| {
+        format!(
+            "/?Action={action}&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Date=20260101T000000Z&X-Amz-Expires=60&\
+             X-Amz-Credential=a%2F20260101%2Fus-east-1%2F{service}%2Faws4_request&X-Amz-SignedHeaders=host&\
+             X-Amz-Signature=0"
+        )
+    };
+    let create_user = "/?Action=CreateUser&UserName=page&Version=2010-05-08";
+    let public = &[("host", "local.page.example")][..];
+    let image_of = |page| [("sec-fetch-site", "same-site"), ("referer", page)];
+    for (method, path, headers, status) in [
+        ("GET", create_user, public, 403),
+        ("HEAD", create_user, public, 403),
+        ("GET", "/?%41ction=AssumeRole", public, 403),
+        ("GET", "/_keyrum/role/app/?Action=AssumeRole", public, 403),
+        ("GET", &presigned("iam", "CreateUser"), public, 403),
+        ("GET", &presigned("iam", "CreateLoginProfile"), public, 403),
+        ("GET", &presigned("iam", "ListUsers"), public, 200),
+        ("GET", &presigned("sts", "GetCallerIdentity"), public, 200),
+        ("POST", create_user, public, 200),
+        ("GET", create_user, &[], 200),
+        ("GET", "/bucket/image", &image_of("http://localhost:3000/"), 200),
+        ("GET", "/bucket/image", &image_of("http://localhost:30001/"), 403),
+    ] {
+        let response = send(&world, method, path, headers).await;
+        assert_eq!(response.status, status, "{method} {path} {headers:?}: {}", response.body);
+    }
+}
+
 /// Catches an admin API that a page can reach.
 #[tokio::test(start_paused = true)]
 async fn an_operator_listener_rejects_all_pages() {

@@ -403,24 +403,30 @@ impl Triage {
 
         let forwarder = shared.forwarder.as_deref();
         let destination = forwarder.map_or(Destination::Own, |to| to.destination(parts));
-        // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, and
-        // one for CBOR does only in its path, so this server responds to them if it allows the page.
         let is_for_upstream = matches!(destination, Destination::Upstream | Destination::Application);
-        let may_be_own_preflight = destination == Destination::Upstream
-            && browser::is_preflight(parts)
-            && (route_path(&parts.uri) == "/" || Protocol::Cbor.target(parts).is_some());
-        // A trusted proxy has already checked the request's web origin.
-        let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
+        // A trusted proxy has already checked the request's web origin. The upstream server has no routes for Keyrum's
+        // operators, whatever the path.
+        let web_origin = if proxied_client.is_some() {
             Ok(None)
+        } else if is_for_upstream {
+            shared.browser_policy.admit_to_api(parts)
         } else {
             shared.browser_policy.admit(parts, info.client.is_loopback())
         };
+        // The upstream server responds to an allowed page's preflights. But one for `/` does not name its service, and
+        // one for CBOR does only in its path, so this server responds to those.
+        let is_own_preflight = browser::is_preflight(parts)
+            && match destination {
+                Destination::Own | Destination::DependsOnBody => true,
+                Destination::Upstream => route_path(&parts.uri) == "/" || Protocol::Cbor.target(parts).is_some(),
+                Destination::Application => false,
+            };
 
         let lacks_required_tls =
             info.lacks_required_tls && proxied_client.is_none() && !is_local_health_check(&info.client, parts);
         let is_over_limit = !(has_regular_slot || shared.for_operators || admission::is_for_operators(parts));
-        let is_allowed_preflight = matches!(web_origin, Ok(Some(_))) && browser::is_preflight(parts);
-        let must_respond_here = lacks_required_tls || is_over_limit || is_allowed_preflight;
+        let is_allowed_preflight = matches!(web_origin, Ok(Some(_))) && is_own_preflight;
+        let must_respond_here = lacks_required_tls || is_over_limit || is_allowed_preflight || web_origin.is_err();
         Self {
             proxied_client,
             destination,
