@@ -355,6 +355,16 @@ mod tests {
         }
     }
 
+    /// Catches an example for several hosts whose identities are invalid, or have a secret that every reader knows.
+    #[test]
+    fn the_example_for_several_hosts_has_no_access_key() {
+        let config_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
+        let topology = keyrum_node::topology::Topology::load(&config_dir.join("three-hosts.toml")).unwrap();
+        let file = config_dir.join(topology.identities.unwrap());
+        IdentitiesFile::read(&file).unwrap();
+        assert!(!std::fs::read_to_string(file).unwrap().contains("access_keys"));
+    }
+
     /// Catches a validation error with the line of another identity, policy or access key.
     #[test]
     fn validation_errors_have_the_line_of_their_subject() {
