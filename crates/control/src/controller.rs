@@ -221,6 +221,9 @@ pub struct ClusterReport {
     /// Whether other AWS Regions start on first use.
     #[serde(default)]
     pub first_use: bool,
+    /// Whether the cluster's data need not last.
+    #[serde(default)]
+    pub disposable: bool,
 }
 
 /// Executes control operations on one cluster, either locally or through the control API.
@@ -238,10 +241,12 @@ impl Controller {
         match self {
             Self::Local(local) => {
                 let cluster = local.find().await?;
+                let run = RunFile::find(&local.directory).ok();
                 Ok(ClusterReport {
                     nodes: status::report(&cluster).await?,
                     default_region: cluster.order.first().cloned(),
-                    first_use: RunFile::find(&local.directory).is_ok_and(|run| run.first_use),
+                    first_use: run.as_ref().is_some_and(|run| run.first_use),
+                    disposable: run.is_some_and(|run| run.disposable),
                 })
             }
             Self::Remote(url) => url.query("nodes").await,

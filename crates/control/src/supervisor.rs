@@ -77,6 +77,8 @@ pub struct SupervisorSettings {
     pub runs_command: bool,
     /// Whether other AWS Regions start on first use.
     pub first_use: bool,
+    /// Whether the cluster's data need not last, as with `--ephemeral` or `--disposable`.
+    pub is_disposable: bool,
     /// Creates the cluster's initial identities and keys.
     pub provision: Arc<dyn Provision>,
 }
@@ -221,7 +223,7 @@ impl Supervisor {
 
         let socket = listeners.socket.as_deref();
         addresses
-            .write_run_file(&data_dir.run_file(), socket, self.settings.first_use)
+            .write_run_file(&data_dir.run_file(), socket, self.settings.first_use, self.settings.is_disposable)
             .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);
         Ok(addresses)

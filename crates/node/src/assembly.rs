@@ -447,7 +447,7 @@ pub fn endpoint_settings(topology: &Topology, read_mode: ReadMode) -> EndpointSe
     EndpointSettings {
         default_account: topology.account,
         consistency: read_mode,
-        weakest_read_mode: topology.weakest_reads,
+        weakest_read_mode: topology.weakest_reads_at(read_mode),
         is_test_cluster: topology.test_clock,
         client_context: topology.client_context.clone(),
         credentials: match topology.credentials {

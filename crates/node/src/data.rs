@@ -56,6 +56,7 @@ mod outdated_record;
 mod port_assignment;
 mod record;
 mod regions;
+mod stored_topology;
 mod test_snapshot;
 
 pub use backup::copy::{CancelFlag, PendingCopy};
@@ -71,6 +72,7 @@ pub use identity::{Claim, FileId, Presence};
 pub use multi_host::bundle::{Bundle, BundleError, TOPOLOGY};
 pub use multi_host::gossip::{MembershipGossip, NodePlacement};
 pub use record::{ClusterRecord, NodeRecord, RegionRecord, UnlistedRegions};
+pub use stored_topology::{store_topology, store_topology_if_stricter};
 pub use test_snapshot::{DataSnapshot, KeyFileContents};
 
 /// The file that records from which template each stack was loaded.

@@ -90,10 +90,10 @@ impl FaultRules {
         selected.try_for_each(|path| remove_file(&path))
     }
 
-    /// Deletes everything, because the whole cluster starts or has stopped.
+    /// Deletes Keyrum's files, because the whole cluster starts or has stopped.
     pub fn discard(&self) {
-        // An empty directory can be removed even if this user cannot read it.
-        let _ = fs::remove_dir_all(&self.dir).or_else(|_| fs::remove_dir(&self.dir));
+        self.files().for_each(|path| drop(fs::remove_file(path)));
+        let _ = fs::remove_dir(&self.dir);
     }
 
     /// Returns the Region that is being added. No fault affects it until it has joined the cluster, so that it starts
@@ -144,9 +144,10 @@ impl FaultRules {
         decoder.finish().ok()
     }
 
+    /// Returns Keyrum's files. The data directory may be a project's, which has its own files in `faults`.
     fn files(&self) -> impl Iterator<Item = PathBuf> {
-        let entries = fs::read_dir(&self.dir).into_iter().flatten();
-        entries.flatten().map(|entry| entry.path())
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        entries.filter(|entry| entry.file_name().to_str().is_some_and(is_own_name)).map(|entry| entry.path())
     }
 
     /// Replaces a file atomically. `writer` distinguishes the temporary files of concurrent writers.
@@ -155,6 +156,15 @@ impl FaultRules {
         files::create_private_dir(&self.dir)
             .and_then(|()| files::replace_via(&temporary, &self.dir.join(name), bytes, 0o600))
             .map_err(|cause| with_path(&self.dir, cause))
+    }
+}
+
+/// Returns whether a file name is one of those in the module's comment, or that of its temporary file.
+fn is_own_name(name: &str) -> bool {
+    match Vec::from_iter(name.split('.'))[..] {
+        [JOINING_FILE] | [JOINING_FILE, .., "tmp"] => true,
+        [number, "json"] | [number, _, "state"] | [number, _, .., "tmp"] => number.parse::<u64>().is_ok(),
+        _ => false,
     }
 }
 

@@ -28,6 +28,7 @@ mod history;
 pub mod link;
 mod multi_host;
 mod node_list;
+mod protections;
 
 use crate::deployment::{ClientCondition, SeedParameter, SeedSource, default_account, seed_parameters, short_wait};
 use crate::key_stores::KeyStoresPlan;
@@ -95,8 +96,10 @@ pub struct Topology {
     pub reads: Option<ReadMode>,
     /// The weakest read mode that a request may select with the `x-keyrum-consistency` header. With `"local"` or
     /// `"eventual"`, a caller can reach a node that has not yet applied the revocation of the caller's access.
-    #[serde(default = "default_weakest_reads")]
-    pub weakest_reads: ReadMode,
+    /// Default: `"eventual"` with `credentials = "any"` or a `propagation_delay`, and otherwise
+    /// `"lease"`, or `reads` if that is weaker.
+    #[serde(default)]
+    pub weakest_reads: Option<ReadMode>,
     /// The web origins whose pages may call the API, such as `"http://localhost:3000"`. Requests from other web pages
     /// are rejected. Clients that are not browsers are unaffected.
     #[serde(default, deserialize_with = "origins")]
@@ -331,7 +334,7 @@ impl Topology {
         })
     }
 
-    fn parse(file: &Path, text: &str) -> Result<Self, TopologyError> {
+    pub(crate) fn parse(file: &Path, text: &str) -> Result<Self, TopologyError> {
         let invalid = |location: ErrorLocation, problem: String| TopologyError::Invalid {
             file: file.to_owned(),
             line: location.line(text),
@@ -375,7 +378,7 @@ impl Topology {
             tls_key: None,
             test_clock: true,
             reads: None,
-            weakest_reads: default_weakest_reads(),
+            weakest_reads: None,
             allow_origins: Vec::new(),
             propagation_delay: Duration::ZERO,
             propagation_affects_writes: false,
@@ -418,9 +421,21 @@ impl Topology {
 
     /// Sets the weakest read mode that a request may select. Fails if a default read mode is weaker.
     pub fn set_weakest_reads(&mut self, weakest: ReadMode) -> Result<(), TopologyError> {
-        self.weakest_reads = weakest;
+        self.weakest_reads = Some(weakest);
         let checked = self.check_reads();
         checked.map_err(|(_, problem)| TopologyError::Flags(problem))
+    }
+
+    /// Returns the weakest read mode that a request may select at a port whose default mode is `port_default`.
+    ///
+    /// A stale read lets a caller evade a revocation, so a cluster that verifies credentials allows only the stale reads
+    /// that its settings ask for.
+    pub fn weakest_reads_at(&self, port_default: ReadMode) -> ReadMode {
+        match self.weakest_reads {
+            Some(weakest) => weakest,
+            None if self.credentials == Credentials::Any || !self.propagation_delay.is_zero() => ReadMode::Eventual,
+            None => ReadMode::Lease.max(self.reads()).max(port_default),
+        }
     }
 
     /// Returns the read mode for requests that do not select one. With a propagation delay, the default is `eventual`,
@@ -463,7 +478,9 @@ impl Topology {
             return Err((ErrorLocation::Field("propagation_affects_writes"), message.to_owned()));
         }
 
-        let weakest = self.weakest_reads;
+        let Some(weakest) = self.weakest_reads else {
+            return Ok(());
+        };
         let nodes = self.regions.iter().flat_map(|region| &region.nodes);
         let mut nodes = nodes.map(|node| (node.get_ref().reads, ErrorLocation::Offset(node.span().start)));
         // `ReadMode` is ordered from strongest to weakest, so a greater mode is weaker.
@@ -606,11 +623,6 @@ impl ErrorLocation {
             }
         }
     }
-}
-
-/// Returns the weakest mode, so that every read mode is allowed by default.
-fn default_weakest_reads() -> ReadMode {
-    ReadMode::Eventual
 }
 
 fn origins<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<WebOrigin>, D::Error> {

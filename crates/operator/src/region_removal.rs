@@ -30,10 +30,9 @@ use keyrum_control::recovery::reconcile::{ReconcileOutcome, Reconciler, list_key
 use keyrum_control::region_client::{RegionClient, serving_regions};
 use keyrum_control::supervisor::protocol::Request;
 use keyrum_node::data::{DataDir, is_locked};
-use keyrum_runtime::World;
 use keyrum_state::Feature;
 use keyrum_state::recovery::{RecoveryStep, RegionView};
-use keyrum_terminal::output;
+use keyrum_terminal::{output, prompt};
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
@@ -387,9 +386,7 @@ impl Removal {
                 "there is no terminal to ask for confirmation; pass --yes to remove the Region",
             ));
         }
-        output::print_stderr(&format!("To remove {} permanently, type yes:", join_names(&self.regions)));
-        let reply = World::real().blocking.run(|| io::stdin().lines().next()).await;
-        if reply.transpose()?.is_some_and(|reply| reply.trim() == "yes") {
+        if prompt::confirm(&format!("To remove {} permanently, type yes:", join_names(&self.regions))).await? {
             Ok(())
         } else {
             Err(nothing_changed_error("the removal was not confirmed"))

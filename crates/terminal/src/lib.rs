@@ -1,6 +1,8 @@
-//! Everything that a command prints: results and messages in [`output`], and the [`progress`] of long operations.
+//! Everything that a command prints: results and messages in [`output`], the [`progress`] of long operations, and a
+//! [`prompt`] for confirmation.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod output;
 pub mod progress;
+pub mod prompt;

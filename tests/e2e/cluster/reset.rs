@@ -1,10 +1,12 @@
-//! Tests `POST /_keyrum/reset` on `keyrum dev`.
+//! Tests `POST /_keyrum/reset` and `keyrum test reset` on `keyrum dev`.
 
 use std::process::Command;
 
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::{self, FIRST_REGION};
 use keyrum_tests::{Dev, keyrum, wait};
+
+use super::key_files::Terminal;
 
 /// Runs `keyrum <args>` against `dev`, which must succeed, and returns its output.
 fn run(dev: &Dev, args: &[&str]) -> String {
@@ -100,4 +102,40 @@ async fn resets_log_no_errors() {
         assert_eq!(reset.send(&dev.ready.endpoint).await.unwrap().status, 200);
     }
     assert!(!dev.output().contains("ERROR"), "{}", dev.output());
+}
+
+/// Catches a reset or restore at a terminal that erases lasting data without asking, or despite the answer. Also catches
+/// a question about data that need not last.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_terminal_asks_before_lasting_data_is_erased() {
+    let mut terminal = Terminal::new();
+    let command = |dev: &Dev, line: &str| {
+        let mut command = Command::new(keyrum());
+        command.args(line.split(' ')).env("KEYRUM_DATA", dev.ready.data());
+        command
+    };
+    let data = tempfile::tempdir().unwrap();
+    let small = ["--nodes", "1", "--regions", FIRST_REGION];
+    let dev = Dev::start(&[&small[..], &["--data", data.path().to_str().unwrap()]].concat()).await;
+    let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
+    let restore = format!("test restore {}", run(&dev, &["test", "snapshot"]).trim());
+
+    for line in [&restore, "test reset", &format!("test reset --endpoint {}", dev.ready.endpoint)] {
+        kms.create_key().send().await.unwrap();
+        for (reply, is_erased) in [("\n", false), ("yes\n", true)] {
+            let mut child = terminal.run(command(&dev, line));
+            terminal.expect_text("type yes").await;
+            terminal.type_text(reply);
+            assert_eq!(child.wait().unwrap().success(), is_erased, "{line}");
+            assert_eq!(kms.list_keys().send().await.unwrap().keys().is_empty(), is_erased, "{line}");
+        }
+    }
+
+    let ephemeral = Dev::start(&[&small[..], &["--ephemeral"]].concat()).await;
+    let remote = format!("test reset --endpoint {}", ephemeral.ready.endpoint);
+    for (dev, line) in [(&dev, "test reset --yes"), (&ephemeral, "test reset"), (&ephemeral, &remote)] {
+        let mut child = terminal.run(command(dev, line));
+        terminal.expect_text("the cluster is reset").await;
+        assert!(child.wait().unwrap().success());
+    }
 }

@@ -116,7 +116,7 @@ async fn the_installation_is_not_measured() {
 }
 
 /// Catches a guarded cluster that seed files, or a start without its topology file, open to undeclared callers. Also
-/// catches a flag that does not replace the file's setting, and a `keyrum dev` that opens the cluster silently.
+/// catches a flag that does not replace the file's setting, and a `keyrum dev` that opens the cluster.
 #[tokio::test]
 async fn a_guarded_cluster_stays_guarded() {
     let identities = format!("{APP}/../../cluster-config/identities.toml");
@@ -140,21 +140,48 @@ async fn a_guarded_cluster_stays_guarded() {
     let line = format!("./keyrum cluster up --port 0 --data '{}'", cluster.data().display());
     assert!(Project::new().expect(1, &line).await.contains("has a topology file"));
     let line = line.replace("cluster up", "dev") + " -- true";
-    let text = Project::new().expect(0, &line).await;
-    assert!(text.contains("now accepts any access key"), "{text}");
+    let text = Project::new().expect(1, &line).await;
+    assert!(text.contains("`credentials = \"declared\"`") && text.contains("`keyrum cluster up --config "), "{text}");
 }
 
-/// Catches a start that overwrites the user's topology file or script, or its own new data.
+/// Catches a start without a topology file that drops a protection which only a standalone node's file or an edit of the
+/// generated file has added. Also catches a rejected start whose flags keep the protection.
+#[tokio::test]
+async fn a_later_protection_stays() {
+    let project = Project::new();
+    let dev = "./keyrum dev --port 0 --regions us-east-1 --nodes 1 --data data";
+    project.expect(0, &format!("{dev} -- true")).await;
+    let topology = "credentials = 'any'\ntest_clock = true\nweakest_reads = 'lease'\n\
+                    [[region]]\nname = 'us-east-1'\nnodes = 1\n";
+    fs::write(project.0.path().join("strict.toml"), topology).unwrap();
+
+    let start = "exec ./keyrum node --region us-east-1 --config strict.toml --data data";
+    let mut node = project.shell(start).stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    let stored = project.0.path().join("data/topology.toml");
+    wait::until_true("the stored topology", wait::LONG, async || stored.exists()).await;
+    node.kill().await.unwrap();
+    assert!(project.expect(1, &format!("{dev} -- true")).await.contains("protected by `weakest_reads`"));
+    project.expect(0, &format!("{dev} --weakest-reads lease -- true")).await;
+
+    let marker = "# `keyrum cluster up` without --config generates this file at each start.\n";
+    fs::write(&stored, format!("{marker}{topology}")).unwrap();
+    let text = project.expect(1, "timeout 60 ./keyrum cluster up --port 0 --data data").await;
+    assert!(text.contains("protected by `weakest_reads`"), "{text}");
+}
+
+/// Catches a start that overwrites or deletes a file of the user's, or its own new data.
 #[tokio::test]
 async fn a_start_keeps_the_users_files() {
     let project = Project::new();
     let topology = "credentials = 'any'\n[[region]]\nname = 'us-east-1'\nnodes = [{ id = 1 }]\n";
     fs::write(project.0.path().join("original"), topology).unwrap();
     project.expect(0, "mkdir data; cp original data/topology.toml; echo true > app.sh").await;
+    project.expect(0, "mkdir -p own data/faults; echo {} > own/run.json; touch data/faults/1.py").await;
     for line in [
         "cluster up --port 0 --config original --data data",
         "cluster up --port 0 --config data/topology.toml --data data --enforce-iam",
         "cluster up --port 0 --data new --ready-file new/topology.toml",
+        "dev --port 0 --data own -- true",
         "dev --port 0 --ready-file app.sh -- sh app.sh",
         "dev --port 0 --data new --ready-file new/cluster.json -- true",
     ] {
@@ -171,6 +198,7 @@ async fn a_start_keeps_the_users_files() {
         project.expect(0, &format!("./keyrum cluster stop --data data; cmp original data/{kept}")).await;
         assert!(server.wait().await.unwrap().success());
     }
+    assert!(project.0.path().join("data/faults/1.py").exists());
 }
 
 /// Catches a plain simulation or a built-in scenario that gives held key states no time to end.

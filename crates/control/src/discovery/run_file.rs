@@ -93,6 +93,9 @@ pub struct RunFile {
     /// Whether other AWS Regions start on first use.
     #[serde(default)]
     pub first_use: bool,
+    /// Whether the cluster's data need not last.
+    #[serde(default)]
+    pub disposable: bool,
     /// Each Region's nodes, in the topology's order.
     #[serde(deserialize_with = "from_map")]
     pub regions: Vec<(Region, RegionAddresses)>,
@@ -181,7 +184,13 @@ impl ClusterAddresses {
     }
 
     /// Writes `run.json` atomically. `control` is the path of the control socket.
-    pub fn write_run_file(&self, file: &Path, control: Option<&Path>, first_use: bool) -> io::Result<()> {
+    pub fn write_run_file(
+        &self,
+        file: &Path,
+        control: Option<&Path>,
+        first_use: bool,
+        disposable: bool,
+    ) -> io::Result<()> {
         #[derive(Serialize)]
         struct Run<'a> {
             pid: u32,
@@ -189,6 +198,7 @@ impl ClusterAddresses {
             control: Option<&'a Path>,
             started_in: Option<String>,
             first_use: bool,
+            disposable: bool,
             #[serde(flatten)]
             addresses: &'a ClusterAddresses,
         }
@@ -199,6 +209,7 @@ impl ClusterAddresses {
             run_id: &RUN_ID,
             control,
             first_use,
+            disposable,
             started_in: working_dir.map(|working_dir| working_dir.to_string_lossy().into_owned()),
             addresses: self,
         };

@@ -136,6 +136,11 @@ pub(crate) struct Dev {
 }
 
 impl Dev {
+    /// Returns whether the user has declared that the cluster's data need not last.
+    pub(crate) fn is_disposable(&self) -> bool {
+        self.is_ephemeral() || self.disposable
+    }
+
     /// Returns the ports that the endpoint listens on. The list is never empty.
     pub(crate) fn ports(&self) -> Vec<u16> {
         match &self.port[..] {

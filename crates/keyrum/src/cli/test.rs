@@ -18,9 +18,9 @@ pub(crate) enum Test {
     /// Save the state of all Regions in the cluster's memory, and print the snapshot's handle
     Snapshot(ClusterSelector),
     /// Return all Regions to a snapshot, which deletes every later write, and clear all faults
-    Restore(SnapshotHandle),
+    Restore(RestoreSnapshot),
     /// Delete all keys of a test cluster, and clear all faults
-    Reset(ClusterSelector),
+    Reset(ResetCluster),
     /// Free the memory of a snapshot
     Discard(SnapshotHandle),
 }
@@ -42,4 +42,30 @@ pub(crate) struct SnapshotHandle {
     pub(crate) handle: String,
     #[command(flatten)]
     pub(crate) cluster: ClusterSelector,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreSnapshot {
+    /// Handle that `keyrum test snapshot` printed
+    pub(crate) handle: String,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterSelector,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ResetCluster {
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterSelector,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Confirmation {
+    /// Do not ask for confirmation. The command asks only on a terminal, and only if the cluster runs without
+    /// --ephemeral or --disposable
+    #[arg(long)]
+    pub(crate) yes: bool,
 }

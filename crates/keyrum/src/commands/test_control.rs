@@ -1,11 +1,13 @@
 //! `keyrum test`: lets a test wait for propagation without sleeping, list its KMS calls, and save, restore or reset the
 //! cluster's state.
 
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
+use keyrum_control::controller::Controller;
 use keyrum_control::propagation::StepResponse;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, LoggedCall};
-use keyrum_terminal::output;
+use keyrum_terminal::{output, prompt};
 use keyrum_types::{escape_for_terminal, last_field_of};
 use serde_json::json;
 
@@ -40,6 +42,7 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
         }
         cli::Test::Restore(args) => {
             let controller = controller(&args.cluster).await?;
+            confirm_loss(&controller, args.confirmation.yes, "every key and change since the snapshot").await?;
             controller.restore(&args.handle).await?;
             done("the snapshot is restored")
         }
@@ -48,14 +51,38 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
             controller.discard(&args.handle).await?;
             done("the snapshot is discarded")
         }
-        cli::Test::Reset(cluster) => {
-            controller(&cluster).await?.reset().await?;
+        cli::Test::Reset(args) => {
+            let controller = controller(&args.cluster).await?;
+            confirm_loss(&controller, args.confirmation.yes, "every key").await?;
+            controller.reset().await?;
             done("the cluster is reset")
         }
     };
 
     output::report(&text, &json)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails unless the user at a terminal agrees to delete `loss` from a cluster whose data is meant to last. A program that
+/// captures the command's messages is not asked, because nobody would see the question.
+async fn confirm_loss(controller: &Controller, is_confirmed: bool, loss: &str) -> Result<(), Failure> {
+    if is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    if controller.status().await?.disposable {
+        return Ok(());
+    }
+
+    let cluster = match controller {
+        Controller::Local(local) => format!("in {}", std::path::absolute(&local.directory)?.display()),
+        Controller::Remote(url) => format!("at {url}"),
+    };
+    let question = format!("The cluster {cluster} keeps its data. To delete {loss} permanently, type yes:");
+    if prompt::confirm(&question).await? {
+        Ok(())
+    } else {
+        Err("nothing was changed, because the deletion was not confirmed; to skip the question, pass --yes".into())
+    }
 }
 
 /// Describes the message between Regions that `keyrum test step` has delivered, if any.

@@ -53,7 +53,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let root = data_dir.root().to_owned();
     let unlock_file = args.unlock_args.unlock.as_deref();
     let unlock = unlock::obtain_keys(&world, &data_dir, unlock_file, &mut signals).await?;
-    let config = topology_copy::write(&root, args.config.as_deref(), &text)?;
+    let config = topology_copy::write(&root, args.config.as_deref(), &topology, &text)?;
     let console_access = match data_dir.nodes().first() {
         Some(node) => console::access(&args.console, &topology, &data_dir, node)?,
         None => None,
@@ -74,6 +74,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         api_faults: host.proxy.api_faults.clone(),
         runs_command: false,
         first_use: false,
+        is_disposable: false,
         provision: Arc::new(contents),
     };
     let cluster_id = data_dir.record().cluster_id.clone();

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use keyrum_control::discovery::run_file::remove_ready_file;
+use keyrum_control::discovery::run_file::{RunFile, remove_ready_file};
 use keyrum_node::data::{DataDir, DataError, TOPOLOGY, UnlistedRegions};
-use keyrum_node::topology::{Credentials, Topology};
+use keyrum_node::topology::Topology;
 use keyrum_operator::{exposure, key_files};
 use keyrum_runtime::World;
-use keyrum_terminal::output;
 
 use crate::{Failure, input_kind};
 
@@ -19,6 +18,7 @@ pub(super) fn claim_data_dir(
     unlisted: UnlistedRegions,
     ready_file: Option<&Path>,
 ) -> Result<DataDir, Failure> {
+    require_no_foreign_run_file(data)?;
     let data_dir = DataDir::claim(data, topology, unlisted, &*world.entropy);
     // A new cluster's files did not exist when the command line was checked.
     if let Ok(data_dir) = &data_dir
@@ -43,21 +43,49 @@ pub(super) fn claim_data_dir(
     Ok(data_dir)
 }
 
+/// Fails if a new cluster would replace a `run.json` that no cluster has written.
+fn require_no_foreign_run_file(data: &Path) -> Result<(), Failure> {
+    let file = data.join("run.json");
+    let is_foreign = |bytes: Vec<u8>| serde_json::from_slice::<RunFile>(&bytes).is_err();
+    if !DataDir::has_record(data) && std::fs::read(&file).is_ok_and(is_foreign) {
+        let file = file.display();
+        return Err(format!(
+            "this start would overwrite {file}; move that file, or choose another directory with --data"
+        )
+        .into());
+    }
+    Ok(())
+}
+
 /// Returns whether a file is where `keyrum cluster up` stores a cluster's topology.
 fn is_topology_copy(file: &Path) -> bool {
     file.ends_with(TOPOLOGY) && file.parent().is_some_and(DataDir::has_record)
 }
 
-/// Warns that `keyrum dev` lifts the restrictions of the topology with which this data directory last ran.
-pub(super) fn warn_if_guarded(data: &Path) {
-    let copy = data.join(TOPOLOGY);
-    let is_open = |topology: Topology| topology.credentials == Credentials::Any && topology.test_clock;
-    if copy.exists() && !Topology::load(&copy).is_ok_and(is_open) {
-        let (data, copy) = (data.display(), copy.display());
-        output::print_stderr(&format!(
-            "keyrum: warning: `keyrum dev` ignores the restrictions in {copy}, so this cluster now accepts any access key, \
-             and any client can move its clock or erase its keys; to keep the restrictions, run `keyrum cluster up --config {copy} \
-             --data {data}` instead"
-        ));
+/// Fails if `topology`, which comes from flags and defaults, lacks a protection of the topology that `data` stores.
+pub(super) fn require_stored_protections(data: &Path, topology: &Topology) -> Result<(), Failure> {
+    let file = data.join(TOPOLOGY);
+    if !file.exists() {
+        return Ok(());
     }
+
+    let (data, copy) = (data.display(), file.display());
+    let stored = Topology::load(&file).map_err(|error| {
+        format!(
+            "nothing was started, because it is unknown how the cluster in {data} is protected. Correct its topology \
+             file, or choose another directory with --data: {error}"
+        )
+    })?;
+    let missing = stored.protections_missing_from(topology);
+    if missing.is_empty() {
+        return Ok(());
+    }
+
+    let command = if stored.is_multi_host() { "node --region NAME" } else { "cluster up" };
+    Err(format!(
+        "nothing was started: the cluster in {data} is protected by {}, which this command would drop. Start it with \
+         `keyrum {command} --config {copy} --data {data}`, or choose another directory with --data",
+        missing.join(", ")
+    )
+    .into())
 }

@@ -54,7 +54,7 @@ use self::first_use::FirstUseGate;
 use self::hooks::{DevHooks, READY};
 use self::init_scripts::InitScripts;
 use crate::commands::xks::mock_key_stores_error;
-use crate::serve::data_dir::{claim_data_dir, warn_if_guarded};
+use crate::serve::data_dir::{claim_data_dir, require_stored_protections};
 use crate::serve::layout::Layout;
 use crate::serve::listen::EndpointListeners;
 use crate::serve::node::wait_for_stdin_close;
@@ -79,6 +79,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     }
     let temp_dir = create_temp_dir(&args)?;
     let data = temp_dir.as_ref().map_or(args.data(), |dir| dir.path().to_owned());
+    require_stored_protections(&data, &topology)?;
     keyrum_operator::ownership::warn_about_takeover(&data);
     let (dir, unlock) = prepare_data_dir(&args, &world, &data, &mut topology, &mut signals).await?;
     let (root, cluster_id) = (dir.root().to_owned(), dir.record().cluster_id.clone());
@@ -243,7 +244,6 @@ async fn prepare_data_dir(
 ) -> Result<(DataDir, Unlock), Failure> {
     let ready_file = args.ready_file.as_deref();
     let dir = claim_data_dir(world, data, topology, UnlistedRegions::Reject, ready_file)?;
-    warn_if_guarded(data);
     let unlock_file = args.unlock_args.unlock.as_deref();
     let unlock = unlock::obtain_keys(world, &dir, unlock_file, signals).await?;
     let root = dir.root();
@@ -318,6 +318,7 @@ impl<'a> Assembly<'a> {
             api_faults: Some(self.api_faults.clone()),
             runs_command,
             first_use: policy.is_enabled,
+            is_disposable: self.args.is_disposable(),
             provision: contents,
         };
         Supervisor::new(self.world, dir, self.host.clone(), settings)
@@ -336,7 +337,7 @@ impl<'a> Assembly<'a> {
                 let upstream = upstream.enforcing_iam(topology.enforce_iam).serving_tagging(args.serve_tagging);
                 Arc::new(upstream.with_api_faults(self.api_faults.clone()))
             }),
-            is_disposable: args.is_ephemeral() || args.disposable,
+            is_disposable: args.is_disposable(),
             had_data: has_data.into(),
             runs_command: !args.command.is_empty(),
             started: Instant::now(),

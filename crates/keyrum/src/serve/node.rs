@@ -100,7 +100,7 @@ impl NodeSetup {
         world.tasks = tasks;
         let supervisor_keys = if args.supervised { Some(unlock::read_supervisor_keys()?) } else { None };
 
-        let mut topology = Topology::load(&args.config)?;
+        let (mut topology, topology_text) = Topology::load_with_text(&args.config)?;
         topology.is_supervised = args.supervised;
         let (data_dir, name) = find_node(args, &topology)?;
         let own_address = data_dir.node(&name).map(|record| record.address);
@@ -116,6 +116,7 @@ impl NodeSetup {
             output::print_stderr(&format!("keyrum: {warning}"));
         }
         if !args.supervised {
+            keyrum_node::data::store_topology_if_stricter(data_dir.root(), &topology, &topology_text)?;
             keyrum_node::data::hide_from_git(data_dir.root());
             exposure::warn_about_exposed_files(&data_dir, &topology);
             if !topology.seed_files.is_empty() {

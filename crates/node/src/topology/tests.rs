@@ -99,8 +99,32 @@ fn weakest_reads_and_origins_are_validated() {
     }
     let settings = format!("reads = \"lease\"\n{weakest}\nallow_origins = [\"http://localhost:3000\"]");
     let topology = Topology::parse(Path::new("x.toml"), &file(&settings, "")).unwrap();
-    assert_eq!(topology.weakest_reads, ReadMode::Lease);
+    assert_eq!(topology.weakest_reads, Some(ReadMode::Lease));
     assert_eq!(topology.allow_origins.len(), 1);
+}
+
+/// Catches a cluster with declared credentials whose callers can evade a revocation with a stale read, although its
+/// topology asks for none. Also catches a rejected read mode that the topology does ask for.
+#[test]
+fn declared_credentials_allow_only_requested_stale_reads() {
+    use ReadMode::{Eventual, Lease, Local};
+    // Columns: top-level settings, additional fields of node 2, and the weakest modes at the nodes 1 and 2.
+    for (settings, node_fields, expected) in [
+        ("", "", [Lease, Lease]),
+        ("test_clock = true", "", [Lease, Lease]),
+        ("", ", reads = 'local'", [Lease, Local]),
+        ("reads = 'local'", ", reads = 'lease'", [Local, Local]),
+        ("weakest_reads = 'eventual'", "", [Eventual, Eventual]),
+        ("propagation_delay = '1s'", "", [Eventual, Eventual]),
+        ("credentials = 'any'", "", [Eventual, Eventual]),
+    ] {
+        let nodes = format!("nodes = [{{ id = 1 }}, {{ id = 2{node_fields} }}]");
+        let text = format!("identities = 'i.toml'\n{settings}\n[[region]]\nname = 'us-east-1'\n{nodes}");
+        let topology = Topology::parse(Path::new("x.toml"), &text).unwrap();
+        let region = topology.regions[0].name.get_ref();
+        let weakest = [1, 2].map(|node| topology.weakest_reads_at(topology.reads_at(region, node)));
+        assert_eq!(weakest, expected, "{text}");
+    }
 }
 
 /// Catches a number of nodes that is rejected or gives other IDs than `--nodes`, and an invalid one without advice.

@@ -8,6 +8,7 @@ use keyrum_node::topology::{Topology, TopologyError};
 use keyrum_provision::contents::InitialContents;
 use keyrum_types::Region;
 
+use crate::serve::data_dir::require_stored_protections;
 use crate::serve::layout::{Layout, LayoutFlags, add_missing};
 use crate::{Failure, cli, selection};
 
@@ -74,7 +75,7 @@ impl Plan {
             deployment: &args.deployment,
             seed_options: args.seed_options.clone(),
             nodes: args.nodes,
-            data: Some(data),
+            data: Some(data.clone()),
         })?;
         let mut text = format!("{GENERATED}credentials = \"any\"\ntest_clock = true\n");
         if args.deployment.account.is_none() && layout.account != default_account() {
@@ -89,6 +90,8 @@ impl Plan {
             TopologyError::Invalid { what, .. } => TopologyError::Flags(what),
             other => other,
         })?;
+        // The user may have edited the generated file.
+        require_stored_protections(&data, &topology)?;
         Ok(Self { topology, text, contents: layout.contents })
     }
 }

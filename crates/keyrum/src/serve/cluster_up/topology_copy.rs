@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use keyrum_node::data::{DataDir, PREVIOUS_TOPOLOGY, TOPOLOGY, io_at};
+use keyrum_node::data::{DataDir, TOPOLOGY, io_at, store_topology};
 use keyrum_node::deployment::Deployment;
 use keyrum_node::files;
 use keyrum_node::topology::Topology;
@@ -38,20 +38,17 @@ pub(super) fn check(data: &Path, args: &cli::Up, topology: &Topology, text: &str
     Err(format!("the nodes read {}, so this start would overwrite it; {remedy}", copy.display()).into())
 }
 
-/// Stores `text` in the data directory, unless the `--config` file is there already. Returns the file.
-pub(super) fn write(data: &Path, config: Option<&Path>, text: &str) -> Result<PathBuf, Failure> {
-    let store = |file: &Path, text: &str| files::replace(file, text.as_bytes()).map_err(io_at(file));
+/// Stores `text`, which describes `topology`, in the data directory, unless the `--config` file is there already. Returns
+/// the file.
+pub(super) fn write(data: &Path, config: Option<&Path>, topology: &Topology, text: &str) -> Result<PathBuf, Failure> {
     let copy = data.join(TOPOLOGY);
-    let existing = Topology::read_text(&copy).unwrap_or_default();
     if !is_config(&copy, config) {
-        // The user may have written or edited it.
-        if !existing.is_empty() && existing != text && !existing.contains(GENERATED) {
-            store(&data.join(PREVIOUS_TOPOLOGY), &existing)?;
-        }
-        store(&copy, text)?;
-    } else if existing.contains(GENERATED) {
+        store_topology(data, topology, text)?;
+    } else if let Ok(existing) = Topology::read_text(&copy)
+        && existing.contains(GENERATED)
+    {
         // The file is the user's from now on, so a start without --config must not replace it.
-        store(&copy, &without_marker(&existing))?;
+        files::replace(&copy, without_marker(&existing).as_bytes()).map_err(io_at(&copy))?;
     }
     Ok(copy)
 }

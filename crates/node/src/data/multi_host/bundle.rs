@@ -126,8 +126,7 @@ impl DataDir {
         }
         // Regions that were added later need not be in the topology file.
         let data_dir = Self::claim(root, topology, UnlistedRegions::Run, entropy)?;
-        let path = data_dir.root.join(TOPOLOGY);
-        files::replace(&path, text.as_bytes()).map_err(io_at(&path))?;
+        crate::data::store_topology(&data_dir.root, topology, text)?;
         Ok(data_dir)
     }
 
