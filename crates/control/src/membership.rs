@@ -8,6 +8,7 @@
 
 pub mod gossip;
 pub(crate) mod guard;
+pub mod key_copies;
 pub mod multi_host;
 pub mod multi_host_regions;
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub use error::{KeyFileError, SecretKind};
 pub use lock::{FileLock, InvalidLock, PASSPHRASE_CHARS_MIN};
 pub use parcel::{Parcel, ParcelCode};
 pub use region::{create_region_key, load_region_key, parse_region_public_key, read_region_public_key};
-pub use repair::{KeysNotPersisted, missing_active_version, read_domain_key_fingerprint};
+pub use repair::{KeyFileListing, KeysNotPersisted, missing_active_version, read_domain_key_fingerprint};
 pub use share::{InvalidShare, Share};
 pub use store::{DomainKeyStore, DomainKeyStoreError, MemoryDomainKeyStore};
 pub use unlock::{InvalidUnlock, Unlock, UnlockFailure};

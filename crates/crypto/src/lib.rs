@@ -36,10 +36,10 @@ pub use ciphertext::{
 pub use import_token::ImportKeyPair;
 pub use key_file::{
     Archive, ArchiveKey, Backup, DomainKeyContents, DomainKeyFile, DomainKeyStore, DomainKeyStoreError, FileLock,
-    InvalidLock, InvalidShare, InvalidUnlock, KeyFileError, KeyFileProtection, KeysNotPersisted, MemoryDomainKeyStore,
-    PASSPHRASE_CHARS_MIN, Parcel, ParcelCode, RestoredKeyFiles, SecretKind, Share, Unlock, UnlockFailure,
-    create_domain_key, create_region_key, load_region_key, missing_active_version, parse_region_public_key,
-    read_domain_key_fingerprint, read_region_public_key, unwrap_from_node, wrap_for_operator,
+    InvalidLock, InvalidShare, InvalidUnlock, KeyFileError, KeyFileListing, KeyFileProtection, KeysNotPersisted,
+    MemoryDomainKeyStore, PASSPHRASE_CHARS_MIN, Parcel, ParcelCode, RestoredKeyFiles, SecretKind, Share, Unlock,
+    UnlockFailure, create_domain_key, create_region_key, load_region_key, missing_active_version,
+    parse_region_public_key, read_domain_key_fingerprint, read_region_public_key, unwrap_from_node, wrap_for_operator,
 };
 pub use keyring::{
     DomainKeyring, DomainSecret, FIRST_DOMAIN_KEY_VERSION, Fingerprint, InvalidFingerprint, UnsealError, WrongDomainKey,

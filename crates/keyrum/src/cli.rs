@@ -538,6 +538,10 @@ pub(crate) enum KeyVersions {
     /// Each node removes the version from its domain key file once every node has purged the log entries from the time
     /// when the version was active. Key material that was deleted earlier is then unrecoverable, even from copies of
     /// the nodes' data, unless a copy of the old domain key file exists.
+    ///
+    /// The first host of a multi-host cluster also keeps the key files of Regions that it does not run. Run the command
+    /// there to erase the version from those files, with --unlock if they are locked. The command fails while another
+    /// host may still have the version.
     Destroy {
         /// Number of the version to destroy
         version: u32,
@@ -547,6 +551,8 @@ pub(crate) enum KeyVersions {
         /// continues in the background
         #[arg(long, default_value = "60s", value_parser = humantime::parse_duration, value_name = "DURATION")]
         wait: Duration,
+        #[command(flatten)]
+        unlock_args: UnlockArgs,
     },
 }
 

@@ -71,6 +71,7 @@ pub use gitignore::{hide_from_git, hide_xks_proxy_from_git, is_empty_directory};
 pub use identity::{Claim, FileId, Presence};
 pub use multi_host::bundle::{Bundle, BundleError, TOPOLOGY};
 pub use multi_host::gossip::{MembershipGossip, NodePlacement};
+pub use multi_host::key_copies::{HostKeyFiles, KeyCopy};
 pub use record::{ClusterRecord, NodeRecord, RegionRecord, UnlistedRegions};
 pub use stored_topology::{store_topology, store_topology_if_stricter};
 pub use test_snapshot::{DataSnapshot, KeyFileContents};
@@ -361,6 +362,7 @@ impl DataDir {
     /// Records the reset before anything is deleted. A partial deletion would otherwise look like nodes that lost their
     /// data.
     fn begin_reset(&mut self) -> Result<(), DataError> {
+        self.check_unlocked("a reset")?;
         self.commit(|data_dir| {
             data_dir.record.resetting = true;
             for region in &mut data_dir.record.regions {

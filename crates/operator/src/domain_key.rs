@@ -20,11 +20,12 @@ use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
 use keyrum_server::admin::domain_key::{DomainKeyAction, DomainKeyReport, ReportedStage, VersionReport};
 use keyrum_terminal::output;
-use keyrum_types::{NodeId, Region};
+use keyrum_types::Region;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
+use crate::key_files::DestroyedVersion;
 
 mod rotation_progress;
 
@@ -61,6 +62,17 @@ enum DomainKeyError {
          after that time"
     )]
     TooEarly { region: Region, version: u32, at: String },
+    #[error(
+        "{region}: the Region has destroyed version {version} of the domain key, but it may remain in the key files of \
+         {holders}. A stopped node erases it when it starts. On a host that runs no node of {region}, run `keyrum \
+         domain-key destroy {version} --region {region}`"
+    )]
+    CopiesRemain { region: Region, version: u32, holders: String },
+    #[error(
+        "{region}: the Region has destroyed version {version} of the domain key, but it may remain in this host's key \
+         files: {cause}"
+    )]
+    NotErasedHere { region: Region, version: u32, cause: Failure },
     #[error("{region}: version {version} of the domain key {progress}. The command stopped waiting after {} s. No data \
              is lost, and the operation continues in the background; follow it \
              with `keyrum domain-key status`", waited.as_secs())]
@@ -100,24 +112,20 @@ impl DomainKeyClient<'_> {
         read_report(&self.client).await.map_err(|error| DomainKeyError::of_request(self.region, &error))
     }
 
-    /// Waits until every node that responds has dropped `version`. Returns the nodes that do not respond.
-    async fn wait_until_removed(&self, version: u32, timeout: Duration) -> Result<Vec<NodeId>, DomainKeyError> {
+    /// Waits until every node that responds has dropped `version`.
+    async fn wait_until_removed(&self, version: u32, timeout: Duration) -> Result<(), DomainKeyError> {
         let deadline = Instant::now() + timeout;
         loop {
-            let mut unresponsive = Vec::new();
             let mut nodes_with_version = Vec::new();
             for node in &self.addresses.nodes {
-                match self.node_status(node).await {
-                    Some(status) => {
-                        let in_memory = status.version(version).is_some_and(|version_status| version_status.in_memory);
-                        nodes_with_version.extend(in_memory.then_some(node.id));
-                    }
-                    None => unresponsive.push(node.id),
+                let status = self.node_status(node).await;
+                if status.is_some_and(|status| status.version(version).is_some_and(|report| report.in_memory)) {
+                    nodes_with_version.push(node.id);
                 }
             }
 
             if nodes_with_version.is_empty() {
-                return Ok(unresponsive);
+                return Ok(());
             }
             if Instant::now() > deadline {
                 return Err(DomainKeyError::TimedOut {
@@ -197,7 +205,7 @@ impl DomainKeyClient<'_> {
     async fn wait_for_status(
         &self,
         turn: &mut Option<CommandLock>,
-        version: u32,
+        mut version: u32,
         timeout: Duration,
         is_done: impl Fn(&DomainKeyReport) -> bool,
     ) -> Result<DomainKeyReport, DomainKeyError> {
@@ -213,10 +221,15 @@ impl DomainKeyClient<'_> {
             // operation.
             let progress = match read_report(&self.client).await {
                 Ok(status) if is_done(&status) => return Ok(status),
-                Ok(status) if status.version(version).is_none_or(|report| report.stage == ReportedStage::Destroyed) => {
-                    return Err(DomainKeyError::Discarded { region: self.region.clone(), version });
+                Ok(status) => {
+                    // A node that stores another secret under an announced number replaces it with a higher one.
+                    let current = status.versions.iter().find(|report| report.version >= version);
+                    let Some(current) = current.filter(|report| report.stage != ReportedStage::Destroyed) else {
+                        return Err(DomainKeyError::Discarded { region: self.region.clone(), version });
+                    };
+                    version = current.version;
+                    describe_progress(&status, version)
                 }
-                Ok(status) => describe_progress(&status, version),
                 Err(error) => format!("cannot be queried ({error})"),
             };
             if Instant::now() > deadline {
@@ -297,6 +310,8 @@ pub enum Operation {
         version: u32,
         /// How long to wait for the nodes.
         wait: Duration,
+        /// The file with the passphrase or shares of key files that no node of this host updates.
+        unlock: Option<PathBuf>,
     },
 }
 
@@ -385,20 +400,22 @@ pub async fn run(directory: PathBuf, region: Option<&Region>, operation: Operati
                 "{region}: abandoned version {version} of the domain key; nothing was encrypted under it\n"
             ))?;
         }
-        Operation::Destroy { version, wait } => {
+        Operation::Destroy { version, wait, unlock } => {
             let client = only_client()?;
-            destroy(&client, turn, *version, *wait).await?;
+            destroy(&client, running.directory(), turn, *version, *wait, unlock.as_deref()).await?;
         }
     }
     Ok(())
 }
 
-/// Destroys an old version of one Region's domain key, and waits until every node that responds has dropped it.
+/// Destroys an old version of one Region's domain key, and fails unless it is gone from the files of every host.
 async fn destroy(
     client: &DomainKeyClient<'_>,
+    directory: &Path,
     mut turn: Option<CommandLock>,
     version: u32,
     wait: Duration,
+    unlock_file: Option<&Path>,
 ) -> Result<(), Failure> {
     let status = client.status().await?;
     let version_status = status.version(version);
@@ -419,26 +436,24 @@ async fn destroy(
     let is_destroyed = |status: &DomainKeyReport| {
         status.version(version).is_some_and(|version_status| version_status.stage == ReportedStage::Destroyed)
     };
-    client.wait_for_status(&mut turn, version, wait, is_destroyed).await?;
+    let status = client.wait_for_status(&mut turn, version, wait, is_destroyed).await?;
     drop(turn);
-    let unresponsive = client.wait_until_removed(version, wait).await?;
+    client.wait_until_removed(version, wait).await?;
 
     let region = client.region;
-    let mut text = format!(
-        "{region}: version {version} of the domain key is destroyed. Data encrypted under it can now be \
-         recovered only with an old copy of the domain key file, so also destroy any backups that contain \
-         this version\n"
-    );
-    if !unresponsive.is_empty() {
-        let unresponsive: Vec<_> = unresponsive.iter().map(ToString::to_string).collect();
-        text += &format!(
-            "  nodes {} do not respond; they will remove the destroyed version from their key files when they \
-             start\n",
-            unresponsive.join(", ")
+    let fingerprint = status.version(version).map_or("", |report| &report.fingerprint);
+    let erased = DestroyedVersion { region, version, fingerprint }.erase(directory, unlock_file).await;
+    let holders = erased.map_err(|cause| DomainKeyError::NotErasedHere { region: region.clone(), version, cause })?;
+    if !holders.is_empty() {
+        return Err(
+            DomainKeyError::CopiesRemain { region: region.clone(), version, holders: holders.join(", ") }.into()
         );
     }
-    output::print(&text)?;
-    Ok(())
+
+    Ok(output::print(&format!(
+        "{region}: version {version} of the domain key is destroyed. Data encrypted under it can now be recovered only \
+         with an old copy of the domain key file, so also destroy any backups and bundles that contain this version\n"
+    ))?)
 }
 
 /// Rotates one Region's domain key, or resumes its unfinished rotation. When a command rotates several Regions,
@@ -488,6 +503,7 @@ async fn rotate(
         saved().finish_single(region);
     }
 
+    let version = status.active_version;
     let version_status = status.version(version);
     let (count, fingerprint) =
         version_status.map_or((0, ""), |version_status| (version_status.secret_count, &version_status.fingerprint[..]));

@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::discovery::run_file::RunFile;
+use keyrum_control::membership::key_copies::OtherHosts;
 use keyrum_control::signals::Signals;
 use keyrum_crypto::{
     Backup, DomainKeyFile, DomainKeyring, FileLock, Fingerprint, KeyFileError, KeyFileProtection, RegionKey,
@@ -32,10 +33,13 @@ use crate::unlock::{self, UnlockSource};
 use crate::{Failure, ownership};
 
 mod active_version;
+mod destroyed_version;
 mod error;
 mod lock_options;
 mod other_hosts;
+mod printed_shares;
 
+pub(crate) use destroyed_version::DestroyedVersion;
 use error::KeyFilesError;
 pub use lock_options::{InvalidShareCounts, LockOptions, ShareCounts};
 use other_hosts::{host_qualifier, print_other_hosts};
@@ -141,16 +145,22 @@ pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Fa
         }
     };
 
+    let passphrase = passphrase.as_ref().map(|text| text.as_str());
+    let generate = |(region, file): &(Region, DomainKeyFile)| {
+        generate_lock(&world, &options, passphrase, region, file.fingerprint())
+    };
+    let pending_locks = files.iter().map(generate).collect::<Result<Vec<_>, _>>()?;
+    print_shares(&options, &pending_locks, &mut signals).await?;
+
     let mut locked_regions = Vec::new();
     let mut failures = Vec::new();
-    for (region, file) in files {
-        let passphrase = passphrase.as_ref().map(|text| text.as_str());
-        match lock_region(&world, &options, passphrase, &data_dir, &region, file) {
+    for ((region, file), pending_lock) in files.into_iter().zip(pending_locks) {
+        match lock_region(pending_lock, &data_dir, &region, file) {
             Ok(requirement) => {
-                output::print(&format!(
-                    "{region}: the domain key is locked{}; {requirement}\n",
-                    host_qualifier(&data_dir)
-                ))?;
+                let qualifier = host_qualifier(&data_dir);
+                // A failure to print must not leave the remaining Regions unlocked.
+                let printed = output::print(&format!("{region}: the domain key is locked{qualifier}; {requirement}\n"));
+                failures.extend(printed.err().map(Failure::from));
                 locked_regions.push(region);
             }
             Err(cause) => failures.push(format!("{region}: {cause}").into()),
@@ -176,14 +186,11 @@ pub async fn lock(target: KeyFilesTarget, options: LockOptions) -> Result<(), Fa
 
 /// Locks one Region's key files, and returns a description of what unlocks them.
 fn lock_region(
-    world: &World,
-    options: &LockOptions,
-    passphrase: Option<&str>,
+    pending_lock: PendingLock,
     data_dir: &DataDir,
     region: &Region,
     mut file: DomainKeyFile,
 ) -> Result<String, Failure> {
-    let pending_lock = generate_lock(world, options, passphrase, region, file.fingerprint())?;
     let file_name_prefix = "";
     let share_files = pending_lock.write_shares(file_name_prefix)?;
 
@@ -235,22 +242,22 @@ fn generate_lock(
     Ok(PendingLock { lock, shares, region: region.clone(), shares_dir: options.out.clone(), requirement })
 }
 
+/// Prints the shares of all `locks` for `--shares-dir -`. Call this before anything is locked with them.
+async fn print_shares(options: &LockOptions, locks: &[PendingLock], signals: &mut Signals) -> Result<(), Failure> {
+    if options.out.as_deref() == Some(Path::new("-")) {
+        printed_shares::print(&Vec::from_iter(locks.iter().flat_map(|lock| &lock.shares)), signals).await?;
+    }
+    Ok(())
+}
+
 impl PendingLock {
-    /// Writes the shares durably to the `--shares-dir` directory, or prints them for `-`. Returns the files that were
+    /// Writes the shares durably to the `--shares-dir` directory, unless that is `-`. Returns the files that were
     /// written. Their names start with `prefix`. Call this before anything is locked with the shares.
     fn write_shares(&self, prefix: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut share_files = Vec::new();
-        let Some(out) = &self.shares_dir else {
+        let Some(out) = self.shares_dir.as_deref().filter(|out| *out != Path::new("-")) else {
             return Ok(share_files);
         };
-
-        if out == Path::new("-") {
-            for share in &self.shares {
-                output::print(&share.line())?;
-                output::print("\n")?;
-            }
-            return Ok(share_files);
-        }
 
         let (out, _writer) = &ownership::as_writer_of(out);
         files::create_private_dir(out).map_err(io_at(out))?;
@@ -355,7 +362,7 @@ pub async fn back_up(
     let pending_lock = if plain {
         None
     } else {
-        Some(generate_backup_lock(&world, &options, region, fingerprint, &mut signals).await?)
+        Some(new_lock(&world, &options, "the backup", region, fingerprint, &mut signals).await?)
     };
     let share_files = pending_lock.as_ref().map(|pending_lock| pending_lock.write_shares("backup-")).transpose()?;
     let (lock, requirement) = match pending_lock {
@@ -367,8 +374,8 @@ pub async fn back_up(
     let is_new_file = to.symlink_metadata().is_err();
     let versions = backup.write(lock, to, &*world.entropy);
     // Delete the shares and a file that is not durable, so that the command can be rerun.
-    let versions = versions.inspect_err(|_| {
-        if is_new_file {
+    let versions = versions.inspect_err(|error| {
+        if is_new_file && !matches!(error, KeyFileError::Exists { .. }) {
             let _ = std::fs::remove_file(to);
         }
         remove_shares(share_files.as_deref().unwrap_or_default());
@@ -383,10 +390,11 @@ pub async fn back_up(
     Ok(())
 }
 
-/// Generates a backup's lock from new secret shares, or else from a new passphrase.
-async fn generate_backup_lock(
+/// Generates a lock for `subject` from new secret shares, which it prints if requested, or else from a new passphrase.
+async fn new_lock(
     world: &World,
     options: &LockOptions,
+    subject: &str,
     region: &Region,
     fingerprint: Fingerprint,
     signals: &mut Signals,
@@ -395,12 +403,13 @@ async fn generate_backup_lock(
         Some(_) => None,
         None => {
             let passphrase_file = options.passphrase_file.as_deref();
-            let subject = ("the backup", SHARES_HINT);
-            Some(unlock::new_passphrase(world, passphrase_file, subject, signals).await?)
+            Some(unlock::new_passphrase(world, passphrase_file, (subject, SHARES_HINT), signals).await?)
         }
     };
     let passphrase = passphrase.as_ref().map(|text| text.as_str());
-    generate_lock(world, options, passphrase, region, fingerprint)
+    let lock = generate_lock(world, options, passphrase, region, fingerprint)?;
+    print_shares(options, std::slice::from_ref(&lock), signals).await?;
+    Ok(lock)
 }
 
 /// Reads the keys from this host's key files, which must contain the active domain key version.
@@ -479,8 +488,9 @@ fn describe_versions(versions: &BTreeSet<u32>) -> String {
     }
 }
 
-/// Restores a Region's missing key files and domain key versions from a backup. Never replaces a usable file.
-pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failure> {
+/// Restores a Region's missing key files and domain key versions from a backup. `options` may choose the lock of a
+/// domain key file that is missing.
+pub async fn restore(target: KeyFilesTarget, from: PathBuf, options: LockOptions) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
     let data_dir = DataDir::read(&target.directory)?;
     let mut source = UnlockSource::new(&world, target.unlock.as_deref(), &mut signals);
@@ -503,21 +513,15 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
     let (domain_key, region_key) = (data_dir.domain_key_file(&region), data_dir.region_key_file(&region));
     check_same_key(&domain_key, read_domain_key_fingerprint, backup.fingerprint())?;
     check_same_key(&region_key, read_region_public_key, backup.public_key())?;
-    // If the existing domain key file is locked, the restore needs the key of that lock to update the file.
-    let mut existing_unlock = Unlock::default();
-    match DomainKeyFile::protection(&domain_key) {
-        Ok(KeyFileProtection::Unprotected) | Err(KeyFileError::Missing { .. }) => {}
-        Ok(protection) => {
-            let open = |unlock: &Unlock| DomainKeyFile::open(&domain_key, unlock, world.entropy.clone());
-            let subject = format!("the existing domain key of {region}");
-            let (file, _) = source.open(&subject, protection, open).await?;
-            file.export_lock_key(&mut existing_unlock);
-        }
-        Err(error) => return Err(existing_file_error(error)),
-    }
+    let has_new_lock = options.passphrase_file.is_some() || options.shares.is_some();
 
-    // A new file gets the whole backup, because it must have at least one version.
+    let mut existing_unlock = Unlock::default();
+    let mut is_replaced = false;
     if domain_key.exists() {
+        if has_new_lock {
+            return Err(KeyFilesError::LockKept { file: domain_key }.into());
+        }
+        // Only a new file gets the whole backup, because it must have at least one version.
         for version in active_version::destroyed(&data_dir, &region).await {
             if backup.omit_version(version) {
                 output::print_stderr(&format!(
@@ -525,14 +529,23 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
                 ));
             }
         }
+        is_replaced = open_or_replace(&world, &data_dir, &backup, &mut source, &mut existing_unlock).await?;
+    } else if has_new_lock {
+        let pending = new_lock(&world, &options, "the domain key", &region, backup.fingerprint(), &mut signals).await?;
+        let file_name_prefix = "";
+        pending.write_shares(file_name_prefix)?;
+        backup.set_lock(pending.lock);
+    } else if !backup.is_locked() && should_be_locked(&data_dir, &region).await? {
+        return Err(KeyFilesError::UnlockedBackup.into());
     }
 
     let region_dir = data_dir.root().join(region.as_str());
     files::create_private_dir(&region_dir).map_err(io_at(&region_dir))?;
-    let restored = backup
+    let mut restored = backup
         .restore(&domain_key, &region_key, &existing_unlock, world.entropy.clone())
         .map_err(existing_file_error)?;
-    output::print(&describe_restore(&region, &backup, &restored))?;
+    restored.created_domain_key |= is_replaced;
+    output::print(&describe_restore(&backup, &restored, has_new_lock))?;
     if RunFile::find(data_dir.root()).is_ok() {
         output::print_stderr(
             "running nodes add any versions that they hold in memory to the restored domain key file; check all \
@@ -545,6 +558,45 @@ pub async fn restore(target: KeyFilesTarget, from: PathBuf) -> Result<(), Failur
         ));
     }
     Ok(())
+}
+
+/// Adds the key that opens the existing domain key file to `keys`. Returns whether the file was replaced.
+///
+/// If running nodes have recreated the file with a lock that the secrets in `source` do not open, the backup replaces
+/// it. The operator has moved the file away to replace a forgotten passphrase.
+async fn open_or_replace(
+    world: &World,
+    data_dir: &DataDir,
+    backup: &Backup,
+    source: &mut UnlockSource<'_>,
+    keys: &mut Unlock,
+) -> Result<bool, Failure> {
+    let region = backup.region();
+    let path = data_dir.domain_key_file(region);
+    let protection = DomainKeyFile::protection(&path).map_err(existing_file_error)?;
+    let open = |unlock: &Unlock| DomainKeyFile::open(&path, unlock, world.entropy.clone());
+
+    if backup.may_replace(&path)
+        && !source.already_opens(open)
+        && RunningCluster::find(data_dir.root()).await.is_ok()
+        && backup.replace_recreated(&path, &*world.entropy)?
+    {
+        output::print(&format!("{region}: replaced the domain key file that the running nodes had rewritten\n"))?;
+        backup.export_lock_key(keys);
+        return Ok(true);
+    }
+
+    let (file, _) = source.open(&format!("the existing domain key of {region}"), protection, open).await?;
+    file.export_lock_key(keys);
+    Ok(false)
+}
+
+/// Returns whether the remaining key files show that the missing domain key file of `region` was locked.
+async fn should_be_locked(data_dir: &DataDir, region: &Region) -> Result<bool, Failure> {
+    Ok(match data_dir.has_locked_keys(region) {
+        Some(is_locked) => is_locked,
+        None => data_dir.locked_region().is_some() || OtherHosts::query(data_dir).await?.locking(region).is_some(),
+    })
 }
 
 /// Fails unless the backup belongs to the cluster in `data_dir`. Its Region key must match the public key that was
@@ -617,12 +669,13 @@ fn existing_file_error(error: KeyFileError) -> Failure {
 }
 
 /// Returns the message that describes what a restore has changed.
-fn describe_restore(region: &Region, backup: &Backup, restored: &RestoredKeyFiles) -> String {
+fn describe_restore(backup: &Backup, restored: &RestoredKeyFiles, has_new_lock: bool) -> String {
+    let region = backup.region();
     let backup_versions: BTreeSet<u32> = backup.versions().into_keys().collect();
-    let locked = if backup.is_locked() && restored.created_domain_key {
-        " (locked with the backup's passphrase or shares)"
-    } else {
-        ""
+    let locked = match (has_new_lock, backup.is_locked()) {
+        (true, _) => " (locked with the new passphrase or shares)",
+        (false, true) => " (locked with the backup's passphrase or shares)",
+        (false, false) => " (unencrypted, like the backup)",
     };
     let domain_key = match (restored.created_domain_key, restored.added.is_empty()) {
         (true, _) => format!(

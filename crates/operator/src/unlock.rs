@@ -90,6 +90,11 @@ impl<'s> UnlockSource<'s> {
         Self { world, unlock_file, signals, last_input: None }
     }
 
+    /// Returns whether `open` succeeds with the secrets that were already read or entered.
+    pub(crate) fn already_opens<T>(&self, open: impl Fn(&Unlock) -> Result<T, KeyFileError>) -> bool {
+        self.last_input.as_ref().is_some_and(|input| open(input).is_ok())
+    }
+
     /// Calls `open` with the secret that a file requires. `subject` names the file in prompts and errors, and
     /// `protection` says how it is locked.
     pub(crate) async fn open<T>(

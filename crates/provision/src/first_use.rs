@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use keyrum_crypto::{DomainKeyFile, KeyFileProtection};
 use keyrum_node::data::DataDir;
 use keyrum_types::Region;
 
@@ -47,7 +46,7 @@ impl FirstUsePolicy {
 
         if self.has_locked_keys() {
             return Err(
-                "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
+                "does not start on first use, because this cluster's domain keys are locked; run `keyrum domain-key unlock`, use the Region, and then run `keyrum domain-key lock`",
             );
         }
         Ok(region)
@@ -63,12 +62,7 @@ impl FirstUsePolicy {
 
     /// Returns whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
     fn has_locked_keys(&self) -> bool {
-        let Some(data_dir) = self.data.as_deref().and_then(|data| DataDir::read(data).ok()) else {
-            return false;
-        };
-        data_dir.record().regions.iter().any(|region| {
-            let file = data_dir.domain_key_file(&region.name);
-            DomainKeyFile::protection(&file).is_ok_and(|protection| protection != KeyFileProtection::Unprotected)
-        })
+        let data_dir = self.data.as_deref().and_then(|data| DataDir::read(data).ok());
+        data_dir.is_some_and(|data_dir| data_dir.locked_region().is_some())
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{DomainKeyProblem, Group, ReadMode, StopReason};
-use keyrum_crypto::DomainKeyStoreError;
+use keyrum_crypto::{DomainKeyStoreError, DomainSecret};
 use keyrum_runtime::World;
 use keyrum_state::{
     Command, DomainKeyConfirmation, DomainKeyStage, FIRST_DOMAIN_KEY_VERSION, Feature, Refusal, SecretLocation, command,
@@ -157,18 +157,51 @@ impl DomainKeyRotation {
     /// Generates and announces a new version, and returns its number. The rest of the rotation is automatic.
     pub async fn rotate_domain_key(&self) -> Result<u32, DomainKeyError> {
         self.log.wait_for_feature(Feature::DomainKeyRotation).await;
-        let state = self.group.read(ReadMode::Linearizable).await;
-        let state = state.map_err(ServiceError::from)?;
-        let versions = state.domain_key_versions().map(|(version, _)| version);
-        let version = versions.max().unwrap_or(FIRST_DOMAIN_KEY_VERSION) + 1;
-        // Reuse a version that an earlier attempt generated but never announced.
-        let (keys, entropy) = (self.secrets.domain_keys().clone(), self.world.entropy.clone());
-        let generate = move || keys.get_or_generate(version, &*entropy);
-        let generated = self.world.blocking.run(generate).await;
-        let secret = generated.map_err(DomainKeyError::Storage)?;
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+        state.require(Feature::DomainKeyRotation).map_err(DomainKeyError::Refused)?;
+
+        let is_pending = |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
+        if let Some((version, record)) = state.domain_key_versions().find(|(_, record)| is_pending(record.stage)) {
+            return Err(DomainKeyError::Refused(Refusal::DomainKeyStage { version, stage: Some(record.stage) }));
+        }
+        let newest = state.newest_domain_key_version();
+        drop(state);
+        self.announce_after(newest).await
+    }
+
+    /// Announces a higher version in place of `version`, for whose number this node stores another secret.
+    async fn renumber(&self, version: u32, fingerprint: Fingerprint) -> Result<(), DomainKeyError> {
+        // This node may be replaying an announcement that has long ended.
+        let state = self.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
+        let current = state.domain_key_version(version).map(|record| (record.stage, record.fingerprint));
+        drop(state);
+        if current == Some((DomainKeyStage::Announced, fingerprint)) {
+            self.announce_after(version).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores a fresh secret under a number above `newest` and above every stored one, and announces it.
+    ///
+    /// A stored secret that the log does not name is left from an abandoned or failed rotation, or from a part of the
+    /// log that was lost. A removed host may have it, so it is never reused. A backup may need it, so it is kept.
+    async fn announce_after(&self, newest: u32) -> Result<u32, DomainKeyError> {
+        let keys = self.secrets.domain_keys().clone();
+        let stored = self.world.blocking.run(move || keys.stored_versions()).await.map_err(DomainKeyError::Storage)?;
+        let version = stored.into_keys().fold(newest, u32::max).saturating_add(1);
+        if version != self.group.state().active_domain_key_version() + 1 {
+            self.log.wait_for_feature(Feature::DomainKeyRenumbering).await;
+            self.group.state().require(Feature::DomainKeyRenumbering).map_err(DomainKeyError::Refused)?;
+        }
+
+        let secret = DomainSecret::generate(&*self.world.entropy);
+        let fingerprint = secret.fingerprint();
+        let keys = self.secrets.domain_keys().clone();
+        self.world.blocking.run(move || keys.put(version, &secret)).await.map_err(DomainKeyError::Storage)?;
+
         let announce = Command::AnnounceDomainKey(command::AnnounceDomainKey {
             version,
-            fingerprint: secret.fingerprint(),
+            fingerprint,
             first: self.secrets.keyring().fingerprint(),
         });
         self.log.propose_as_region(announce).await?;
@@ -256,6 +289,12 @@ impl DomainKeyRotation {
 
         // Obtain every version that may still be needed. A backup from during a destruction lacks the withdrawn one.
         for (version, record) in &versions {
+            if record.stage == DomainKeyStage::Announced
+                && self.secrets.stores_other_secret(*version, record.fingerprint).await
+            {
+                self.renumber(*version, record.fingerprint).await.map_err(|error| error.to_string())?;
+                return Ok(false);
+            }
             if !matches!(record.stage, DomainKeyStage::Withdrawn | DomainKeyStage::Destroyed)
                 && let Err(reason) = self.secrets.ensure_version(*version, record.fingerprint).await
             {
@@ -290,7 +329,7 @@ impl DomainKeyRotation {
                     self.group.snapshot_and_purge_log().await.map_err(|StopReason(reason)| reason)?;
                     self.propose_rotation_step(confirm(DomainKeyConfirmation::Unneeded)).await?;
                 }
-                DomainKeyStage::Destroyed => self.secrets.destroy_version(version).await?,
+                DomainKeyStage::Destroyed => self.secrets.destroy_version(version, record.fingerprint).await?,
                 DomainKeyStage::Announced
                 | DomainKeyStage::Active
                 | DomainKeyStage::Retired { .. }

@@ -50,6 +50,11 @@ impl State {
         let found = versions.find(|(_, info)| info.stage == DomainKeyStage::Active);
         found.map_or(FIRST_DOMAIN_KEY_VERSION, |(number, _)| number)
     }
+
+    /// Returns the highest version of the domain key, whatever its stage.
+    pub fn newest_domain_key_version(&self) -> u32 {
+        self.domain_key_versions().map(|(number, _)| number).max().unwrap_or(FIRST_DOMAIN_KEY_VERSION)
+    }
 }
 
 /// Rejects a command that contains a secret which is not sealed under the active version.
@@ -78,9 +83,11 @@ fn version_at_stage(
     }
 }
 
-/// Decides `AnnounceDomainKey`. It is rejected while another version is waiting for confirmations. Repeating the
-/// current announcement changes nothing. `first_fingerprint` belongs to version 1, which the state records only at the
-/// first rotation.
+/// Decides `AnnounceDomainKey`. Repeating the current announcement changes nothing. `first_fingerprint` belongs to
+/// version 1, which the state records only at the first rotation.
+///
+/// A node never overwrites a stored secret, so it skips the numbers that its key file uses. For the same reason, a node
+/// that cannot store the announced version replaces it with a higher one.
 pub(crate) fn announce(
     state: &State,
     version: u32,
@@ -88,21 +95,28 @@ pub(crate) fn announce(
     first_fingerprint: Fingerprint,
 ) -> Outcome {
     state.require(Feature::DomainKeyRotation)?;
+    let may_renumber = state.has(Feature::DomainKeyRenumbering);
+    let mut events = Vec::new();
+
     let awaits_confirmations = |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
     let mut versions = state.domain_key_versions();
     if let Some((pending_version, info)) = versions.find(|(_, info)| awaits_confirmations(info.stage)) {
         if (pending_version, info.fingerprint, info.stage) == (version, fingerprint, DomainKeyStage::Announced) {
             return Ok(vec![]);
         }
-        return Err(Refusal::DomainKeyStage { version: pending_version, stage: Some(info.stage) });
+        if !may_renumber || info.stage != DomainKeyStage::Announced || version <= pending_version {
+            return Err(Refusal::DomainKeyStage { version: pending_version, stage: Some(info.stage) });
+        }
+        events.push(Event::DomainKeyAbandoned { version: pending_version });
     }
-    // The new version's number must directly follow the newest one.
-    let newest = state.domain_key_versions().map(|(number, _)| number).max();
-    if version != newest.unwrap_or(FIRST_DOMAIN_KEY_VERSION) + 1 {
+
+    let newest = state.newest_domain_key_version();
+    if version <= newest || (!may_renumber && version != newest + 1) {
         let info = state.domain_key_version(version);
         return Err(Refusal::DomainKeyStage { version, stage: info.map(|info| info.stage) });
     }
-    Ok(vec![Event::DomainKeyAnnounced { version, fingerprint, first: first_fingerprint }])
+    events.push(Event::DomainKeyAnnounced { version, fingerprint, first: first_fingerprint });
+    Ok(events)
 }
 
 /// Decides `ConfirmDomainKey`.

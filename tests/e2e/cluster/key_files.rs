@@ -102,8 +102,8 @@ fn assert_not_leaked(cluster: &Cluster, texts: &[String], except: &str) {
 }
 
 /// Catches a cluster that starts without unlocking its domain key or fails to start with the right passphrase, and
-/// nodes that are started later and do not get the key. Also catches keys that no longer decrypt, and a secret that
-/// leaks anywhere.
+/// nodes that are started later and do not get the key. Also catches keys that no longer decrypt, a secret that
+/// leaks anywhere, and a new Region with unlocked key files.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_passphrase_unlocks_the_domain_key() {
     let spec = ClusterSpec { regions: vec![(FIRST_REGION, 3), (SECOND_REGION, 1)], ..ClusterSpec::one_region(3) };
@@ -144,7 +144,9 @@ async fn a_passphrase_unlocks_the_domain_key() {
     cluster.command(&["kill", "us-east-1/1"]).await;
     cluster.command(&["restart", "us-east-1/1"]).await;
     cluster.command(&["add", "us-east-1/4"]).await;
-    cluster.command(&["add-region", "ap-south-1", "--nodes", "1"]).await;
+    let added = cluster.run_keyrum("cluster", &["add-region", "ap-south-1", "--nodes", "1"]).await;
+    assert!(!added.status.success() && !cluster.data().join("ap-south-1").exists());
+    assert_contains(&combined_output(&added), &["are locked", "keyrum domain-key unlock"]);
     for line in cluster.wait_for_agreement().await {
         if line.node.starts_with(FIRST_REGION) {
             assert_decrypts(&sdk::client(&line.api, FIRST_REGION, "test"), &blob).await;
@@ -158,7 +160,7 @@ async fn a_passphrase_unlocks_the_domain_key() {
     let rejection = domain_key(&cluster, &["unlock", "--unlock", &wrong]).unwrap_err();
     assert_contains(&rejection, &["the passphrase is wrong"]);
     let printed = domain_key(&cluster, &["unlock", "--unlock", &passphrase_file]).unwrap();
-    assert_contains(&printed, &["us-east-1: the domain key is now unencrypted", "ap-south-1"]);
+    assert_contains(&printed, &["us-east-1: the domain key is now unencrypted", SECOND_REGION]);
     let unlocked_files: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
     assert!(unlocked_files == plain, "unlocking did not restore the files");
     cluster.set_spec(&spec);
@@ -342,8 +344,8 @@ async fn a_backup_from_before_a_reset_is_rejected() {
     assert_contains(&output, &["nothing was changed", "is encrypted under"]);
 }
 
-/// Catches a `keyrum dev` that cannot unlock a locked domain key, and a reset that leaves behind a Region key which can
-/// no longer be decrypted.
+/// Catches a `keyrum dev` that cannot unlock a locked domain key, and a reset that replaces it with an unlocked
+/// one, or stops the cluster before it refuses.
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_unlocks_domain_keys_too() {
     let dir = tempfile::tempdir().unwrap();
@@ -363,8 +365,15 @@ async fn dev_unlocks_domain_keys_too() {
     let endpoint = &dev.ready.endpoint;
     let kms = sdk::client(endpoint, FIRST_REGION, "test");
     assert_decrypts(&kms, &blob).await;
-    // A reset generates a new domain key, which is not locked, so the next start needs no `--unlock`.
     let reset = RawRequest::keyrum_route("POST", "reset");
+    let response = reset.send(endpoint).await.unwrap();
+    assert_ne!(response.status, 200);
+    assert_contains(&response.text(), &["are locked", "keyrum domain-key unlock"]);
+    assert_decrypts(&kms, &blob).await;
+
+    let mut unlock = Command::new(keyrum());
+    unlock.args(["domain-key", "unlock", "--data", &data, "--unlock", &passphrase_file]);
+    assert!(unlock.output().unwrap().status.success());
     let response = reset.send(endpoint).await.unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
     let new = encrypt(&kms).await;
@@ -510,4 +519,80 @@ async fn a_snapshot_leaves_nodes_with_newly_locked_files_running() {
     assert_contains(&stderr, &["nothing was stopped", "locked"]);
     let client = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
     client.create_key().send().await.unwrap();
+}
+
+/// Catches key files that are locked with shares which nobody has received, and a backup or an access key that is
+/// reported as a success although its secret is lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secret_that_cannot_be_printed_is_an_error() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let files = ["domain.key", "region.key"].map(|name| secret_file(&cluster, FIRST_REGION, name));
+    let read_files = || files.clone().map(|file| fs::read(file).unwrap());
+    let before = read_files();
+    let backup = cluster.dir().join("backup");
+    let closed_pipe = || Stdio::from(std::io::pipe().unwrap().1);
+    let shares = ["--shares", "2/3", "--shares-dir", "-"];
+
+    for command in [&["lock"][..], &["backup", "--output", backup.to_str().unwrap()]] {
+        let args = [command, &shares].concat();
+        let full_disk = fs::File::options().write(true).open("/dev/full").ok().map(Stdio::from);
+        for stdout in [closed_pipe(), Stdio::null()].into_iter().chain(full_disk) {
+            let output = cluster.keyrum("domain-key", &args).stdout(stdout).output().unwrap();
+            assert!(!output.status.success());
+            assert_contains(&combined_output(&output), &["nothing was locked", "standard output"]);
+        }
+
+        // This reader is still there when the shares are written, and exits without reading them.
+        let (reader, writer) = std::io::pipe().unwrap();
+        let child = cluster.keyrum("domain-key", &args).stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
+        wait::until_true("shares in the pipe", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0)
+            .await;
+        drop(reader);
+        assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading them"]);
+        assert!(read_files() == before && !backup.exists());
+    }
+
+    let identities = "[[account]]\nid = \"111122223333\"\n[[account.user]]\nname = \"ana\"\n";
+    let applied =
+        cluster.run_keyrum("identity", &["apply", &write_file(&cluster, "identities.toml", identities)]).await;
+    assert!(applied.status.success(), "{}", combined_output(&applied));
+    let mut create = cluster.keyrum("identity", &["create-access-key", "111122223333:user/ana"]);
+    let created = create.stdout(closed_pipe()).output().unwrap();
+    assert!(!created.status.success());
+    assert_contains(&combined_output(&created), &["is lost", "delete-access-key"]);
+}
+
+/// Catches a forgotten passphrase that cannot be replaced, because a node rewrites the file that was moved away. Also
+/// catches a restore that changes the lock of any other file, or brings an unlocked file into a locked cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_replaces_a_forgotten_passphrase_and_never_drops_a_lock() {
+    let spec = ClusterSpec::one_region(1);
+    let mut cluster = Cluster::up(&spec).await;
+    let blob = encrypt(&sdk::client(cluster.endpoint(), FIRST_REGION, "test")).await;
+    cluster.stop().await;
+    let [old, new] = ["old", "new"].map(|name| write_file(&cluster, name, &format!("the {name} passphrase")));
+    let [plain, backup] = ["plain", "backup"].map(|name| cluster.dir().join(name).display().to_string());
+    let file = secret_file(&cluster, FIRST_REGION, "domain.key");
+    domain_key(&cluster, &["backup", "--plain", "--output", &plain]).unwrap();
+    domain_key(&cluster, &["lock", "--passphrase-file", &old]).unwrap();
+
+    fs::remove_file(&file).unwrap();
+    assert_contains(&domain_key(&cluster, &["restore", "--from", &plain]).unwrap_err(), &["the backup is not"]);
+    domain_key(&cluster, &["restore", "--from", &plain, "--passphrase-file", &old]).unwrap();
+    assert_contains(&cluster.try_start().await.unwrap_err(), &["locked"]);
+    cluster.set_spec(&unlocked_by(&spec, &old));
+    cluster.start().await;
+
+    domain_key(&cluster, &["backup", "--running", "--output", &backup, "--passphrase-file", &new]).unwrap();
+    let restore = ["restore", "--from", &backup, "--unlock", &new];
+    assert_contains(&domain_key(&cluster, &restore).unwrap_err(), &["the passphrase is wrong"]);
+    fs::remove_file(&file).unwrap();
+    wait::until_true("rewritten key file", wait::LONG, async || file.exists()).await;
+    let restored = wait::until_ok(wait::LONG, async || domain_key(&cluster, &restore)).await;
+    assert_contains(&restored, &["replaced", "locked with the backup's passphrase"]);
+
+    cluster.stop().await;
+    cluster.set_spec(&unlocked_by(&spec, &new));
+    cluster.start().await;
+    assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
 }

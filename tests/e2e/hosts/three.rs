@@ -23,6 +23,7 @@ const ADDRESSES: [&str; 3] = ["10.77.0.1", "two.example", "fd77::3"];
 mod certs_and_regions;
 mod disaster;
 mod distant;
+mod key_copies;
 mod races;
 mod replacement;
 

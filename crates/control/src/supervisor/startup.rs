@@ -95,6 +95,11 @@ impl Supervisor {
     /// progress.
     pub(super) async fn restart_all(self: &Arc<Self>, mode: RestartMode<'_>) -> Result<(), SupervisorError> {
         self.check_directory_present()?;
+        match mode {
+            RestartMode::Erase => self.data_dir().check_unlocked("a reset")?,
+            RestartMode::Restore(..) => self.data_dir().check_unlocked("restoring a snapshot")?,
+            RestartMode::Keep | RestartMode::Save(_) => {}
+        }
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
             // A Region that the seeds need may have been removed. Find that out while the data is still there.
             self.settings.provision.check(&self.region_names()).map_err(SupervisorError::Reset)?;

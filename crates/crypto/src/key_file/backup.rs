@@ -16,12 +16,13 @@ use std::sync::Arc;
 use keyrum_types::{Entropy, Region, SealedMaterial};
 use zeroize::Zeroizing;
 
-use super::disk::KeyFilePath;
+use super::disk::{KeyFilePath, OldContents};
 use super::domain::DomainKeyFile;
 use super::error::{KeyFileError, SecretKind};
 use super::format::{BackupContents, KeyFileContents};
 use super::lock::FileLock;
 use super::region;
+use super::repair::{KeyFileListing, parse_marker};
 use super::store::{copy_secret, secrets_equal};
 use super::unlock::Unlock;
 use crate::keyring::{DomainKeyring, Fingerprint};
@@ -181,6 +182,46 @@ impl Backup {
         self.0.domain.lock.is_some()
     }
 
+    /// Gives the key files that a restore creates this lock instead of the backup's own.
+    pub fn set_lock(&mut self, lock: FileLock) {
+        self.0.domain.lock = Some(lock);
+    }
+
+    /// Returns whether the backup may replace a locked domain key file. A node must have recreated the file since it
+    /// got its lock, and the replacement must lose neither a version nor the protection of a lock.
+    pub fn may_replace(&self, domain_key: &Path) -> bool {
+        let Some(KeyFileListing { versions: Some(in_file), lock: Some(lock) }) = KeyFileListing::read(domain_key)
+        else {
+            return false;
+        };
+        let marker = KeyFilePath::new(domain_key, SecretKind::DomainKey).read_marker();
+        let is_recreated = marker.and_then(|text| parse_marker(&text)?.recreated_lock) == Some(lock);
+
+        let in_backup = self.versions();
+        let has_all_versions = in_file.iter().all(|(version, fingerprint)| in_backup.get(version) == Some(fingerprint));
+        is_recreated && has_all_versions && self.is_locked()
+    }
+
+    /// Replaces the domain key file if it [may](Self::may_replace), as if the restore had come before the node that
+    /// recreated the file. Returns whether it did.
+    pub fn replace_recreated(&self, domain_key: &Path, entropy: &dyn Entropy) -> Result<bool, KeyFileError> {
+        let location = KeyFilePath::new(domain_key, SecretKind::DomainKey);
+        let guard = location.lock_for_update()?;
+        if !self.may_replace(domain_key) {
+            return Ok(false);
+        }
+        guard.remove_leftovers()?;
+        guard.replace(&self.0.domain.render(entropy), OldContents::Wipe)?;
+        Ok(true)
+    }
+
+    /// Adds the key of the backup's lock to `unlock`, which then opens the files that a restore has written.
+    pub fn export_lock_key(&self, unlock: &mut Unlock) {
+        if let Some(lock) = &self.0.domain.lock {
+            unlock.add_key(lock.lock.id, lock.key.copy());
+        }
+    }
+
     /// Creates the key files that are missing. An existing domain key file is opened with `unlock` and receives the
     /// versions that it lacks. Existing versions are never replaced.
     pub fn restore(
@@ -216,8 +257,7 @@ impl Backup {
 
                 for (&version, secret) in &domain.versions {
                     if !file_versions.contains_key(&version) {
-                        let replace = false;
-                        file.put(version, secret, replace)?;
+                        file.put(version, secret)?;
                         restored.added.insert(version);
                     }
                 }

@@ -148,32 +148,17 @@ impl DomainKeyFile {
     }
 
     /// Adds a version, which is durable on return. Does nothing if the file already has this secret under that number.
-    /// If it has a different secret, replaces it if `replace` is set, and fails otherwise.
-    pub fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), KeyFileError> {
+    /// Fails if it has a different one.
+    pub fn put(&self, version: u32, secret: &DomainSecret) -> Result<(), KeyFileError> {
         let (guard, mut contents) = self.begin_update()?;
-        let old = match contents.versions.get(&version) {
-            Some(existing) if secrets_equal(existing, secret) => return Ok(()),
-            Some(_) if !replace => {
-                return Err(KeyFileError::VersionConflict { path: self.location.path.clone(), version });
+        match contents.versions.get(&version) {
+            Some(existing) if secrets_equal(existing, secret) => Ok(()),
+            Some(_) => Err(KeyFileError::VersionConflict { path: self.location.path.clone(), version }),
+            None => {
+                contents.versions.insert(version, copy_secret(secret));
+                self.write(&guard, &contents, OldContents::Discard)
             }
-            Some(_) => OldContents::Wipe,
-            None => OldContents::Discard,
-        };
-        contents.versions.insert(version, copy_secret(secret));
-        self.write(&guard, &contents, old)
-    }
-
-    /// Returns a version, and generates it first if the file lacks it. Nodes that share the file all get the same
-    /// secret.
-    pub fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, KeyFileError> {
-        let (guard, mut contents) = self.begin_update()?;
-        if let Some(secret) = contents.versions.remove(&version) {
-            return Ok(secret);
         }
-        let secret = DomainSecret::generate(entropy);
-        contents.versions.insert(version, copy_secret(&secret));
-        self.write(&guard, &contents, OldContents::Discard)?;
-        Ok(secret)
     }
 
     /// Removes a version, if the file has it. Fails if it is the only version. The old file is overwritten with zeros,
@@ -315,12 +300,8 @@ impl DomainKeyStore for DomainKeyFile {
         Ok(self.get(version)?)
     }
 
-    fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), DomainKeyStoreError> {
-        Ok(self.put(version, secret, replace)?)
-    }
-
-    fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, DomainKeyStoreError> {
-        Ok(self.get_or_generate(version, entropy)?)
+    fn put(&self, version: u32, secret: &DomainSecret) -> Result<(), DomainKeyStoreError> {
+        Ok(self.put(version, secret)?)
     }
 
     fn remove(&self, version: u32) -> Result<(), DomainKeyStoreError> {

@@ -143,7 +143,9 @@ pub enum KeyFileError {
     },
     /// The file already has a different secret under this version number.
     #[error(
-        "the domain key file {} already contains a different key as version {version}. Nothing was changed",
+        "the domain key file {} already contains a different key as version {version}. Nothing was changed. \
+         Move the file away and keep it, because a backup may need that key. Running nodes then rewrite the file, or \
+         you can restore it with `keyrum domain-key restore`",
         path.display()
     )]
     VersionConflict {

@@ -7,7 +7,10 @@
 //! - A file's *lock* is its encryption with a passphrase or key shares. A node recreates a locked file with the last
 //!   lock that it knows. If an operator has changed the passphrase or shares since, the node does not recreate the
 //!   file, because that would make the old ones valid again.
-//! - A node writes only the versions that it still needs, so a destroyed version never reappears.
+//! - A node writes only the versions that it still needs, so a destroyed version never reappears. It never replaces a
+//!   stored secret.
+//! - An operator who has forgotten the passphrase moves the file away, and restores a backup with a new one. A node is
+//!   quicker, so it notes in the marker that it has recreated the file, and the restore may replace such a file.
 //! - Before the supervisor stops a cluster, it has the nodes check the files once more. If some keys exist only in
 //!   memory, it reports the problem and leaves the nodes running until it receives a second Ctrl-C or signal.
 //!
@@ -18,11 +21,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use zeroize::Zeroizing;
+
 use super::disk::{KeyFilePath, OldContents};
 use super::domain::DomainKeyFile;
 use super::error::{KeyFileError, SecretKind};
-use super::format::{KeyFileContents, ListedFingerprints, listed_fingerprints};
-use super::lock::FileLock;
+use super::format::{KeyFileContents, ListedFingerprints, decode_text, field, listed_fingerprints};
+use super::lock::{FileLock, LockId};
 use super::region;
 use super::store::{copy_secret, secrets_equal};
 use crate::keyring::{DomainKeyring, DomainSecret, Fingerprint};
@@ -83,6 +88,31 @@ pub fn missing_active_version(domain_key: &Path) -> Result<Option<u32>, KeyFileE
     Ok(is_missing.then_some(marker.version))
 }
 
+/// What a domain key file shows without being unlocked. It contains no secrets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyFileListing {
+    /// The fingerprint of each version, or `None` if the file is corrupt or unreadable.
+    pub versions: Option<BTreeMap<u32, Fingerprint>>,
+    /// The ID of the file's lock, if it has one.
+    pub lock: Option<String>,
+}
+
+impl KeyFileListing {
+    /// Lists a domain key file, whatever its permissions and its condition. Returns `None` if it does not exist.
+    pub fn read(path: &Path) -> Option<Self> {
+        let bytes = match std::fs::read(path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
+            read => Zeroizing::new(read.unwrap_or_default()),
+        };
+        let lock_of =
+            |text: &str| text.lines().find_map(|line| Some(field(Some(line), "lock")?.split_once(' ')?.0.to_owned()));
+        Some(Self {
+            versions: listed_fingerprints(&bytes).ok().map(|listed| listed.versions),
+            lock: decode_text(&bytes).ok().and_then(|text| lock_of(&text)),
+        })
+    }
+}
+
 /// Returns the fingerprint of the domain key in a file, without unlocking the file.
 pub fn read_domain_key_fingerprint(path: &Path) -> Result<Fingerprint, KeyFileError> {
     let location = KeyFilePath::new(path, SecretKind::DomainKey);
@@ -91,7 +121,7 @@ pub fn read_domain_key_fingerprint(path: &Path) -> Result<Fingerprint, KeyFileEr
 }
 
 /// The start of a marker, whose full text is `keyrum-domain-key-seals 1 DOMAIN_KEY_FINGERPRINT VERSION
-/// VERSION_FINGERPRINT`.
+/// VERSION_FINGERPRINT`. The ID of the file's lock follows if a node has recreated the file with that lock.
 const MARKER_PREFIX: &str = "keyrum-domain-key-seals 1";
 
 /// The contents of the marker file, which identify the domain key and its active version.
@@ -99,6 +129,7 @@ pub(super) struct ActiveVersionMarker {
     pub(super) domain_key_fingerprint: Fingerprint,
     version: u32,
     version_fingerprint: Fingerprint,
+    pub(super) recreated_lock: Option<String>,
 }
 
 pub(super) fn parse_marker(text: &str) -> Option<ActiveVersionMarker> {
@@ -107,6 +138,7 @@ pub(super) fn parse_marker(text: &str) -> Option<ActiveVersionMarker> {
         domain_key_fingerprint: parts.next()?.parse().ok()?,
         version: parts.next()?.parse().ok()?,
         version_fingerprint: parts.next()?.parse().ok()?,
+        recreated_lock: parts.next().map(str::to_owned),
     })
 }
 
@@ -120,6 +152,7 @@ impl DomainKeyFile {
         active_version: u32,
     ) -> Result<bool, KeysNotPersisted> {
         let mut seen = self.last_seen();
+        let mut recreated_lock = None;
         let written = match self.read() {
             Ok(contents) => {
                 seen.lock = contents.lock.as_ref().map(FileLock::copy);
@@ -127,7 +160,13 @@ impl DomainKeyFile {
                 let missing = missing_versions(&contents, keyring, versions);
                 !missing.is_empty() && self.add_missing_versions(keyring, versions)?
             }
-            Err(KeyFileError::Missing { .. }) => self.recreate(&seen, keyring, versions)?,
+            Err(KeyFileError::Missing { .. }) => {
+                let is_recreated = self.recreate(&seen, keyring, versions)?;
+                if is_recreated {
+                    recreated_lock = seen.lock.as_ref().map(|lock| lock.lock.id);
+                }
+                is_recreated
+            }
             Err(KeyFileError::Locked { .. }) => {
                 seen.has_unknown_lock = true;
                 self.check_listed_versions(keyring, versions)?;
@@ -139,7 +178,7 @@ impl DomainKeyFile {
         let region_key_written = self.ensure_region_key_persisted(&seen, keyring)?;
         if let Some(secret) = keyring.version(active_version) {
             // Ignore errors, such as a read-only directory. Commands work without the marker.
-            let _ = self.record_active_version(active_version, secret.fingerprint());
+            let _ = self.update_marker(active_version, secret.fingerprint(), recreated_lock);
         }
         Ok(written || region_key_written)
     }
@@ -152,10 +191,11 @@ impl DomainKeyFile {
         if missing.is_empty() {
             return Ok(false);
         }
-        let replaces = missing.keys().any(|version| contents.versions.contains_key(version));
+        if let Some(&version) = missing.keys().find(|version| contents.versions.contains_key(version)) {
+            return Err(KeyFileError::VersionConflict { path: self.location.path.clone(), version });
+        }
         contents.versions.extend(missing);
-        let old = if replaces { OldContents::Wipe } else { OldContents::Discard };
-        self.write(&guard, &contents, old)?;
+        self.write(&guard, &contents, OldContents::Discard)?;
         Ok(true)
     }
 
@@ -247,26 +287,34 @@ impl DomainKeyFile {
         }
     }
 
-    /// Records the active version in the marker. For one domain key, the recorded version never decreases.
-    fn record_active_version(&self, version: u32, version_fingerprint: Fingerprint) -> Result<(), KeyFileError> {
-        let is_recorded = || {
-            let marker = self.location.read_marker();
-            let marker = marker.and_then(|text| parse_marker(&text));
+    /// Records the active version in the marker, and the lock with which this node has just recreated the file. For one
+    /// domain key, the recorded version never decreases.
+    fn update_marker(
+        &self,
+        version: u32,
+        version_fingerprint: Fingerprint,
+        recreated_lock: Option<LockId>,
+    ) -> Result<(), KeyFileError> {
+        let fingerprint = self.fingerprint();
+        let current_marker = || {
+            let marker = parse_marker(&self.location.read_marker()?)?;
             // Compare the fingerprint too, because a reset generates a new domain key that starts again at version 1.
-            marker
-                .is_some_and(|marker| marker.domain_key_fingerprint == self.fingerprint() && marker.version >= version)
+            (marker.domain_key_fingerprint == fingerprint && marker.version >= version).then_some(marker)
         };
-        if is_recorded() {
+        if recreated_lock.is_none() && current_marker().is_some() {
             return Ok(());
         }
+
         // Take the advisory file lock and check again, because another node may have just written the marker.
         let guard = self.location.lock_for_update()?;
-        if is_recorded() {
-            return Ok(());
-        }
+        let (version, version_fingerprint) = match current_marker() {
+            Some(_) if recreated_lock.is_none() => return Ok(()),
+            Some(marker) => (marker.version, marker.version_fingerprint),
+            None => (version, version_fingerprint),
+        };
+        let lock = recreated_lock.map_or_default(|lock| format!(" {lock}"));
         guard.remove_leftovers()?;
-        let fingerprint = self.fingerprint();
-        guard.write_marker(&format!("{MARKER_PREFIX} {fingerprint} {version} {version_fingerprint}\n"))
+        guard.write_marker(&format!("{MARKER_PREFIX} {fingerprint} {version} {version_fingerprint}{lock}\n"))
     }
 }
 
@@ -279,8 +327,7 @@ fn ignore_lost_race(error: KeyFileError) -> Result<bool, KeyFileError> {
     }
 }
 
-/// Returns the required versions that the file lacks or has with a different secret. A secret that differs from the
-/// node's was never used, so it is safe to replace.
+/// Returns the required versions that the file lacks or has with a different secret.
 fn missing_versions(
     contents: &KeyFileContents,
     keyring: &DomainKeyring,

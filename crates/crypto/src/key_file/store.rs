@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use keyrum_types::Entropy;
 use zeroize::Zeroizing;
 
 use super::repair::KeysNotPersisted;
@@ -21,12 +20,8 @@ pub trait DomainKeyStore: Send + Sync {
     fn get(&self, version: u32) -> Result<Option<DomainSecret>, DomainKeyStoreError>;
 
     /// Stores a version, which is durable on return. Does nothing if this secret is already stored under that number.
-    /// If a different secret is stored, replaces it if `replace` is set, and fails otherwise.
-    fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), DomainKeyStoreError>;
-
-    /// Returns a version, and generates it first if it is not stored. All nodes that share the store get the same
-    /// secret, which is durable on return.
-    fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, DomainKeyStoreError>;
+    /// Fails if a different secret is: data in a backup or in a lost part of the log may be sealed under that one.
+    fn put(&self, version: u32, secret: &DomainSecret) -> Result<(), DomainKeyStoreError>;
 
     /// Permanently removes a version, if it is stored. Fails if it is the only version.
     fn remove(&self, version: u32) -> Result<(), DomainKeyStoreError>;
@@ -83,23 +78,13 @@ impl DomainKeyStore for MemoryDomainKeyStore {
         Ok(self.versions().get(&version).map(copy_secret))
     }
 
-    fn put(&self, version: u32, secret: &DomainSecret, replace: bool) -> Result<(), DomainKeyStoreError> {
+    fn put(&self, version: u32, secret: &DomainSecret) -> Result<(), DomainKeyStoreError> {
         let mut versions = self.versions();
-        match versions.get(&version) {
-            Some(existing) if !replace && !secrets_equal(existing, secret) => {
-                Err(format!("the domain key already has a version {version}, with a different secret").into())
-            }
-            _ => {
-                versions.insert(version, copy_secret(secret));
-                Ok(())
-            }
+        let stored = versions.entry(version).or_insert_with(|| copy_secret(secret));
+        if !secrets_equal(stored, secret) {
+            return Err(format!("the domain key already has a version {version}, with a different secret").into());
         }
-    }
-
-    fn get_or_generate(&self, version: u32, entropy: &dyn Entropy) -> Result<DomainSecret, DomainKeyStoreError> {
-        let mut versions = self.versions();
-        let secret = versions.entry(version).or_insert_with(|| DomainSecret::generate(entropy));
-        Ok(copy_secret(secret))
+        Ok(())
     }
 
     fn remove(&self, version: u32) -> Result<(), DomainKeyStoreError> {

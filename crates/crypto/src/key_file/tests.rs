@@ -22,10 +22,6 @@ use crate::keyring::{DomainKeyring, DomainSecret};
 use crate::region_key::RegionKey;
 use crate::testing::CountingEntropy;
 
-/// Values for the `replace` argument of `put`, which applies if the version already has a different secret.
-const REPLACE: bool = true;
-const NO_REPLACE: bool = false;
-
 thread_local! {
     /// Makes the current test's file system behave as if it did not support hard links.
     pub(super) static WITHOUT_LINKS: Cell<bool> = const { Cell::new(false) };
@@ -75,6 +71,12 @@ fn open_with(dir: &TestDir, unlock: &Unlock) -> Result<(DomainKeyFile, DomainKey
 
 fn open(dir: &TestDir) -> (DomainKeyFile, DomainKeyring) {
     open_with(dir, &Unlock::default()).ok().unwrap()
+}
+
+/// Generates a secret, and stores it as `version`.
+fn add_version(file: &DomainKeyFile, version: u32, entropy: &CountingEntropy) -> Result<DomainSecret, KeyFileError> {
+    let secret = DomainSecret::generate(entropy);
+    file.put(version, &secret).map(|()| secret)
 }
 
 fn open_error(dir: &TestDir) -> KeyFileError {
@@ -151,7 +153,7 @@ fn key_files_work_without_hard_links() {
     assert!(matches!(second, KeyFileError::Exists { .. }), "{second}");
     let (file, keyring) = open(&dir);
     assert_eq!(all_secrets(&keyring), all_secrets(&created));
-    file.get_or_generate(2, &entropy).ok().unwrap();
+    add_version(&file, 2, &entropy).ok().unwrap();
     // An open handle keeps the replaced file readable, to check that removing a version zeroes it.
     let mut old_file = fs::File::open(dir.file()).unwrap();
     file.remove(1).unwrap();
@@ -198,13 +200,11 @@ fn versions_can_be_added_and_removed() {
     let created = create_domain_key(&dir.file(), &entropy).ok().unwrap();
     let format_1 = fs::read(dir.file()).unwrap();
     let (file, _) = open(&dir);
-    // Add versions 2 and 3. Repeating either call changes nothing.
-    let second = file.get_or_generate(2, &entropy).ok().unwrap();
-    let again = file.get_or_generate(2, &entropy).ok().unwrap();
-    assert_eq!(second.expose(), again.expose());
+    // Add versions 2 and 3. Repeating a call changes nothing.
+    let second = add_version(&file, 2, &entropy).ok().unwrap();
     let third = DomainSecret::generate(&entropy);
-    file.put(3, &third, NO_REPLACE).unwrap();
-    file.put(3, &third, NO_REPLACE).unwrap();
+    file.put(3, &third).unwrap();
+    file.put(3, &third).unwrap();
     let mode = fs::metadata(dir.file()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let secret_of = |version, secret: &DomainSecret| (version, *secret.expose());
@@ -216,12 +216,13 @@ fn versions_can_be_added_and_removed() {
     assert_eq!(got.unwrap().expose(), third.expose());
     assert!(file.get(4).ok().unwrap().is_none());
 
-    // A different secret for an existing version is accepted only with `REPLACE`.
+    // A different secret for an existing version is rejected while the file has that version.
     let other = DomainSecret::generate(&entropy);
-    let error = file.put(3, &other, NO_REPLACE).unwrap_err();
+    let error = file.put(3, &other).unwrap_err();
     assert!(matches!(error, KeyFileError::VersionConflict { version: 3, .. }), "{error}");
     assert_eq!(all_secrets(&open(&dir).1), three);
-    file.put(3, &other, REPLACE).unwrap();
+    file.remove(3).unwrap();
+    file.put(3, &other).unwrap();
     // Removing version 1 is idempotent, and keeps the fingerprint and the token key.
     file.remove(1).unwrap();
     file.remove(1).unwrap();
@@ -238,7 +239,7 @@ fn versions_can_be_added_and_removed() {
 
     // With only version 1 in it again, the file returns to format 1.
     let first = DomainSecret::from_bytes(zeroize::Zeroizing::new(first.1));
-    file.put(1, &first, NO_REPLACE).unwrap();
+    file.put(1, &first).unwrap();
     file.remove(3).unwrap();
     assert_eq!(fs::read(dir.file()).unwrap(), format_1);
     assert_eq!(dir.other_files(), [""; 0]);
@@ -250,7 +251,7 @@ fn corruption_of_format_2_is_detected() {
     let (dir, entropy) = (TestDir::new(), entropy());
     create_domain_key(&dir.file(), &entropy).ok().unwrap();
     let (file, _) = open(&dir);
-    file.get_or_generate(2, &entropy).ok().unwrap();
+    add_version(&file, 2, &entropy).ok().unwrap();
     file.remove(1).unwrap();
     let good = fs::read(dir.file()).unwrap();
     let text = String::from_utf8(good.clone()).unwrap();
@@ -285,38 +286,34 @@ fn a_file_with_a_different_domain_key_is_not_modified() {
     fs::remove_file(dir.file()).unwrap();
     create_domain_key(&dir.file(), &entropy).ok().unwrap();
     let bytes = fs::read(dir.file()).unwrap();
-    let error = file.get_or_generate(2, &entropy).err().unwrap();
+    let error = add_version(&file, 2, &entropy).err().unwrap();
     assert!(matches!(error, KeyFileError::DifferentDomainKey { .. }), "{error}");
     assert!(file.get(1).is_err());
     assert_eq!(fs::read(dir.file()).unwrap(), bytes);
 }
 
-/// Catches nodes that share a file and generate different secrets for one version, or lose each other's updates.
+/// Catches nodes that share a file and store different secrets for one version, or lose each other's updates.
 #[test]
 fn nodes_share_a_file() {
     let dir = TestDir::new();
     create_domain_key(&dir.file(), &entropy()).ok().unwrap();
-    // Four threads act as nodes. Each has its own random source, and requests versions 2 to 11.
-    let created: Vec<Vec<[u8; 32]>> = std::thread::scope(|scope| {
+    // Four threads act as nodes. Each has its own random source, and tries to add versions 2 to 11.
+    let mut added: Vec<(u32, [u8; 32])> = std::thread::scope(|scope| {
         let node = |seed: u64| {
             let dir = &dir;
             scope.spawn(move || {
                 let (file, _) = open(dir);
                 let entropy = CountingEntropy((seed * 1_000_000).into());
-                let generate = |version| {
-                    let secret = file.get_or_generate(version, &entropy);
-                    *secret.ok().unwrap().expose()
-                };
-                (2..12).map(generate).collect()
+                let add = |version| Some((version, *add_version(&file, version, &entropy).ok()?.expose()));
+                Vec::from_iter((2..12).filter_map(add))
             })
         };
         let nodes: Vec<_> = (1..5).map(node).collect();
-        nodes.into_iter().map(|node| node.join().unwrap()).collect()
+        nodes.into_iter().flat_map(|node| node.join().unwrap()).collect()
     });
-    assert!(created.iter().all(|versions| *versions == created[0]));
-    let stored = all_secrets(&open(&dir).1);
-    let stored: Vec<_> = stored.into_iter().skip(1).map(|(_, secret)| secret).collect();
-    assert_eq!(stored, created[0]);
+    added.sort_unstable();
+    assert_eq!(added.len(), 10);
+    assert_eq!(all_secrets(&open(&dir).1)[1..], added);
 }
 
 /// Catches a crash during an update that leaves neither the old nor the new file, prevents the node from starting, or
@@ -360,7 +357,7 @@ fn an_interrupted_update_leaves_a_complete_file() {
                 fs::remove_file(&old).unwrap();
             }
             assert_eq!(dir.other_files(), [""; 0], "{old_contents:?}, step {crash_step}");
-            file.get_or_generate(3, &entropy).ok().unwrap();
+            add_version(&file, 3, &entropy).ok().unwrap();
             // Stop once the update completes before the simulated crash.
             if replaced.is_ok() {
                 assert!(crash_step >= 3, "the update had too few steps at which to simulate a crash");
@@ -376,7 +373,7 @@ fn a_removed_version_is_overwritten() {
     let (dir, entropy) = (TestDir::new(), entropy());
     create_domain_key(&dir.file(), &entropy).ok().unwrap();
     let (file, _) = open(&dir);
-    file.get_or_generate(2, &entropy).ok().unwrap();
+    add_version(&file, 2, &entropy).ok().unwrap();
     // A hard link keeps the replaced file accessible.
     let old_file = dir.0.join("old-contents");
     fs::hard_link(dir.file(), &old_file).unwrap();
@@ -398,25 +395,22 @@ fn memory_behaves_like_a_file() {
             let secret = keys.get(version).ok().unwrap();
             secret.map(|secret| *secret.expose())
         };
-        let created = keys.get_or_generate(1, &CountingEntropy(9.into()));
-        let first = *created.ok().unwrap().expose();
+        let first = secret_of(1);
         let puts = [
-            keys.put(2, &one, NO_REPLACE).is_ok(),
-            keys.put(2, &one, NO_REPLACE).is_ok(),
-            keys.put(2, &other, NO_REPLACE).is_ok(),
+            keys.put(2, &one).is_ok(),
+            keys.put(2, &one).is_ok(),
+            keys.put(2, &other).is_ok(),
             secret_of(2) == Some(*one.expose()),
-            keys.put(2, &other, REPLACE).is_ok(),
-            secret_of(2) == Some(*other.expose()),
+            keys.put(3, &other).is_ok(),
         ];
-        let created = *keys.get_or_generate(3, &CountingEntropy(9.into())).ok().unwrap().expose();
         let removed = [1, 2, 7, 3].map(|version| keys.remove(version).is_ok());
-        (first, puts, created, removed, secret_of(1), secret_of(3) == Some(created))
+        (first, puts, removed, secret_of(1), secret_of(3) == Some(*other.expose()))
     };
     let (as_file, as_memory) = (exercise(&file), exercise(&memory));
     assert_eq!(as_file, as_memory);
-    let (_, puts, _, removed, version_1, version_3_remains) = as_file;
-    // Only the third step fails: it puts a different secret without `REPLACE`.
-    assert_eq!(puts, [true, true, false, true, true, true]);
+    let (_, puts, removed, version_1, version_3_remains) = as_file;
+    // Only the third step fails: it puts a different secret.
+    assert_eq!(puts, [true, true, false, true, true]);
     // Removing the unknown version 7 succeeds. Removing the last remaining version fails.
     assert_eq!(removed, [true, true, true, false]);
     assert_eq!((version_1, version_3_remains), (None, true));

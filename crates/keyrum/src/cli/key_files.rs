@@ -54,8 +54,12 @@ pub(crate) enum KeyFiles {
     Backup(KeyFilesBackup),
     /// Restore a Region's missing domain key versions and Region key from a backup
     ///
-    /// The command never replaces a usable file. It only adds missing versions to an existing domain key file. A file
-    /// that it creates is locked with the same passphrase or shares as the backup.
+    /// The command adds missing versions to an existing domain key file. A file that it creates is locked with the same
+    /// passphrase or shares as the backup, or with those of --passphrase-file or --shares. A locked cluster needs one of
+    /// these flags for an unencrypted backup.
+    ///
+    /// If running nodes have rewritten a file that you moved away, and the backup's passphrase or shares do not unlock
+    /// it, a backup with all of its versions replaces it.
     Restore(KeyFilesRestore),
 }
 
@@ -116,6 +120,8 @@ pub(crate) struct KeyFilesRestore {
     /// Backup file to restore from
     #[arg(long, value_name = "FILE")]
     pub(crate) from: PathBuf,
+    #[command(flatten)]
+    pub(crate) new_lock: LockArgs,
     #[command(flatten)]
     pub(crate) unlock_args: UnlockArgs,
 }

@@ -84,7 +84,19 @@ async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
 
 /// Prints the result of a change, as JSON or as text.
 fn print_change(change: &IdentityChange) -> Result<ExitCode, Failure> {
-    output::report(&describe_change(change), &json!(change))?;
+    let (text, json) = (describe_change(change), json!(change));
+    let generated = change.applied.iter().flat_map(|applied| &applied.access_keys).chain(&change.access_key);
+    let ids = Vec::from_iter(generated.map(|key| key.id.to_string())).join(", ");
+    if ids.is_empty() {
+        output::report(&text, &json)?;
+    } else {
+        output::report_secret(&text, &json).map_err(|cause| {
+            format!(
+                "{cause}. The change was made, but the secret of each new access key ({ids}) is lost. Delete it with \
+                 `keyrum identity delete-access-key`, and create another"
+            )
+        })?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -50,7 +50,9 @@ pub(crate) async fn key_versions(command: KeyVersions) -> Result<ExitCode, Failu
         KeyVersions::Status { selector } => (selector, Operation::Status),
         KeyVersions::Rotate { selector: place, wait } => (place, Operation::Rotate { wait }),
         KeyVersions::Abandon { selector: place, version } => (place, Operation::Abandon { version }),
-        KeyVersions::Destroy { selector: place, version, wait } => (place, Operation::Destroy { version, wait }),
+        KeyVersions::Destroy { selector: place, version, wait, unlock_args } => {
+            (place, Operation::Destroy { version, wait, unlock: unlock_args.unlock })
+        }
     };
     let directory = selection::running_data_dir(&selector.cluster).await?;
     domain_key::run(directory, selector.region.as_ref(), operation).await?;
@@ -78,7 +80,7 @@ pub(crate) async fn key_files(command: KeyFiles) -> Result<ExitCode, Failure> {
         }
         KeyFiles::Restore(args) => {
             let files = select_key_files(&args.cluster, args.region, args.unlock_args).await?;
-            key_files::restore(files, args.from).await?;
+            key_files::restore(files, args.from, lock_options(args.new_lock)?).await?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -151,6 +151,18 @@ pub enum DataError {
         "nothing was changed: the Region {region} was removed from this cluster, and its name cannot be used again"
     )]
     RegionRemoved { region: Region },
+    /// The first host has the CA's private key, but not its certificate.
+    #[error(
+        "nothing was changed: authority.pem is missing from {}. Copy it from another host of the cluster",
+        dir.display()
+    )]
+    AuthorityCertificateLost { dir: PathBuf },
+    /// The operation would write unlocked key files into a cluster whose key files are locked.
+    #[error(
+        "nothing was changed: the key files of {locked} are locked, and {operation} would write unlocked ones. Run \
+         `keyrum domain-key unlock`, try again, and then run `keyrum domain-key lock`"
+    )]
+    KeysLocked { locked: Region, operation: String },
     /// A backup cannot be read, or cannot be restored as requested.
     #[error("nothing was changed: the backup {} cannot be used, because {problem}", path.display())]
     Backup {

@@ -1,12 +1,13 @@
 //! Checks that a Region's key files belong to that Region. The files of different Regions look alike, so they are
-//! easily swapped during a manual restore.
+//! easily swapped during a manual restore. Also keeps unlocked key files out of a cluster whose files are *locked*
+//! (encrypted with a passphrase or shares).
 //!
 //! There are two files: the *domain key*, which encrypts the Region's secrets, and the *Region key*, a key pair with
 //! which the Region receives key material from other Regions.
 
 use std::path::PathBuf;
 
-use keyrum_crypto::{KeyFileError, RegionPublicKey};
+use keyrum_crypto::{KeyFileError, KeyFileListing, RegionPublicKey};
 use keyrum_types::Region;
 
 use super::{DataDir, DataError};
@@ -33,6 +34,36 @@ impl DataDir {
             keyrum_crypto::read_region_public_key(&self.region_key_file(region))?;
         }
         Ok(missing_version)
+    }
+
+    /// Returns whether this host's key files of a Region are locked, or `None` if it has none that show it.
+    pub fn has_locked_keys(&self, region: &Region) -> Option<bool> {
+        match KeyFileListing::read(&self.domain_key_file(region)) {
+            Some(KeyFileListing { lock: Some(_), .. }) => Some(true),
+            Some(KeyFileListing { versions: Some(_), .. }) => Some(false),
+            _ => match keyrum_crypto::load_region_key(&self.region_key_file(region)) {
+                Ok(_) => Some(false),
+                Err(KeyFileError::Locked { .. }) => Some(true),
+                Err(_) => None,
+            },
+        }
+    }
+
+    /// Returns the first Region whose key files are locked on this host.
+    pub fn locked_region(&self) -> Option<&Region> {
+        let mut regions = self.record.regions.iter().map(|region| &region.name);
+        regions.find(|region| self.has_locked_keys(region) == Some(true))
+    }
+
+    /// Fails if any key files are locked, because `operation` generates a domain key.
+    ///
+    /// Trade-off: the operator must unlock the files for the operation. Keyrum cannot lock the new key itself, because
+    /// it keeps no passphrase, and shares belong to one domain key.
+    pub fn check_unlocked(&self, operation: &str) -> Result<(), DataError> {
+        match self.locked_region() {
+            Some(locked) => Err(DataError::KeysLocked { locked: locked.clone(), operation: operation.to_owned() }),
+            None => Ok(()),
+        }
     }
 
     /// Returns the public Region key that `cluster.json` has recorded (pinned) for a Region.

@@ -9,6 +9,7 @@
 mod add_region;
 pub(crate) mod bundle;
 pub(crate) mod gossip;
+pub(crate) mod key_copies;
 
 use std::time::Duration;
 
@@ -123,6 +124,10 @@ impl DataDir {
     pub(super) fn ensure_certs_of(&self, nodes: &[NodeName]) -> Result<(), DataError> {
         let (certs_dir, cluster_id) = (self.certs(), &*self.record.cluster_id);
         if certs::is_authority_missing(&certs_dir) {
+            // A new CA would overwrite the only private key that the other hosts trust.
+            if self.record.is_multi_host() && !self.is_new && certs::can_sign(&certs_dir) {
+                return Err(DataError::AuthorityCertificateLost { dir: certs_dir });
+            }
             self.check_certificates()?;
         }
         // The CA's private key stays on the host where the cluster was created. No other host would trust a new CA.

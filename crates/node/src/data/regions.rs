@@ -93,6 +93,11 @@ impl DataDir {
     /// Generates a domain key for each of these Regions that has none. The Regions must not have data yet.
     pub(super) fn create_domain_keys(&self, regions: &[Region], entropy: &dyn Entropy) -> Result<(), DataError> {
         for region in regions {
+            // An unlocked file may be left from a failed addition, before the other files were locked.
+            if self.has_locked_keys(region) != Some(true) {
+                self.check_unlocked(&format!("adding {region}"))?;
+            }
+
             let path = self.domain_key_file(region);
             if !path.exists() {
                 let region_dir = self.root.join(region.as_str());

@@ -132,7 +132,7 @@ pub(super) fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
     files.collect()
 }
 
-fn has_contents(path: &Path, bytes: &[u8]) -> bool {
+pub(super) fn has_contents(path: &Path, bytes: &[u8]) -> bool {
     fs::read(path).is_ok_and(|present| *Zeroizing::new(present) == bytes)
 }
 

@@ -564,3 +564,39 @@ fn a_region_without_quorum_data_is_not_copied() {
     let message = copy("two").unwrap_err();
     assert!(message.contains("2 of the 3 nodes of us-east-1"), "{message}");
 }
+
+/// Locks a Region's key files with shares, which need no slow key derivation.
+pub(super) fn lock_key_files(data_dir: &DataDir, region: &Region) {
+    use keyrum_crypto::{DomainKeyFile, FileLock, Unlock};
+
+    let path = data_dir.domain_key_file(region);
+    let (mut file, _) = DomainKeyFile::open(&path, &Unlock::default(), std::sync::Arc::new(CountingEntropy)).unwrap();
+    let (lock, _) = FileLock::with_shares(2, 2, region, file.fingerprint(), &CountingEntropy).unwrap();
+    file.lock(lock, &data_dir.region_key_file(region)).unwrap();
+}
+
+/// Catches a reset, a test snapshot or a new Region that brings an unlocked domain key into a locked cluster.
+#[test]
+fn a_locked_cluster_gets_no_unlocked_key() {
+    let root = tempfile::tempdir().unwrap();
+    let [first, second]: [Region; 2] = ["us-east-1", "eu-west-1"].map(|name| name.parse().unwrap());
+    let mut data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
+    data_dir.record_bootstrapped().unwrap();
+    let snapshot = data_dir.snapshot().unwrap();
+    lock_key_files(&data_dir, &first);
+    let locked = data_dir.key_file_contents();
+
+    let outcomes = [
+        data_dir.reset(&CountingEntropy),
+        data_dir.restore(&snapshot, &CountingEntropy),
+        data_dir.add_region(&second, vec![1], &CountingEntropy),
+    ];
+    drop(data_dir);
+    let start = claim(root.path(), &topology(&["us-east-1", "eu-west-1"], 1)).map(drop);
+    for outcome in outcomes.into_iter().chain([start]) {
+        assert!(matches!(outcome, Err(DataError::KeysLocked { .. })), "{outcome:?}");
+    }
+
+    let data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
+    assert!(data_dir.key_file_contents() == locked && !data_dir.domain_key_file(&second).exists());
+}

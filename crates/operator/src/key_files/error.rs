@@ -56,4 +56,20 @@ pub(super) enum KeyFilesError {
         file.display()
     )]
     ForeignKeyFile { file: PathBuf },
+    #[error(
+        "nothing was changed: the cluster's key files are locked, but the backup is not. Pass --passphrase-file or \
+         --shares to lock the restored files"
+    )]
+    UnlockedBackup,
+    #[error(
+        "nothing was changed: {} exists, and keeps its lock. Restore without --passphrase-file and --shares, and then \
+         run `keyrum domain-key lock`",
+        file.display()
+    )]
+    LockKept { file: PathBuf },
+    #[error(
+        "nothing was locked with the shares, because they were not saved: {cause}. Correct the output, and run \
+             the command again"
+    )]
+    SharesNotPrinted { cause: std::io::Error },
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use keyrum_control::membership::multi_host::format_nodes;
 use keyrum_node::data::DataDir;
+use keyrum_peers::certs;
 use keyrum_terminal::output;
 use keyrum_types::Region;
 
@@ -29,5 +30,13 @@ pub(super) fn print_other_hosts(data_dir: &DataDir, region: Option<&Region>) -> 
             "host {host} ({}): not changed; run the same command on that host\n",
             format_nodes(nodes)
         ))
-    })
+    })?;
+
+    if data_dir.record().is_multi_host() && !certs::can_sign(&data_dir.certs()) {
+        output::print(
+            "the first host (which keeps the key files of every Region, even without a node): not changed; run the same \
+             command on that host, once\n",
+        )?;
+    }
+    Ok(())
 }

@@ -41,6 +41,13 @@ impl Secrets {
         ))
     }
 
+    /// Returns whether this node's key file has a secret under this number that is not the `expected` one.
+    pub(crate) async fn stores_other_secret(&self, version: u32, expected: Fingerprint) -> bool {
+        let keys = self.domain_keys.clone();
+        let stored = self.world.blocking.run(move || keys.stored_versions()).await.unwrap_or_default();
+        stored.get(&version).is_some_and(|fingerprint| *fingerprint != expected)
+    }
+
     /// Ensures that this node has durably stored the version with the fingerprint that the log records.
     pub(crate) async fn ensure_version(&self, version: u32, expected: Fingerprint) -> Result<(), String> {
         let is_expected = |secret: &DomainSecret| secret.fingerprint() == expected;
@@ -61,10 +68,7 @@ impl Secrets {
                 let keys = self.domain_keys.clone();
                 CodeProbe::DomainKeyFetched.hit();
                 let fetched = secret.clone();
-                // Overwriting is safe: a different secret with this number was never used, because the log does not
-                // name it.
-                let replace = true;
-                let put = move || keys.put(version, &fetched, replace);
+                let put = move || keys.put(version, &fetched);
                 self.world.blocking.run(put).await.map_err(|error| error.to_string())?;
                 secret
             }
@@ -97,14 +101,17 @@ impl Secrets {
         })
     }
 
-    /// Deletes a version from this node's key file and memory, if the node still has it.
-    pub(crate) async fn destroy_version(&self, version: u32) -> Result<(), String> {
+    /// Deletes a version from this node's key file and memory, if the node still has it. Another secret with the same
+    /// number stays in the file.
+    pub(crate) async fn destroy_version(&self, version: u32, fingerprint: Fingerprint) -> Result<(), String> {
         if self.keyring.version(version).is_none() {
             return Ok(());
         }
-        let keys = self.domain_keys.clone();
-        let removed = self.world.blocking.run(move || keys.remove(version)).await;
-        removed.map_err(|error| error.to_string())?;
+        if !self.stores_other_secret(version, fingerprint).await {
+            let keys = self.domain_keys.clone();
+            let removed = self.world.blocking.run(move || keys.remove(version)).await;
+            removed.map_err(|error| error.to_string())?;
+        }
         self.keyring.remove(version);
         Ok(())
     }

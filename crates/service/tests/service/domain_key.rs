@@ -161,6 +161,38 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     group.shutdown().await;
 }
 
+/// Catches a rotation that activates the secret of an abandoned version, which a removed host may have, and a node that
+/// overwrites a stored secret to make room for an announced one.
+#[tokio::test(start_paused = true)]
+async fn every_rotation_has_a_fresh_secret_and_overwrites_none() {
+    let mut world = World::real();
+    world.blocking = Blocking::Inline;
+    let group = one_node(&world).await;
+    assert!(group.raise_feature_level().await);
+    let store = Arc::new(MemoryDomainKeyStore::from_keyring(&keyring()));
+    let node = service(&group, &world, store.clone());
+
+    for version in [2, 3] {
+        assert_eq!(node.domain_key().rotate_domain_key().await.unwrap(), version);
+        node.domain_key().abandon_domain_key(version).await.unwrap();
+    }
+    let abandoned = store.stored_versions().unwrap();
+    assert_ne!(abandoned[&2], abandoned[&3]);
+
+    // A node that has missed both rotations announces version 2 again.
+    let unaware = service(&group, &world, Arc::new(MemoryDomainKeyStore::from_keyring(&keyring())));
+    assert_eq!(unaware.domain_key().rotate_domain_key().await.unwrap(), 2);
+    let task = spawn(async move { node.domain_key().run_domain_key().await });
+    wait_until(&group, |state| state.active_domain_key_version() == 4).await;
+
+    let mut stored = store.stored_versions().unwrap();
+    let active = stored.remove(&4).unwrap();
+    assert_eq!(stored, abandoned);
+    assert!(!abandoned.values().any(|fingerprint| *fingerprint == active));
+    task.abort();
+    group.shutdown().await;
+}
+
 /// Returns the stage of the version that caused a rejection, or `None` if that version is only announced.
 fn rejected_stage(error: DomainKeyError) -> Option<DomainKeyStage> {
     match error {

@@ -44,10 +44,9 @@ impl Run {
             let mut remaining = self.machines.iter().filter(|machine| machine.location.region == region);
             if remaining.all(|machine| secret_in(&machine.domain_keys).is_none())
                 && let Some(secret) = removed.iter().find_map(|file| secret_in(file))
+                && leader.domain_keys.put(version, &secret).is_ok()
             {
                 self.trace.line(&leader.location.host(), format_args!("gets domain key version {version} restored"));
-                let replace = true;
-                leader.domain_keys.put(version, &secret, replace).expect("replacing a version in memory cannot fail");
             }
         }
     }
@@ -98,7 +97,7 @@ fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
                      {confirmed}"
                 ));
             }
-            DomainKeyStage::Destroyed if stored_fingerprint.is_some() => {
+            DomainKeyStage::Destroyed if stored_fingerprint == Some(record.fingerprint) => {
                 return Err(format!("node {node} still has the destroyed domain key version {version}"));
             }
             DomainKeyStage::Active | DomainKeyStage::Retired { .. }

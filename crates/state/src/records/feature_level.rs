@@ -122,6 +122,8 @@ pub enum Feature {
     ControlPolicies,
     /// A deleted replica's tombstone keeps the time of the deletion, so that every report of it carries that time.
     StoredDeletionTimes,
+    /// A new version of the domain key may skip numbers, and replaces an announced version with a lower number.
+    DomainKeyRenumbering,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -188,6 +190,7 @@ impl Feature {
             | Self::PartialVpcServiceUpdates
             | Self::ControlPolicies
             | Self::StoredDeletionTimes => const { supported(19) },
+            Self::DomainKeyRenumbering => const { supported(20) },
         }
     }
 

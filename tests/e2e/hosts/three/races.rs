@@ -9,13 +9,13 @@ use keyrum_tests::combined_output;
 use super::*;
 
 /// Runs a command in a host's data directory, and returns its standard output or its error.
-async fn run_in(data: &Path, line: &str) -> Result<String, String> {
+pub(super) async fn run_in(data: &Path, line: &str) -> Result<String, String> {
     let line = format!("{line} --data {}", data.display());
     let output = Blocking::Threads.run(move || run_keyrum(&Vec::from_iter(line.split(' ')), "")).await;
     if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(combined_output(&output)) }
 }
 
-async fn start_all(site: &mut Site) {
+pub(super) async fn start_all(site: &mut Site) {
     (1..=3).for_each(|host| site.start(host));
     wait::until_ok(wait::LONG, async || run_in(&site.hosts[0].data, "cluster status --check").await).await;
 }

@@ -22,7 +22,7 @@ impl Fixture {
         let region_key = dir.0.join("region.key");
         create_region_key(&region_key, &entropy).ok().unwrap();
         let (file, _) = open(&dir);
-        file.get_or_generate(2, &entropy).ok().unwrap();
+        add_version(&file, 2, &entropy).ok().unwrap();
         let backup = dir.0.join("backup");
         let result = file.backup(&test_region(), &region_key).ok().unwrap();
         let result = result.write(lock(&file), &backup, &entropy);
@@ -86,7 +86,7 @@ fn a_restore_only_adds_versions() {
     let fixture = Fixture::new(|_| None);
     let (file, _) = open(&fixture.dir);
     // The backup has versions 1 and 2, and the file gets 2 and 3. The restore adds version 1 and keeps version 3.
-    file.get_or_generate(3, &CountingEntropy(50.into())).ok().unwrap();
+    add_version(&file, 3, &CountingEntropy(50.into())).ok().unwrap();
     file.remove(1).unwrap();
     let three = *file.get(3).ok().unwrap().unwrap().expose();
     let restored = fixture.restore(&Unlock::default()).ok().unwrap();
@@ -100,7 +100,8 @@ fn a_restore_only_adds_versions() {
 
     // If the file has a different secret for version 2, the restore fails and adds nothing.
     let other = DomainSecret::generate(&CountingEntropy(60.into()));
-    file.put(2, &other, REPLACE).unwrap();
+    file.remove(2).unwrap();
+    file.put(2, &other).unwrap();
     file.remove(1).unwrap();
     let before = fs::read(fixture.dir.file()).unwrap();
     let error = fixture.restore(&Unlock::default()).err().unwrap();

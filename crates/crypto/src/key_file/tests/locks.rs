@@ -87,9 +87,9 @@ fn a_passphrase_locks_both_files() {
     // With the passphrase, the files can be read and updated.
     let (file, opened) = open_with(&dir, &unlock_from(PASSPHRASE)).ok().unwrap();
     assert_eq!(all_secrets(&opened), all_secrets(&keyring));
-    let second = file.get_or_generate(2, &entropy()).ok().unwrap();
+    let second = add_version(&file, 2, &entropy()).ok().unwrap();
     let third = DomainSecret::generate(&CountingEntropy(77.into()));
-    file.put(3, &third, NO_REPLACE).unwrap();
+    file.put(3, &third).unwrap();
     let loaded_region_key = file.load_region_key(&region_key(&dir)).ok().unwrap();
     assert_eq!(*loaded_region_key.expose(), *key.expose());
     // No secret appears in the locked files.
@@ -324,8 +324,8 @@ fn altered_locks_are_rejected() {
     let (dir, _) = create_key_files();
     lock_with_passphrase(&dir, PASSPHRASE);
     let (file, _) = open_with(&dir, &unlock_from(PASSPHRASE)).ok().unwrap();
-    file.get_or_generate(2, &entropy()).ok().unwrap();
-    file.get_or_generate(3, &entropy()).ok().unwrap();
+    add_version(&file, 2, &entropy()).ok().unwrap();
+    add_version(&file, 3, &entropy()).ok().unwrap();
     let good = fs::read_to_string(dir.file()).unwrap();
     let parse = |text: &str| {
         let mut keys = Unlock::default();
@@ -417,11 +417,11 @@ fn a_file_locked_after_opening_reports_that_it_is_locked() {
     let (dir, _) = create_key_files();
     let (file, _) = open(&dir);
     lock_with_passphrase(&dir, PASSPHRASE);
-    let error = file.get_or_generate(2, &entropy()).err().unwrap();
+    let error = add_version(&file, 2, &entropy()).err().unwrap();
     assert!(matches!(error, KeyFileError::Locked { .. }), "{error}");
     let mut other = open_with(&dir, &unlock_from(PASSPHRASE)).ok().unwrap().0;
     other.unlock(&region_key(&dir)).unwrap();
-    assert!(file.get_or_generate(2, &entropy()).is_ok());
+    assert!(add_version(&file, 2, &entropy()).is_ok());
 }
 
 /// Catches a change to the format of locked files or shares that makes existing ones unusable.

@@ -52,7 +52,7 @@ fn node_with_two_versions() -> (Node, Vec<u8>) {
     create_region_key(&dir.0.join("region.key"), &entropy()).ok().unwrap();
     let version_1_only = fs::read(dir.file()).unwrap();
     let (file, _) = open(&dir);
-    file.get_or_generate(2, &CountingEntropy(90.into())).ok().unwrap();
+    add_version(&file, 2, &CountingEntropy(90.into())).ok().unwrap();
     (Node::start(dir, &Unlock::default()), version_1_only)
 }
 
@@ -179,4 +179,45 @@ fn an_unwritable_marker_is_not_an_error() {
     fs::create_dir(node.dir.0.join(".domain.key.seals")).unwrap();
     assert!(!node.ensure_persisted().ok().unwrap());
     assert_eq!(missing_active_version(&node.paths()[0]).ok().unwrap(), None);
+}
+
+/// Catches a node that overwrites another secret which the file has under the number of a needed version.
+#[test]
+fn a_repair_never_replaces_a_secret() {
+    let (node, _) = node_with_two_versions();
+    node.file.remove(2).unwrap();
+    add_version(&node.file, 2, &CountingEntropy(40.into())).ok().unwrap();
+    let before = node.read_both();
+
+    let error = node.ensure_persisted().err().unwrap();
+    assert!(error.in_memory_only && error.reason.contains("a different key as version 2"), "{error:?}");
+    assert_eq!(node.read_both(), before);
+}
+
+/// Catches a restore that replaces a locked file which no node has recreated, or loses a version or the lock.
+#[test]
+fn a_backup_replaces_only_a_recreated_file_that_it_covers() {
+    let (node, _) = node_with_two_versions();
+    node.lock();
+    let node = Node::start(node.dir, &Unlock::parse(PASSPHRASE.as_bytes()).unwrap());
+    let [path, region_key] = node.paths();
+    let region = "us-east-1".parse().unwrap();
+    let back_up = || node.file.backup(&region, &region_key).ok().unwrap();
+    let random = CountingEntropy(20.into());
+    let mut backup = back_up();
+    backup.set_lock(FileLock::with_shares(2, 2, &region, backup.fingerprint(), &random).unwrap().0);
+    node.ensure_persisted().ok().unwrap();
+    assert!(!backup.replace_recreated(&path, &random).unwrap());
+
+    fs::remove_file(&path).unwrap();
+    node.ensure_persisted().ok().unwrap();
+    let mut older = back_up();
+    older.omit_version(2);
+    assert!(!older.may_replace(&path));
+    back_up().write(None, &node.dir.0.join("plain"), &random).unwrap();
+    assert!(!Backup::open(&node.dir.0.join("plain"), &Unlock::default()).ok().unwrap().may_replace(&path));
+
+    assert!(backup.replace_recreated(&path, &random).unwrap());
+    assert_eq!(DomainKeyFile::protection(&path).ok(), Some(KeyFileProtection::Shares { needed: 2, of: 2 }));
+    assert!(!backup.may_replace(&path));
 }

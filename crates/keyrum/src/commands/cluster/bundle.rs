@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::membership::gossip;
+use keyrum_control::membership::key_copies::OtherHosts;
 use keyrum_control::signals::Signals;
 use keyrum_control::status;
 use keyrum_lab::formatting::list;
@@ -52,6 +53,10 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
     }
 
     let data_dir = DataDir::claim_multi_host(&data, &topology, &topology_text, &*world.entropy)?;
+    let other_hosts = OtherHosts::query(&data_dir).await?;
+    for node in &args.nodes {
+        other_hosts.check_bundle(&data_dir, &node.region).map_err(|cause| format!("nothing was bundled: {cause}"))?;
+    }
     let already_bundled = possibly_started_elsewhere(&data_dir, &args.nodes).await?;
     let expires_at_ms = world.clock.now().0 + to_millis(args.valid_for);
     let (bundle_text, code) = data_dir.bundle(&args.nodes, UnixMillis(expires_at_ms), &*world.entropy)?;
@@ -83,7 +88,12 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
         "output": std::path::absolute(&args.output)?.to_string_lossy(), "code": *code,
         "nodes": Vec::from_iter(nodes), "expires_at_ms": expires_at_ms,
     });
-    output::report(&format!("{}\n", *code), &json)?;
+    if let Err(cause) = output::report_secret(&format!("{}\n", *code), &json) {
+        // Nobody can decrypt the file, and it would make a rerun fail.
+        let (file, _writer) = ownership::as_writer_of(&args.output);
+        files::remove_all(&file).map_err(io_at(&file))?;
+        return Err(format!("{cause}. The bundle was deleted, because its code is lost; run the command again").into());
+    }
 
     let local_nodes = data_dir.own_nodes();
     if !local_nodes.is_empty() {

@@ -10,14 +10,15 @@
 
 use std::path::{Path, PathBuf};
 
-use keyrum_crypto::{Parcel, ParcelCode};
+use keyrum_crypto::{DomainKeyContents, Parcel, ParcelCode};
 use keyrum_peers::{NodeName, certs};
-use keyrum_types::{Clock, Entropy, UnixMillis};
+use keyrum_types::{Clock, Entropy, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::data::file_list::FileList;
 use crate::data::record::{ClusterRecord, RECORD_FILE, read_record, write_record};
+use crate::data::test_snapshot::has_contents;
 use crate::data::{DataDir, DataError, UnlistedRegions, absolute, has_data, io_at, lock};
 use crate::files;
 use crate::topology::Topology;
@@ -93,6 +94,18 @@ pub enum BundleError {
         dir: PathBuf,
         node: String,
     },
+    /// The bundle would add unlocked key files to a host whose key files are locked.
+    #[error(
+        "nothing was changed: this host's key files are locked, but the bundle has unlocked ones for {region}. On the \
+         first host, run `keyrum domain-key lock --region {region}`, and create a new bundle"
+    )]
+    Unlocked { region: Region },
+    /// A directory without a cluster has a file that the bundle would replace.
+    #[error(
+        "nothing was changed: unpacking would overwrite {}; move that file away, or pass another directory with --data",
+        file.display()
+    )]
+    WouldOverwrite { file: PathBuf },
     /// The code does not decrypt the bundle.
     #[error("{}: cannot decrypt the bundle: the code that you entered is not the one that was printed when the bundle \
          was created, or the file was modified. Nothing was changed", file.display())]
@@ -277,6 +290,10 @@ impl Bundle {
         let bundled_record =
             files.get(Path::new(RECORD_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterRecord>(bytes).ok());
         let mut record = bundled_record.ok_or_else(corrupt)?;
+        match &existing_record {
+            Some(existing) => self.check_locks(existing, &record, &files)?,
+            None => self.check_nothing_overwritten(&files)?,
+        }
 
         // Replace this host's operator certificate with the bundled one, which also names the new nodes. Keep the
         // existing one if this host is the CA, or if the CA has been replaced since the bundle was created.
@@ -290,7 +307,7 @@ impl Bundle {
         files.write(&self.root, |path| {
             let is_renewed = path != authority && renewed_files.iter().any(|renewed| renewed == path);
             let is_operator = path.file_stem().is_some_and(|stem| stem == "operator");
-            let is_missing = existing_record.is_none() || !self.root.join(path).exists();
+            let is_missing = !self.root.join(path).exists();
             path != Path::new(RECORD_FILE) && (is_missing || is_renewed || is_operator && renews_operator)
         })?;
 
@@ -305,6 +322,42 @@ impl Bundle {
         }
         write_record(&self.root, &data_dir.record)?;
         Ok(data_dir)
+    }
+
+    /// Fails if this host has locked key files, and would receive unlocked ones.
+    fn check_locks(
+        &self,
+        existing: &ClusterRecord,
+        bundled: &ClusterRecord,
+        files: &FileList,
+    ) -> Result<(), BundleError> {
+        let host = DataDir::in_memory(self.root.clone(), existing.clone());
+        if host.locked_region().is_none() {
+            return Ok(());
+        }
+
+        for region in bundled.regions.iter().map(|region| &region.name) {
+            let Some(domain_key) = files.get(&Path::new(region.as_str()).join("domain.key")) else {
+                continue;
+            };
+            let is_unlocked = DomainKeyContents::parse(domain_key, None).is_ok_and(|file| file.keyring.is_some());
+            let is_written = !host.domain_key_file(region).exists() || !host.region_key_file(region).exists();
+            if is_unlocked && is_written {
+                return Err(BundleError::Unlocked { region: region.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a bundled file already exists with other contents. An interrupted unpacking leaves the same contents.
+    fn check_nothing_overwritten(&self, files: &FileList) -> Result<(), BundleError> {
+        for (path, bytes) in &files.0 {
+            let file = self.root.join(path);
+            if file.exists() && !has_contents(&file, bytes) {
+                return Err(BundleError::WouldOverwrite { file });
+            }
+        }
+        Ok(())
     }
 }
 

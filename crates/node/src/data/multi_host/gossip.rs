@@ -16,6 +16,7 @@ use keyrum_types::Region;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::key_copies::HostKeyFiles;
 use crate::data::backup::secret_files::SecretFilesRequest;
 use crate::data::record::{ClusterRecord, NodeRecord, RegionRecord, read_record};
 use crate::data::{DataDir, DataError, io_at, lock};
@@ -29,6 +30,8 @@ pub struct MembershipGossip {
     record: ClusterRecord,
     /// The nodes that the sender runs. The sender is authoritative for their addresses.
     own: Vec<String>,
+    /// The sender's key files. A node of Keyrum 1.10 omits them.
+    pub key_files: Option<HostKeyFiles>,
 }
 
 impl MembershipGossip {
@@ -117,7 +120,11 @@ impl DataDir {
     /// Returns this host's gossip message.
     pub fn gossip(&self) -> MembershipGossip {
         let own = self.own_nodes();
-        MembershipGossip { record: self.record.clone(), own: own.iter().map(NodeName::to_string).collect() }
+        MembershipGossip {
+            record: self.record.clone(),
+            own: own.iter().map(NodeName::to_string).collect(),
+            key_files: Some(self.host_key_files()),
+        }
     }
 
     /// Merges another host's gossip into `cluster.json`, and returns this host's updated gossip.

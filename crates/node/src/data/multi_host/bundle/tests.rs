@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use keyrum_types::Clock;
 
 use super::*;
+use crate::data::tests::lock_key_files;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -200,4 +201,49 @@ fn invalid_bundles_are_rejected() {
     std::fs::copy(other.path("b"), hosts.path("e")).unwrap();
     let foreign = message(hosts.unpack("e", "two", &code));
     assert!(foreign.contains("belongs to a different cluster"), "{foreign}");
+}
+
+/// Catches a bundle that brings unlocked key files to a host whose files are locked.
+#[test]
+fn a_locked_host_takes_only_locked_key_files() {
+    let hosts = Hosts::new(11);
+    let one = hosts.claim_first_host(&topology_text("10.0.0.2"));
+    let [first, second] = ["us-east-1", "eu-west-1"].map(|name| name.parse().unwrap());
+    let code = hosts.bundle(&one, &["us-east-1/2"], "b");
+    let two = hosts.unpack("b", "two", &code).unwrap();
+    lock_key_files(&two, &first);
+
+    let code = hosts.bundle(&one, &["eu-west-1/2"], "c");
+    assert!(matches!(hosts.unpack("c", "two", &code), Err(BundleError::Unlocked { .. })));
+    assert_eq!(two.has_locked_keys(&second), None);
+
+    lock_key_files(&one, &second);
+    let code = hosts.bundle(&one, &["eu-west-1/2"], "d");
+    assert_eq!(hosts.unpack("d", "two", &code).unwrap().has_locked_keys(&second), Some(true));
+}
+
+/// Catches a key file that is lost, because a bundle was unpacked in its directory.
+#[test]
+fn a_bundle_overwrites_no_file_of_the_user() {
+    let hosts = Hosts::new(12);
+    let one = hosts.claim_first_host(&topology_text("10.0.0.2"));
+    let code = hosts.bundle(&one, &["us-east-1/2"], "b");
+    let key_file = hosts.path("two/us-east-1/domain.key");
+    std::fs::create_dir_all(key_file.parent().unwrap()).unwrap();
+    std::fs::write(&key_file, "another key").unwrap();
+    assert!(matches!(hosts.unpack("b", "two", &code), Err(BundleError::WouldOverwrite { .. })));
+    assert_eq!(std::fs::read_to_string(&key_file).unwrap(), "another key");
+}
+
+/// Catches a first host that overwrites the CA's private key, because the CA's public certificate is missing.
+#[test]
+fn the_authoritys_key_outlives_its_certificate() {
+    let hosts = Hosts::new(13);
+    let one = hosts.claim_first_host(&topology_text("10.0.0.2"));
+    let read_key = || std::fs::read(one.certs().join("authority.key")).unwrap();
+    let key = read_key();
+    std::fs::remove_file(one.certs().join("authority.pem")).unwrap();
+
+    assert!(matches!(one.ensure_certs(), Err(DataError::AuthorityCertificateLost { .. })));
+    assert_eq!(read_key(), key);
 }
