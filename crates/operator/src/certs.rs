@@ -384,7 +384,7 @@ impl ClusterCerts {
 
     /// Replaces the CA in three steps: trust both CAs, reissue all certificates, and remove the old CA. Every running
     /// node confirms a step before the next one begins.
-    async fn replace_authority(&mut self, rotation: &CertRotation, days: Option<u64>) -> Result<(), Failure> {
+    async fn replace_authority(&self, rotation: &CertRotation, days: Option<u64>) -> Result<(), Failure> {
         let nodes = self.data_dir.nodes();
         let mut unresponsive = Vec::new();
         let mut expired = Vec::new();

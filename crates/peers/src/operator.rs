@@ -3,12 +3,17 @@
 //! Both sides present certificates from the cluster's CA. An *operator certificate* has a name that no node has, so
 //! neither kind of certificate can stand in for the other. An admin API on a non-loopback address accepts only operator
 //! certificates, and the peer port rejects them.
+//!
+//! The client checks its files before each connection. A replacement of the CA waits only for the nodes, so a client that
+//! checked them periodically would keep trusting the old CA for a moment after the nodes had stopped using it.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use keyrum_runtime::{BoxStream, Network};
+use arc_swap::ArcSwap;
+use keyrum_runtime::{Blocking, BoxStream, FileStamps, Network};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -16,6 +21,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::certs::certificate::read_pem;
@@ -24,11 +31,39 @@ use crate::node_name::NodeName;
 use crate::revocation::{RemovedNodes, hosted_nodes};
 use crate::tls_credentials::{CredentialFiles, TlsCredentialsError, without_resumption};
 
+/// How long a connection waits for the check of the files, so that a hung disk does not stop the client.
+const CHECK_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// The operator's TLS client, which connects to the admin API of a node on any host of the cluster.
 #[derive(Clone)]
 pub struct OperatorConnector {
     cluster_id: Arc<str>,
-    connector: TlsConnector,
+    credentials: Arc<OperatorCredentials>,
+}
+
+/// The operator's files, and their last usable contents.
+struct OperatorCredentials {
+    files: CredentialFiles,
+    connector: ArcSwap<TlsConnector>,
+    /// The files' metadata when `connector` was read. The lock is held during a check, so a hung disk blocks one thread.
+    stamps: Arc<Mutex<FileStamps>>,
+}
+
+impl OperatorCredentials {
+    /// Reloads the files if they have changed. Keeps the previous contents while the files are unusable.
+    async fn refresh(self: Arc<Self>) {
+        let mut loaded_stamps = self.stamps.clone().lock_owned().await;
+        let check = move || {
+            let stamps = self.files.stamps();
+            if stamps != *loaded_stamps
+                && let Ok(loaded) = self.files.read()
+            {
+                self.connector.store(Arc::new(loaded.connector));
+                *loaded_stamps = stamps;
+            }
+        };
+        Blocking::Threads.run(check).await;
+    }
 }
 
 impl OperatorConnector {
@@ -36,7 +71,16 @@ impl OperatorConnector {
     pub fn read(dir: &Path, cluster_id: &str) -> Result<Self, TlsCredentialsError> {
         let (cert, key) = operator_paths(dir);
         let files = CredentialFiles { cert, key, authority: authority_path(dir), name: operator_name(cluster_id) };
-        Ok(Self { cluster_id: cluster_id.into(), connector: files.read()?.connector })
+        Self::of_files(files, cluster_id)
+    }
+
+    fn of_files(files: CredentialFiles, cluster_id: &str) -> Result<Self, TlsCredentialsError> {
+        let stamps = Arc::new(Mutex::new(files.stamps()));
+        let connector = ArcSwap::from_pointee(files.read()?.connector);
+        Ok(Self {
+            cluster_id: cluster_id.into(),
+            credentials: Arc::new(OperatorCredentials { files, connector, stamps }),
+        })
     }
 
     /// Returns the nodes that the operator certificate in `dir` names as those of its host.
@@ -67,8 +111,10 @@ impl OperatorConnector {
     pub async fn connect(&self, network: &dyn Network, addr: &str, node: &NodeName) -> io::Result<BoxStream> {
         let name = server_name(&self.cluster_id, &node.region, node.id);
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        let _ = timeout(CHECK_WAIT_MAX, self.credentials.clone().refresh()).await;
+
         let stream = network.connect(addr).await?;
-        let stream = self.connector.connect(name, stream).await?;
+        let stream = self.credentials.connector.load_full().connect(name, stream).await?;
         Ok(Box::new(stream))
     }
 }
@@ -241,10 +287,27 @@ mod tests {
         // Connect with node 2's certificate instead of an operator certificate.
         let (cert, key) = certs::paths::node_paths(own_cluster.path(), &node(2).region, 2);
         let as_node = CredentialFiles { cert, key, authority: authority_path(own_cluster.path()), name: String::new() };
-        let as_node = OperatorConnector { cluster_id: CLUSTER.into(), connector: as_node.read().unwrap().connector };
+        let as_node = OperatorConnector::of_files(as_node, CLUSTER).unwrap();
         assert!(
             !gets_response(own_cluster.path(), &as_node, &node(1)).await,
             "a node certificate was accepted as an operator certificate"
         );
+    }
+
+    /// Catches a client that uses the previous CA for its first connection after a replacement, and one that stops
+    /// working while its files are unusable.
+    #[tokio::test]
+    async fn each_connection_uses_the_current_files() {
+        let (host, replaced) = (new_cert_dir(), new_cert_dir());
+        let operator = OperatorConnector::read(host.path(), CLUSTER).unwrap();
+        let files = |dir: &Path| [authority_path(dir), operator_paths(dir).0, operator_paths(dir).1];
+        for (from, to) in files(replaced.path()).into_iter().zip(files(host.path())) {
+            let staged = host.path().join("staged");
+            std::fs::copy(from, &staged).and_then(|_| std::fs::rename(&staged, to)).unwrap();
+        }
+        assert!(gets_response(replaced.path(), &operator, &node(1)).await);
+
+        std::fs::remove_file(authority_path(host.path())).unwrap();
+        assert!(gets_response(replaced.path(), &operator, &node(1)).await);
     }
 }

@@ -322,7 +322,7 @@ pub(crate) fn is_valid_operator_cert(cert: &Path, key: &Path, authority: &Path, 
 
 impl CredentialFiles {
     /// Returns the files' metadata, which shows whether they have changed.
-    fn stamps(&self) -> FileStamps {
+    pub(crate) fn stamps(&self) -> FileStamps {
         FileStamps::of([&self.cert, &self.key, &self.authority])
     }
 

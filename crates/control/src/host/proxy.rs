@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, OnceLock};
 
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::console::ConsoleHandler;
@@ -11,7 +11,7 @@ use keyrum_node::assembly::{api_options, api_tls};
 use keyrum_node::data::DataDir;
 use keyrum_node::topology::Topology;
 use keyrum_peers::{NodeName, OperatorConnector};
-use keyrum_runtime::{World, lock};
+use keyrum_runtime::World;
 use keyrum_server::http::{ProxyToken, Server, TlsError};
 use keyrum_types::Region;
 
@@ -20,17 +20,11 @@ use crate::discovery;
 /// An endpoint that forwards each request to a node process, and its routing table.
 pub struct ProxyEndpoint {
     nodes: ProxyTargets,
-    cached_operator: Mutex<Option<CachedOperator>>,
+    /// The TLS client with which the proxy connects to the nodes of a multi-host cluster.
+    operator: OnceLock<Arc<OperatorConnector>>,
     /// The endpoint's API faults. Only a test cluster has them.
     pub api_faults: Option<Arc<ApiFaults>>,
     pub(super) leader_preference: Option<Arc<LeaderPreference>>,
-}
-
-/// The operator certificate: the TLS client certificate that the proxy presents to the nodes of a multi-host cluster.
-struct CachedOperator {
-    operator: Arc<OperatorConnector>,
-    /// The contents of the certificate files when they were loaded, for detecting changes.
-    content: [Vec<u8>; 2],
 }
 
 /// The reason why the endpoint could not start.
@@ -62,7 +56,7 @@ impl ProxyEndpoint {
     pub fn new(world: &World, topology: &Topology, data_dir: &DataDir) -> Self {
         let endpoint = Self {
             nodes: ProxyTargets::new(world),
-            cached_operator: Mutex::default(),
+            operator: OnceLock::new(),
             api_faults: topology.test_clock.then(Arc::default),
             leader_preference: None,
         };
@@ -113,22 +107,12 @@ impl ProxyEndpoint {
 
     /// Updates the routes to match the nodes that the data directory currently lists.
     pub fn update(&self, data_dir: &DataDir) {
-        let operator = self.cached_operator(data_dir);
-        self.nodes.set(routes(data_dir, operator.as_ref()));
-    }
-
-    /// Returns the operator certificate of a multi-host cluster, and reloads it if its files have changed. Keeps the
-    /// previous certificate while the files cannot be read.
-    fn cached_operator(&self, data_dir: &DataDir) -> Option<Arc<OperatorConnector>> {
-        let files = ["operator.pem", "authority.pem"].map(|name| data_dir.certs().join(name));
-        let content = files.map(|file| std::fs::read(file).unwrap_or_default());
-        let mut cached = lock(&self.cached_operator);
-        if !matches!(&*cached, Some(previous) if previous.content == content)
+        if self.operator.get().is_none()
             && let Ok(Some(operator)) = discovery::load_operator(data_dir)
         {
-            *cached = Some(CachedOperator { operator, content });
+            self.operator.get_or_init(|| operator);
         }
-        cached.as_ref().map(|cached| cached.operator.clone())
+        self.nodes.set(routes(data_dir, self.operator.get()));
     }
 
     /// Updates routing with every node's current readiness.

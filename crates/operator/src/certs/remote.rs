@@ -9,7 +9,6 @@
 //! it.
 
 use keyrum_control::admin_client::AdminError;
-use keyrum_control::discovery::RunningCluster;
 use keyrum_node::data::DataError;
 use keyrum_peers::NodeName;
 use keyrum_peers::certs::{self, CertOwner, CertRequest, CertResponse, CertRotation, Certificate};
@@ -52,24 +51,20 @@ impl ClusterCerts {
 
     /// Issues an operator certificate from the new CA for every host, including this one. A host's `keyrum` commands
     /// authenticate to the nodes with that certificate.
-    pub(super) async fn renew_operators(&mut self, rotation: &CertRotation) -> Result<(), Failure> {
+    pub(super) async fn renew_operators(&self, rotation: &CertRotation) -> Result<(), Failure> {
         for node in self.remote_nodes() {
             self.renew_remote(rotation, &node, CertOwner::Operators, None).await?;
         }
         rotation.renew_operator_with_next_authority()?;
-        // Recreate the admin clients, so that this command uses its new operator certificate.
-        self.cluster = RunningCluster::standalone(&self.data_dir)?;
         Ok(())
     }
 
     /// Sends this host's set of trusted CAs to the nodes of all other hosts.
-    pub(super) async fn distribute_trust(&mut self, rotation: &CertRotation) -> Result<(), Failure> {
+    pub(super) async fn distribute_trust(&self, rotation: &CertRotation) -> Result<(), Failure> {
         let request = rotation.trust_request()?;
         for node in self.remote_nodes() {
             self.send(&node, &request).await?;
         }
-        // Recreate the admin clients, so that this command trusts the same CAs.
-        self.cluster = RunningCluster::standalone(&self.data_dir)?;
         Ok(())
     }
 
