@@ -10,7 +10,8 @@ const NODE_CRATES: &[&str] =
     &["audit", "consensus", "crypto", "endpoint", "node", "peers", "runtime", "server", "service", "store", "xks"];
 
 /// The calls that use the file system. A file that imports a type of `std::fs` contains the first one.
-const FILE_CALLS: &[&str] = &["fs::", ".exists()", ".try_exists()", ".is_dir()", ".is_file()", ".canonicalize()"];
+const FILE_CALLS: &[&str] =
+    &["fs::", "input_file::", ".exists()", ".try_exists()", ".is_dir()", ".is_file()", ".canonicalize()"];
 
 /// The calls that write to the process's output without its queue.
 const OUTPUT_CALLS: &[&str] = &["stdout()", "stderr()", "print!(", "println!("];
@@ -33,6 +34,7 @@ const FILE_MODULES: &[&str] = &[
     "peers/src/certs/",
     "runtime/src/descriptors.rs",
     "runtime/src/files.rs",
+    "runtime/src/input_file.rs",
     "runtime/src/polling.rs",
     "runtime/src/stdio.rs",
     "server/src/http/tls.rs",

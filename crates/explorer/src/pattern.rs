@@ -14,6 +14,7 @@ use std::str::FromStr;
 
 use keyrum_control::Failure;
 use keyrum_endpoint::api_faults::operation_named;
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::ApiAction;
 use keyrum_types::{Operation, text};
 
@@ -121,7 +122,7 @@ pub(crate) struct AcceptRule {
 impl AcceptRule {
     /// Reads an `--accept` file. Each line has the form `PATTERN FAULT`, and `#` starts a comment.
     pub(crate) fn read(file: &Path) -> Result<Vec<Self>, Failure> {
-        let read = std::fs::read(file).and_then(|bytes| Ok(text::decode(&bytes)?));
+        let read = input_file::read(file, SMALL_FILE_BYTES_MAX).and_then(|bytes| Ok(text::decode(&bytes)?));
         let parsed = read.map_err(|error| error.to_string()).and_then(|text| Self::parse(&text));
         Ok(parsed.map_err(|cause| format!("--accept {}: {cause}; nothing was started", file.display()))?)
     }

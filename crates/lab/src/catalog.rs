@@ -4,9 +4,10 @@
 //! otherwise the catalog's entry. The word itself appears in replay commands and is passed to child processes, so an
 //! entry is never written to disk.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_types::{Mechanism, similar_names};
 use toml::de::DeTable;
 
@@ -190,7 +191,7 @@ pub fn find(argument: &Path) -> Option<&'static Entry> {
 pub fn read(argument: &Path) -> io::Result<Vec<u8>> {
     match find(argument) {
         Some(entry) => Ok(entry.text.as_bytes().to_vec()),
-        None => fs::read(argument),
+        None => input_file::read(argument, SMALL_FILE_BYTES_MAX),
     }
 }
 
@@ -223,7 +224,7 @@ mod tests {
     #[test]
     fn every_example_is_listed_once() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
-        let files = ["experiments", "sweeps"].into_iter().flat_map(|dir| fs::read_dir(root.join(dir)).unwrap());
+        let files = ["experiments", "sweeps"].into_iter().flat_map(|dir| std::fs::read_dir(root.join(dir)).unwrap());
         let mut files = Vec::from_iter(files.map(|file| file.unwrap().file_name().into_string().unwrap()));
         let mut listed = Vec::from_iter(entries().map(|entry| format!("{}.toml", entry.name)));
         files.sort();

@@ -14,6 +14,7 @@ use keyrum_consensus::{Group, NodeStatus, ReadMode, StopReason, last_start};
 use keyrum_crypto::Unlock;
 use keyrum_endpoint::{Endpoint, EndpointSettings, LocalRegions, ServedNode};
 use keyrum_peers::{DomainKeyIdentity, NodeName};
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::http::{Limits, Options, Server, Tls, TlsError};
 use keyrum_server::{AcceptedCredentials, Admin, RequestFeed};
@@ -71,7 +72,7 @@ pub fn attestation_roots(file: Option<&Path>) -> Result<AttestationRoots, NodeEr
         return Ok(AttestationRoots::default());
     };
     let invalid = |cause: String| NodeError::AttestationRoot { file: file.to_owned(), cause };
-    let pem = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
+    let pem = input_file::read(file, SMALL_FILE_BYTES_MAX).map_err(|error| invalid(error.to_string()))?;
     AttestationRoots::from_pem(&pem).map_err(|error| invalid(error.to_string()))
 }
 

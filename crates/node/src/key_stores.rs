@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keyrum_runtime::World;
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_service::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 use keyrum_xks::{
     Hsm, MOCK_CLUSTER_ID, MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_HOST, MOCK_PROXY_PATH, MockKeyStore, MockProxyListener,
@@ -217,7 +218,7 @@ impl KeyStoresPlan {
     pub fn load_backends(&self) -> Result<KeyStoreBackends, String> {
         // Load the configured proxies.
         let ca_certificates = match &self.xks_authority {
-            Some(file) => std::fs::read(file).map_err(|error| {
+            Some(file) => input_file::read(file, SMALL_FILE_BYTES_MAX).map_err(|error| {
                 format!(
                     "cannot read the CA certificate for external key store proxies {}: {error}; specify a PEM file \
                      with --xks-authority, or as xks_authority in the topology file",
@@ -295,7 +296,8 @@ fn read_anchor(file: &Path) -> Result<TrustAnchor, String> {
              hsm_trust_anchors in the topology file"
         )
     };
-    let pem = std::fs::read(file).map_err(|error| invalid(format!("cannot be read: {error}")))?;
+    let pem =
+        input_file::read(file, SMALL_FILE_BYTES_MAX).map_err(|error| invalid(format!("cannot be read: {error}")))?;
     TrustAnchor::from_pem(&pem).ok_or_else(|| invalid("is not a PEM certificate".to_owned()))
 }
 

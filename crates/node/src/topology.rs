@@ -16,6 +16,7 @@ use keyrum_audit::{AuditSettings, Rotation};
 use keyrum_consensus::{ReadMode, Timing, TimingError};
 use keyrum_endpoint::console::ConsoleHandler;
 use keyrum_peers::SimulatedLink;
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::http::WebOrigin;
 use keyrum_types::{AccountId, NodeId, Region, text};
 use serde::Deserialize;
@@ -326,7 +327,8 @@ impl Topology {
 
     /// Reads a topology file without checking it.
     pub fn read_text(file: &Path) -> Result<String, TopologyError> {
-        let bytes = std::fs::read(file).map_err(|cause| TopologyError::Unreadable { file: file.to_owned(), cause })?;
+        let bytes = input_file::read(file, SMALL_FILE_BYTES_MAX)
+            .map_err(|cause| TopologyError::Unreadable { file: file.to_owned(), cause })?;
         text::decode(&bytes).and_then(text::normalize_line_ends).map_err(|error| TopologyError::Invalid {
             file: file.to_owned(),
             line: Some(error.line),

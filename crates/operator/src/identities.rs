@@ -12,6 +12,7 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::region_client::{RegionClient, RegionError};
 use keyrum_node::parse_errors;
 use keyrum_node::topology::line_of;
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
 use keyrum_server::{IdentitiesForm, IdentityFileError};
 use keyrum_service::check_identities;
@@ -32,6 +33,9 @@ pub use bootstrap::declare_initial_identities;
 
 /// How often a node is polled for its progress while it applies a file.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The largest identities file. A node's admin API accepts no larger request.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 const USER_EXAMPLE: &str = r#"a user:
   [[account]]
@@ -124,8 +128,8 @@ impl IdentitiesError {
 impl IdentitiesFile {
     /// Reads and validates an identities file. Prints a warning if every user of the machine can read or modify it.
     pub fn read(file: &Path) -> Result<Self, IdentitiesError> {
-        let bytes =
-            std::fs::read(file).map_err(|cause| IdentitiesError::Unreadable { file: file.to_owned(), cause })?;
+        let bytes = input_file::read(file, FILE_BYTES_MAX)
+            .map_err(|cause| IdentitiesError::Unreadable { file: file.to_owned(), cause })?;
         exposure::warn_if_file_exposed(file);
         let text = text::decode(&bytes)
             .and_then(text::normalize_line_ends)
@@ -233,7 +237,7 @@ impl IdentitiesFile {
 
 /// Returns the text of a policy's file. The error is the path and the cause.
 fn read_policy(file: &Path) -> Result<String, String> {
-    let text = std::fs::read(file).and_then(|bytes| Ok(text::decode(&bytes)?));
+    let text = input_file::read(file, SMALL_FILE_BYTES_MAX).and_then(|bytes| Ok(text::decode(&bytes)?));
     text.map_err(|cause| format!("{} ({cause})", file.display()))
 }
 
@@ -407,6 +411,30 @@ mod tests {
         assert!(error().contains("line 6") && error().contains("must have the Effect Deny"), "{}", error());
         std::fs::write(&policy, statement).unwrap();
         assert!(IdentitiesFile::read(&file).unwrap().has_organization());
+    }
+
+    /// Catches policy files that are all read before their size is checked, and a file that is read without a limit.
+    #[test]
+    fn an_oversized_organization_is_rejected_while_it_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("identities.toml");
+        std::fs::write(dir.path().join("large.json"), " ".repeat(1 << 20)).unwrap();
+        let error_for = |files: &[&str]| {
+            let mut text = "[organization]\nid = 'o-a'\nroot = 'r-a'\nmanagement_account = '999988887777'\n".to_owned();
+            for (number, name) in files.iter().enumerate() {
+                text += "[[organization.service_control_policy]]\n";
+                text += &format!("name = 'p{number}'\ntargets = ['r-a']\nfile = '{name}'\n");
+            }
+            std::fs::write(&file, text).unwrap();
+            IdentitiesFile::read(&file).err().unwrap().to_string()
+        };
+
+        let error = error_for(&["large.json", "large.json", "large.json", "never-read.json"]);
+        assert!(
+            error.contains("line 14: the organization is invalid: the policy p2 ") && error.contains("limit"),
+            "{error}"
+        );
+        assert!(error_for(&["/dev/zero"]).contains("larger than its limit of 4 MiB"));
     }
 
     /// Catches an error whose example is invalid, or shows another kind of identity than the mistaken one.

@@ -30,6 +30,9 @@ use crate::yaml::{LineError, misread_line};
 /// The largest seed file. Templates have a lower limit of their own.
 const FILE_BYTES_MAX: u64 = 512 << 20;
 
+/// The largest size of all seed files together. A topology or a scenario may name any number of them.
+const TOTAL_BYTES_MAX: usize = 1 << 30;
+
 /// The largest file that is searched for the cause of an error.
 const REREAD_BYTES_MAX: u64 = 16 << 20;
 
@@ -109,6 +112,7 @@ pub(crate) fn read(
     let mut description = Description::default();
     let mut templates = Vec::new();
     let mut documents = Vec::new();
+    let mut total_bytes = 0;
     for source in sources {
         if let Some(region) = &source.region {
             let at = Position::new(&source.path, 1);
@@ -121,6 +125,12 @@ pub(crate) fn read(
         }
 
         let text = read_text(&source.path)?;
+        total_bytes += text.len();
+        if total_bytes > TOTAL_BYTES_MAX {
+            let problem =
+                "the seed files exceed their limit of 1 GiB together; load only those that have keys or roles";
+            return Err(SeedFileError::invalid(&Position::of_file(&source.path), problem));
+        }
         if let Some(format) = deployed::recognize(&text) {
             documents.push(Document::parse(source, &text, format)?);
         } else if source.path.extension().is_some_and(|extension| extension == "tf") {

@@ -10,6 +10,7 @@ pub mod descriptors;
 mod disk_latency;
 pub mod files;
 mod idle_connections;
+pub mod input_file;
 pub mod lock;
 mod network;
 mod polling;

@@ -60,7 +60,7 @@ pub use feature_level::RESEND_KEYS_MAX;
 pub use identity::{
     ACCESS_KEYS_MAX, ACCOUNTS_MAX, AwsPolicy, BOUNDARY_CHARS_MAX, DELETED_IDENTITIES_MAX, POLICIES_CHARS_MAX,
     POLICY_VERSIONS_MAX, ROLES_PER_ACCOUNT_MAX, SESSION_KEYS_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
-    TRUST_CHARS_MAX, USERS_PER_ACCOUNT_MAX, aws_policies, check_organization, policy_length,
+    TRUST_CHARS_MAX, UNIT_DEPTH_MAX, USERS_PER_ACCOUNT_MAX, aws_policies, check_organization, policy_length,
 };
 pub use operations::alias::ALIASES_PER_KEY_MAX;
 pub use operations::grant::{GRANTS_PER_KEY_MAX, grant_operations_for};
@@ -99,7 +99,7 @@ pub use records::key_store::{
 };
 pub use records::last_use::{KeyUse, LastUse};
 pub use records::managed_policy::{IamSettings, ManagedPolicy, PolicyArn, PolicyVersion};
-pub use records::organization::{ControlPolicy, Organization};
+pub use records::organization::{ControlPolicy, ORGANIZATION_BYTES_MAX, Organization};
 pub use records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
 pub use records::stack::{AmbiguousName, StackResource, Stacks};
 pub use records::stored_policy::{POLICY_NAME, StoredPolicy};

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use keyrum_control::region_client::RegionClient;
 use keyrum_control::role_session::{RoleSession, SessionRequest};
 use keyrum_operator::identities::{self, IdentitiesError, IdentitiesFile, change_notes};
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::admin::identities::{
     IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedOrganization, ListedPrincipal,
     ListedRole, ListedUser,
@@ -48,7 +49,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         Identity::DisableAccessKey { id, cluster } => (cluster, IdentityAction::SetAccessKey { id, active: false }),
         Identity::DeleteAccessKey { id, cluster } => (cluster, IdentityAction::DeleteAccessKey { id }),
         Identity::PutPolicy { name, policy, file, cluster } => {
-            let document = std::fs::read(&file).and_then(|bytes| Ok(text::decode(&bytes)?));
+            let document = input_file::read(&file, SMALL_FILE_BYTES_MAX).and_then(|bytes| Ok(text::decode(&bytes)?));
             let document = document.map_err(|cause| format!("cannot read the policy {}: {cause}", file.display()))?;
             let request = IdentityAction::PutPolicy { name, policy, document };
             (cluster, request)

@@ -4,8 +4,8 @@
 //! spans, and looks up the identity or access key that an error names.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use keyrum_node::topology::line_of;
 use keyrum_server::IdentityFileError;
 use keyrum_state::{IdentityName, Refusal};
 use keyrum_types::AccountId;
@@ -88,7 +88,8 @@ impl LineIndex {
             return index;
         };
 
-        let line = |span: std::ops::Range<usize>| line_of(text, span.start);
+        let line_ends = Vec::from_iter(text.match_indices('\n').map(|(offset, _)| offset));
+        let line = |span: Range<usize>| 1 + line_ends.partition_point(|end| *end < span.start);
         if let Some(organization) = &file.organization {
             let policies = organization.service_control_policy.iter().chain(&organization.resource_control_policy);
             let policies =
@@ -111,10 +112,10 @@ impl LineIndex {
                 *last_line = line(key.id.span()).max(*last_line);
             }
             for user in &account.user {
-                index.identities.insert(IdentityName::User(id, user.name.get_ref().clone()), user.lines(text));
+                index.identities.insert(IdentityName::User(id, user.name.get_ref().clone()), user.lines(line));
             }
             for role in &account.role {
-                index.identities.insert(IdentityName::Role(id, role.name.get_ref().clone()), role.lines(text));
+                index.identities.insert(IdentityName::Role(id, role.name.get_ref().clone()), role.lines(line));
             }
         }
         index
@@ -165,14 +166,14 @@ impl IdentityLines {
 }
 
 impl UserOrRole {
-    fn lines(&self, text: &str) -> IdentityLines {
+    fn lines(&self, line: impl Fn(Range<usize>) -> usize) -> IdentityLines {
         let inline = self.policies.iter().map(|(name, policy)| (format!("the policy {name}"), policy));
         let trust = self.trust.iter().map(|policy| ("the trust policy".to_owned(), policy));
         let boundary = self.boundary.iter().map(|policy| ("the permissions boundary".to_owned(), policy));
         let policies = inline.chain(trust).chain(boundary);
         IdentityLines {
-            name: line_of(text, self.name.span().start),
-            policies: policies.map(|(words, policy)| (words, line_of(text, policy.span().start))).collect(),
+            name: line(self.name.span()),
+            policies: policies.map(|(words, policy)| (words, line(policy.span()))).collect(),
         }
     }
 }

@@ -3,7 +3,6 @@
 //! A listener reloads its certificate and key files when their modification time or size changes. It checks them when a
 //! client connects, at most once per second.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use keyrum_peers::TlsCredentials;
 use keyrum_peers::certs::Certificate;
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_runtime::{Blocking, FileStamps, lock};
 use keyrum_types::pem;
 use rustls::ServerConfig;
@@ -199,7 +199,11 @@ fn load_config(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), Tl
         key: key.to_owned(),
         reason: error.to_string(),
     };
-    let read = |path: &Path| fs::read(path).map(Zeroizing::new).map_err(|error| file_error(path, error.to_string()));
+    let read = |path: &Path| {
+        input_file::read(path, SMALL_FILE_BYTES_MAX)
+            .map(Zeroizing::new)
+            .map_err(|error| file_error(path, error.to_string()))
+    };
 
     let chain = pem::certificates(&read(certificate)?).map_err(|error| file_error(certificate, error.to_string()))?;
     let expires_at = Certificate::from_der(&chain[0]).map_or(0, |parsed| parsed.not_after);

@@ -27,5 +27,5 @@ pub(crate) use merge::{apply_staged_merge, merge, merge_staged, stage_merge};
 pub(crate) use replication::{evolve, receive_update, request_full_copy, resend, share_earlier_deletions};
 pub use validation::{
     BOUNDARY_CHARS_MAX, POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
-    TRUST_CHARS_MAX, check_organization, policy_length,
+    TRUST_CHARS_MAX, UNIT_DEPTH_MAX, check_organization, policy_length,
 };

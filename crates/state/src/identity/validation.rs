@@ -36,11 +36,8 @@ pub const SESSION_SECONDS_MAX: u32 = 43_200;
 const SERVICE_CONTROL_CHARS_MAX: usize = 10_240;
 const RESOURCE_CONTROL_CHARS_MAX: usize = 5_120;
 
-/// The maximum size of the organization, which is one log entry and one message.
-const ORGANIZATION_BYTES_MAX: usize = 2 << 20;
-
 /// How deep organizational units can be nested.
-const UNIT_DEPTH_MAX: usize = 5;
+pub const UNIT_DEPTH_MAX: usize = 5;
 
 const NAME_CHARS_MAX: usize = 64;
 /// The limit for the names of policies, groups and instance profiles.
@@ -178,10 +175,7 @@ pub fn check_organization(organization: &Organization) -> Result<(), String> {
         check_policy(&format!("the policy {name}"), &policy.document, (policy.kind.policy_kind(), true), chars_max)?;
     }
 
-    let bytes = organization.size_bytes();
-    require(bytes <= ORGANIZATION_BYTES_MAX, || {
-        format!("its accounts and policies take {bytes} bytes, but the limit is {ORGANIZATION_BYTES_MAX}")
-    })
+    organization.check_size()
 }
 
 fn check_user(user: &User, include_parse_cause: bool) -> Validation {

@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::stored_policy::StoredPolicy;
 
+/// The maximum size of the organization, which is one log entry and one message.
+pub const ORGANIZATION_BYTES_MAX: usize = 2 << 20;
+
 /// An organization.
 ///
 /// Stored: the order and types of the fields are the format.
@@ -116,8 +119,9 @@ impl Organization {
             )
         }));
 
+        let attached = BTreeSet::from_iter(self.attachments.values().flatten());
         for (number, policy) in self.policies.iter().enumerate() {
-            if self.targets_of(number).next().is_none() {
+            if !attached.contains(&number) {
                 warnings.push(format!("the {} has no effect, because it has no targets", policy.title()));
             }
         }
@@ -154,6 +158,17 @@ impl Organization {
             None => "does not have it as a member".to_owned(),
         };
         Err(format!("the account {account} has organization = {}, but {} {place}", Quoted(declared), self.id))
+    }
+
+    /// Fails, with a description, if the record exceeds [`ORGANIZATION_BYTES_MAX`].
+    pub fn check_size(&self) -> Result<(), String> {
+        let bytes = self.size_bytes();
+        if bytes > ORGANIZATION_BYTES_MAX {
+            return Err(format!(
+                "its accounts and policies take {bytes} bytes, but the limit is {ORGANIZATION_BYTES_MAX}"
+            ));
+        }
+        Ok(())
     }
 
     /// Returns about how many bytes the record takes in a log entry or a message.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{ControlKind, Element, Policy, RawPolicy, RawStatement, matches_wildcards};
-use keyrum_state::{ControlPolicy, Organization, check_organization};
+use keyrum_state::{ControlPolicy, Organization, UNIT_DEPTH_MAX, check_organization};
 use keyrum_types::{AccountId, resource_of};
 use serde_json::{Value, json};
 
@@ -180,6 +180,7 @@ impl Resources<'_> {
             }
         }
 
+        loaded.organization.check_size().map_err(|problem| (main, problem))?;
         check_organization(&loaded.organization).map_err(|problem| (main, problem))?;
         Ok(Some(loaded))
     }
@@ -242,9 +243,9 @@ impl Resources<'_> {
 fn units_above(account: &str, root: &str, parents: &BTreeMap<&str, Option<&str>>) -> Option<Vec<String>> {
     let mut units = Vec::new();
     let mut parent = (*parents.get(account)?)?;
-    while parent != root {
-        // Only a cycle is longer.
-        if units.len() > parents.len() {
+    // One unit too many is enough to have the organization rejected.
+    while parent != root && units.len() <= UNIT_DEPTH_MAX {
+        if units.iter().any(|unit| unit == parent) {
             return None;
         }
         units.push(parent.to_owned());

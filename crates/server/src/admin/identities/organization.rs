@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::ControlKind;
 use keyrum_service::AccountPlan;
-use keyrum_state::{ControlPolicy, Organization};
+use keyrum_state::{ControlPolicy, ORGANIZATION_BYTES_MAX, Organization};
 use keyrum_types::AccountId;
 use serde::{Deserialize, Serialize};
 
@@ -54,13 +54,22 @@ struct ControlPolicyForm {
 }
 
 impl OrganizationForm {
-    /// Replaces each policy's `file` with the text that `read` returns for it.
+    /// Replaces each policy's `file` with the text that `read` returns for it. Stops once the texts exceed the
+    /// organization's limit.
     pub(super) fn read_files(&mut self, read: impl Fn(&str) -> Result<String, String>) -> Result<(), String> {
+        let mut bytes = 0;
         for policy in self.service_policies.iter_mut().chain(&mut self.resource_policies) {
             if policy.document.is_none()
                 && let Some(file) = policy.file.take()
             {
                 let text = read(&file).map_err(|cause| format!("the policy {}: cannot read {cause}", policy.name))?;
+                bytes += text.len();
+                if bytes > ORGANIZATION_BYTES_MAX {
+                    return Err(format!(
+                        "the policy {} brings the policy files to {bytes} bytes, but the limit is {ORGANIZATION_BYTES_MAX}",
+                        policy.name
+                    ));
+                }
                 policy.document = Some(Document::Text(text));
             }
         }
@@ -88,10 +97,11 @@ impl OrganizationForm {
         let has_unplaced = organization.unplaced_members().next().is_some();
         let is_target = |id: &str| targets.contains(id) || has_unplaced && id.starts_with("ou-");
 
+        let mut names = BTreeSet::new();
         let service = self.service_policies.iter().map(|form| (ControlKind::Service, form));
         for (kind, form) in service.chain(self.resource_policies.iter().map(|form| (ControlKind::Resource, form))) {
             let name = &form.name;
-            if organization.policies.iter().any(|other| other.name == *name) {
+            if !names.insert(name) {
                 return Err(format!("the policy {name} is declared twice"));
             }
             if let Some(unknown) = form.targets.iter().find(|id| !is_target(id)) {
@@ -103,6 +113,9 @@ impl OrganizationForm {
             let policy = form.record(kind, &organization, partition)?;
             organization.add_policy(policy, form.targets.iter().cloned());
         }
+
+        // The state machine checks the size only after it has parsed every policy.
+        organization.check_size()?;
         Ok(organization)
     }
 
