@@ -95,7 +95,8 @@ fn open_lock_file(root: &Path) -> std::io::Result<File> {
 
 /// Tells the user which command holds the lock, if any does.
 pub fn report_wait(root: &Path) {
-    let probed = Blocking::Threads.in_place(|| open_lock_file(root).map(|file| file.try_lock_shared()));
+    let find = || keyrum_node::data::find_command_lock(root).or_else(|_| File::open(root));
+    let probed = Blocking::Threads.in_place(|| find().map(|file| file.try_lock_shared()));
     if matches!(probed, Ok(Err(TryLockError::WouldBlock))) {
         output::print_stderr(&format!("keyrum: waiting for {} to finish", holder(root)));
     }
@@ -156,5 +157,14 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         drop(CommandLock::try_acquire(root.path(), "cluster backup").unwrap());
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+    }
+
+    /// Catches a look at the lock that creates its file, for example in a directory that is being deleted.
+    #[test]
+    fn reporting_a_wait_writes_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("cluster.json"), "{}").unwrap();
+        report_wait(root.path());
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
     }
 }

@@ -37,7 +37,11 @@ const PREFIXES: [(&str, &str); 10] = [
 const SCRIPT_EXTENSIONS: [&str; 8] = ["sh", "bash", "py", "js", "cjs", "mjs", "ts", "rb"];
 
 /// The top-level fields of the kinds in YAML or JSON.
-const FIELDS: [(&str, &str); 7] = [
+const FIELDS: [(&str, &str); 11] = [
+    ("encrypted_data", "an encrypted Terraform state"),
+    ("KeyrumExport", "an export of KMS"),
+    ("terraform_version", "a Terraform state or plan"),
+    ("RoleDetailList", "an export of IAM"),
     ("AWSTemplateFormatVersion", TEMPLATE),
     ("Resources", TEMPLATE),
     ("artifacts", "the manifest of a CDK app"),
@@ -51,7 +55,7 @@ const FIELDS: [(&str, &str); 7] = [
 const TOML_NAMES: [(&str, &str); 3] = [
     ("title script topology workload fault random expect sweep minutes", "a scenario file"),
     ("region link", "a topology file"),
-    ("account", "an identities file"),
+    ("account organization", "an identities file"),
 ];
 
 /// Returns which kind of input a regular file is, such as "a seed file".
@@ -82,7 +86,7 @@ pub(crate) fn is_cluster_data(file: &Path) -> bool {
     ];
     let file = file.canonicalize().unwrap_or_default();
     file.ancestors().zip(file.ancestors().skip(1)).any(|(entry, root)| {
-        root.join(NAMES[0]).is_file()
+        DataDir::has_record(root)
             && DataDir::read(root).is_ok_and(|data| {
                 let regions = data.record().regions.iter().map(|region| region.name.as_str());
                 regions.chain(NAMES).any(|name| entry.ends_with(name))
@@ -135,6 +139,9 @@ mod tests {
             r#"{"Description":"x","Resources":{}}"#,
             "{\n  \"Resources\": {,",
             "{keys: []}",
+            r#"{"version":4,"terraform_version":"1.9.0","resources":[]}"#,
+            r#"{"RoleDetailList":[]}"#,
+            "[organization]\nid = 'o-a'",
             "port = 0\n[[region]]",
             "[[account.role]] # x",
             "topology.nodes = 3",

@@ -128,6 +128,7 @@ impl DataDir {
         let initial_contents = InitialContents::of(&root);
         files::create_private_dir(&root).map_err(io_at(&root))?;
         let lock = lock(&root)?;
+        restore_record_from_spare(&root)?;
         hide_from_git(&root);
 
         // Extend the existing cluster's record by the topology's new Regions, or create the record of a new cluster.
@@ -294,7 +295,7 @@ impl DataDir {
         DataError::NoSuchNode { existing: self.record.describe_current(), dir: self.root.clone(), node: node.clone() }
     }
 
-    /// Reads a directory without locking it.
+    /// Reads a directory without locking or changing it.
     pub fn read(root: &Path) -> Result<Self, DataError> {
         let root = absolute(root)?;
         match read_record_checked(&root)? {
@@ -525,10 +526,9 @@ impl InitialContents {
     }
 }
 
-/// Reads the cluster record, after restoring it from the spare copy if necessary. Returns `None` if there is no
-/// cluster, and fails if nodes have data but the record is missing.
+/// Reads the cluster record, or its spare copy if necessary. Returns `None` if there is no cluster, and
+/// fails if nodes have data but the record is missing.
 fn read_record_checked(root: &Path) -> Result<Option<ClusterRecord>, DataError> {
-    restore_record_from_spare(root)?;
     let record = read_record(root)?;
     match find_node_data(root).filter(|_| record.is_none()) {
         Some(data) => Err(DataError::RecordMissing { dir: root.to_owned(), data }),
@@ -570,9 +570,14 @@ const COMMAND_LOCK: &str = "command-lock.tmp";
 
 /// Opens the file on whose lock commands take turns, and creates it if `root` is a cluster's data directory.
 pub fn open_command_lock(root: &Path) -> std::io::Result<File> {
-    let path = root.join(COMMAND_LOCK);
-    let create = root.join(RECORD_FILE).exists();
-    File::open(&path).or_else(|_| OpenOptions::new().create(create).append(true).mode(0o600).open(&path))
+    let create =
+        || OpenOptions::new().create(DataDir::has_record(root)).append(true).mode(0o600).open(root.join(COMMAND_LOCK));
+    find_command_lock(root).or_else(|_| create())
+}
+
+/// Opens the file on whose lock commands take turns, without creating it.
+pub fn find_command_lock(root: &Path) -> std::io::Result<File> {
+    File::open(root.join(COMMAND_LOCK))
 }
 
 /// Returns whether a process holds the directory's lock.

@@ -17,7 +17,7 @@ use keyrum_peers::{NodeName, RemovedNodes, certs};
 
 use super::port_assignment::plan_of;
 use super::record::ClusterRecord;
-use super::{DataDir, DataError, lock, lock_within, read_record};
+use super::{DataDir, DataError, lock, lock_within, read_record, restore_record_from_spare};
 use crate::topology::Topology;
 
 /// How long a starting node waits for a CLI command to release the directory's lock. `cluster bundle` holds the lock
@@ -165,6 +165,7 @@ impl DataDir {
         // Another node on this host may be starting.
         let _lock =
             if self.record.is_multi_host() { lock_within(&self.root, COMMAND_WAIT)? } else { lock(&self.root)? };
+        restore_record_from_spare(&self.root)?;
         if let Some(record) = read_record(&self.root)? {
             self.record = record;
         }

@@ -12,7 +12,7 @@ use keyrum_terminal::output;
 use keyrum_types::{Entropy, NodeId, Region, hex};
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, DataError, find_node_data, io_at, is_locked};
+use super::{DataDir, DataError, find_node_data, io_at};
 use crate::files;
 use crate::ports;
 use crate::topology::{Address, Topology, localhost};
@@ -343,21 +343,22 @@ pub(super) fn write_record(root: &Path, record: &ClusterRecord) -> Result<(), Da
     write(SPARE_RECORD_FILE)
 }
 
-/// Restores `cluster.json` from its spare copy if the file is missing or is not valid JSON. Does nothing if no node has
-/// data, because then nothing depends on the file. A file from another version of Keyrum is valid JSON, and is left
-/// alone.
-pub(super) fn restore_record_from_spare(root: &Path) -> Result<(), DataError> {
-    let is_json = |text: Vec<u8>| serde_json::from_slice::<serde_json::Value>(&text).is_ok();
+/// Returns the spare copy if `cluster.json` is missing or is not valid JSON. Returns `None` if no node has data, because
+/// then nothing depends on the file. A file from another version of Keyrum is valid JSON, and so does not count as lost.
+fn spare_of_lost_record(root: &Path) -> Option<ClusterRecord> {
     let is_lost = match std::fs::read(root.join(RECORD_FILE)) {
-        Ok(text) => !is_json(text),
+        Ok(text) => serde_json::from_slice::<serde_json::Value>(&text).is_err(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    // A process that holds the lock has the record in memory, and rewrites the file itself.
-    let is_used = || root.join("lock").exists() && is_locked(root);
-    if !is_lost || find_node_data(root).is_none() || is_used() {
-        return Ok(());
+    if !is_lost || find_node_data(root).is_none() {
+        return None;
     }
-    if let Ok(Some(spare)) = read_file(root.join(SPARE_RECORD_FILE)) {
+    read_file(root.join(SPARE_RECORD_FILE)).ok()?
+}
+
+/// Restores a lost `cluster.json` from its spare copy. The caller must hold the directory's lock.
+pub(super) fn restore_record_from_spare(root: &Path) -> Result<(), DataError> {
+    if let Some(spare) = spare_of_lost_record(root) {
         write_record(root, &spare)?;
         output::print_stderr(&format!(
             "keyrum: cluster.json in {} was missing or corrupt, and has been restored from {SPARE_RECORD_FILE}",
@@ -367,8 +368,13 @@ pub(super) fn restore_record_from_spare(root: &Path) -> Result<(), DataError> {
     Ok(())
 }
 
+/// Reads the record, or its spare copy if the record is lost. Writes nothing, because the directory may be in use or
+/// may be being deleted.
 pub(super) fn read_record(root: &Path) -> Result<Option<ClusterRecord>, DataError> {
-    read_file(root.join(RECORD_FILE))
+    match read_file(root.join(RECORD_FILE)) {
+        Ok(Some(record)) => Ok(Some(record)),
+        lost => spare_of_lost_record(root).map_or(lost, |spare| Ok(Some(spare))),
+    }
 }
 
 /// Reads a cluster record from a file. Returns `None` if the file does not exist.
@@ -391,7 +397,7 @@ impl DataDir {
     /// Rewrites `cluster.json` if it is missing or differs from the record in memory, and returns whether it did. Only
     /// the process that holds the directory's lock changes the record, so the record in memory is authoritative.
     pub fn ensure_record_saved(&self) -> Result<bool, DataError> {
-        match read_record(&self.root) {
+        match read_file(self.root.join(RECORD_FILE)) {
             Ok(Some(stored)) if stored == self.record => {
                 // The spare copy is behind if only its write failed. Nothing depends on it yet, so an error is ignored.
                 let spare = read_file(self.root.join(SPARE_RECORD_FILE));

@@ -22,8 +22,8 @@ use keyrum_peers::NodeName;
 use keyrum_types::{Entropy, NodeId, Region};
 
 use super::{
-    ClusterRecord, DataDir, DataError, NodeRecord, RegionRecord, UnlistedRegions, check_topology_and_find_new_regions,
-    io_at, region_has_data,
+    ClusterRecord, DataDir, DataError, NodeRecord, REGION_KEY, RegionRecord, UnlistedRegions,
+    check_topology_and_find_new_regions, directory_entries, gitignore, io_at, region_has_data,
 };
 use crate::files;
 use crate::topology::Topology;
@@ -145,7 +145,18 @@ impl DataDir {
         // After a crash at this point, the next start bootstraps the Region after all, because its secrets still exist.
         self.record.regions.retain(|region| region.name != *name);
         self.save()?;
+
+        // With `--data .`, the user may have files of their own in a directory that is named after the Region.
         let region_dir = self.root.join(name.as_str());
-        files::remove_all(&region_dir).map_err(io_at(&region_dir))
+        for entry in directory_entries(&region_dir) {
+            let file = entry.file_name().unwrap_or_default().to_string_lossy();
+            let is_key_file = |key: &&str| file == *key || file.starts_with(&format!(".{key}."));
+            if ["domain.key", REGION_KEY].iter().any(is_key_file) {
+                files::remove_all(&entry).map_err(io_at(&entry))?;
+            }
+        }
+        gitignore::remove_if_alone(&region_dir);
+        let _ = std::fs::remove_dir(&region_dir);
+        Ok(())
     }
 }

@@ -320,18 +320,6 @@ pub(super) fn used_data_dir(root: &Path, requested: &Topology) -> (DataDir, Vec<
 /// Catches a new cluster that is created over the data of a cluster whose `cluster.json` was lost.
 #[test]
 fn data_without_a_record_is_left_alone() {
-    fn files_below(dir: &Path) -> Vec<PathBuf> {
-        let mut paths = Vec::new();
-        for entry in std::fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                paths.extend(files_below(&path));
-            }
-            paths.push(path);
-        }
-        paths.sort();
-        paths
-    }
     let root = tempfile::tempdir().unwrap();
     let requested = topology(&["us-east-1", "eu-west-1"], 3);
     drop(used_data_dir(root.path(), &requested));
@@ -599,4 +587,56 @@ fn a_locked_cluster_gets_no_unlocked_key() {
 
     let data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
     assert!(data_dir.key_file_contents() == locked && !data_dir.domain_key_file(&second).exists());
+}
+
+/// Catches a read that restores `cluster.json`. In a directory that is being deleted, the deletion then fails.
+#[test]
+fn a_read_uses_the_spare_record_without_writing() {
+    let root = tempfile::tempdir().unwrap();
+    let node = "us-east-1/1".parse().unwrap();
+    let data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
+    std::fs::write(data_dir.store_marker_file(&node), "").unwrap();
+    let record = data_dir.record().clone();
+    drop(data_dir);
+    std::fs::remove_file(root.path().join(RECORD_FILE)).unwrap();
+
+    let before = files_below(root.path());
+    assert_eq!(*DataDir::read(root.path()).unwrap().record(), record);
+    assert_eq!(files_below(root.path()), before);
+}
+
+/// Catches a failed addition of a Region, or a start, that deletes the user's files in a shared data directory.
+#[test]
+fn the_users_files_in_a_shared_directory_are_kept() {
+    let root = tempfile::tempdir().unwrap();
+    let own_files = ["eu-west-1/main.tf", "faults/notes.md", "faults/1.toml"].map(|name| root.path().join(name));
+    for file in &own_files {
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, "mine").unwrap();
+    }
+    let mut data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
+
+    let region = "eu-west-1".parse().unwrap();
+    data_dir.add_region(&region, vec![1], &CountingEntropy).unwrap();
+    data_dir.undo_add_region(&region).unwrap();
+    let rules = crate::fault_rules::FaultRules::of(root.path());
+    rules.set_joining_region(Some(&region)).unwrap();
+    rules.clear(None).unwrap();
+    rules.discard();
+
+    assert!(own_files.iter().all(|file| file.exists()));
+    assert!(!data_dir.domain_key_file(&region).exists() && rules.joining_region().is_none());
+}
+
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            paths.extend(files_below(&path));
+        }
+        paths.push(path);
+    }
+    paths.sort();
+    paths
 }
