@@ -160,12 +160,11 @@ impl Group {
 
     /// Returns at most `rows_max` entries of this node's event history, starting at the log index `from`.
     pub async fn history(&self, from: LogIndex, rows_max: usize) -> Result<Vec<HistoryEntry>, StopReason> {
-        let store = self.inner.store.clone();
-        let read = move || -> Result<Vec<HistoryEntry>, std::io::Error> {
+        let read = move |store: &Store| -> Result<Vec<HistoryEntry>, std::io::Error> {
             let rows = store.read_history(from, rows_max).map_err(std::io::Error::other)?;
             rows.iter().map(HistoryEntry::from_row).collect()
         };
-        self.inner.world.blocking.run(read).await.map_err(|error| StopReason(error.to_string()))
+        self.inner.read_history(read).await.map_err(|error| StopReason(error.to_string()))
     }
 
     /// Returns the log index at which the event history begins, if it was trimmed for lack of disk space or at startup.

@@ -6,6 +6,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod backfill;
+mod damage;
 pub(crate) mod rows;
 pub(crate) mod search;
 

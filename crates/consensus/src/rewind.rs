@@ -59,9 +59,7 @@ impl Group {
 
         // A view is published before its events are stored, so wait for the history.
         self.applied().wait_for(|applied| *applied >= index).await.ok()?;
-        let store = self.inner.store.clone();
-        let read = move || store.read_history(0, usize::MAX);
-        let mut history = self.inner.world.blocking.run(read).await.ok()?;
+        let mut history = self.inner.read_history(|store| store.read_history(0, usize::MAX)).await.ok()?;
         history.retain(|row| row.index <= index);
 
         self.inner.store.is_history_intact().then(|| RewindPoint {

@@ -16,7 +16,7 @@ use futures_util::{Stream, StreamExt};
 use keyrum_peers::codec;
 use keyrum_runtime::{Blocking, lock, span_time};
 use keyrum_state::{Applied, AuthorizationTrace, Command, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State};
-use keyrum_store::{LogRow, Store};
+use keyrum_store::{CORRUPT_NODE_ADVICE, LogRow, Store};
 use keyrum_types::{CodeProbe, LogIndex, NodeId, Region, Switches};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, Membership, OptionalSend};
@@ -59,8 +59,7 @@ impl StateMachine {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     format!(
-                        "the snapshot at index {} has digest {}, but its header records {}; stop using this directory: \
-                         remove the node from its Region and add a new one",
+                        "the snapshot at index {} has digest {}, but its header records {}; {CORRUPT_NODE_ADVICE}",
                         header.meta.last_log_id.map_or(0, |id| id.index),
                         state.digest(),
                         header.digest

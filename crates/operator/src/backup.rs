@@ -290,7 +290,8 @@ pub async fn restore(
     {
         let to = to.display();
         return Err(format!(
-            "nothing was changed: {to} exists and is not empty; move it away, or pass a new directory with --data"
+            "nothing was changed: {to} exists and is not empty. Pass a new directory with --data, or rename this one \
+             and keep it, because it may have keys that are newer than the backup"
         )
         .into());
     }

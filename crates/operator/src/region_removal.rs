@@ -406,7 +406,7 @@ impl Removal {
 
         output::print(&format!(
             "removed {}. Its nodes exit, and its name cannot be used again. Its directory in each data directory still has \
-             its keys; delete that when you no longer need it\n",
+             its keys, and may be their only copy. Keep it while any ciphertext needs them\n",
             join_names(&self.regions)
         ))?;
 

@@ -6,9 +6,10 @@ use std::io;
 
 use crate::disk::FileChange;
 
-/// The advice for a data directory whose contents cannot be trusted.
-const REPLACE_NODE_ADVICE: &str = "stop using this node's data directory: move it away and add the node again under a new id, \
-    so that it catches up from the other nodes";
+/// The advice for a node whose data cannot be trusted. That data may be the only copy of the Region's keys.
+pub const CORRUPT_NODE_ADVICE: &str = "keep this node's directory, which may have the only copy of its keys. If its Region \
+    has intact nodes, replace the node with `keyrum cluster remove` and `keyrum cluster add`. Otherwise, restore a \
+    backup to a new data directory with `keyrum cluster restore`";
 
 /// A failure of one node's storage. It stops that node, and is never part of a replicated result.
 ///
@@ -17,7 +18,7 @@ const REPLACE_NODE_ADVICE: &str = "stop using this node's data directory: move i
 pub enum StoreError {
     /// Stored data differs from what was written: a checksum is wrong, the log has a gap, or a file is truncated or
     /// missing.
-    #[error("{file}: {row}: {what}; {REPLACE_NODE_ADVICE}")]
+    #[error("{file}: {row}: {what}; {CORRUPT_NODE_ADVICE}")]
     Corrupt {
         /// The file's path.
         file: String,

@@ -14,6 +14,7 @@
 
 mod api;
 pub(crate) mod coverage;
+mod damage;
 pub(crate) mod files;
 pub(crate) mod patch;
 pub(crate) mod reclaim;

@@ -196,6 +196,7 @@ impl Index {
     /// Runs one step of a search. If the index is unavailable or fails, deletes it and scans the rows instead.
     pub(crate) fn search(&self, shared: &Shared, schema: &Schema, search: &Search) -> Result<SearchResult, StoreError> {
         let (from, through) = search.range;
+        let damage_count = shared.history_damage_count();
         let covered = lock(&shared.history_ranges).within(from, through);
         let is_filtered = !search.terms.is_empty() || search.times != (0, u64::MAX);
 
@@ -208,6 +209,8 @@ impl Index {
             // Check under the lock, so that the index of a closed store is not reopened.
             shared.check()?;
             match self.plan(&mut open_index, shared, schema, search, &covered) {
+                // The index may claim the rows of a new gap, and would never get them once that gap is filled.
+                Ok(_) if shared.history_damage_count() != damage_count => self.delete(&mut open_index),
                 Ok(indexed) => (plan, later_range) = indexed,
                 Err(IndexError::History(error)) => return Err(error),
                 Err(IndexError::Unavailable) => self.delete(&mut open_index),

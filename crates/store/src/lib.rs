@@ -45,7 +45,7 @@ pub use disk::scheduler::{AfterSync, DiskScheduler, WriterStep};
 pub use disk::sim::{CrashEffects, CrashMode, FlippedBit, SimDisk};
 pub use disk::timed::{SyncObserver, TimedDisk};
 pub use disk::{Database, Disk, DiskFile, DiskSpace, FileChange, IfMissing, StoreDir};
-pub use error::StoreError;
+pub use error::{CORRUPT_NODE_ADVICE, StoreError};
 pub use index::{Schema, Search, SearchResult, Term};
 pub use ranges::{IndexRange, Ranges};
 pub use row::{AppendDone, LogRow};

@@ -24,8 +24,8 @@ use crate::error::IoContext;
 use crate::history::coverage::Coverage;
 use crate::history::files::HistoryFiles;
 use crate::history::patch::{self, Patch};
-use crate::history::reclaim::TrimMarker;
-use crate::history::recovery::{RecoveredHistory, is_damaged_copy};
+use crate::history::reclaim::{MARKER_PREFIX, TrimMarker};
+use crate::history::recovery::RecoveredHistory;
 use crate::history::{self, RecentHistory};
 use crate::journal::locator::RowLocator;
 use crate::journal::record::{Metadata, Record};
@@ -152,8 +152,8 @@ fn check_empty(dir: &dyn StoreDir) -> Result<(), StoreError> {
     Err(StoreError::corrupt(&file, "the whole file", what))
 }
 
-/// Removes a journal's segments outside `oldest..=newest`, its unfinished files, and the patches that end before
-/// `floor`.
+/// Removes a journal's segments outside `oldest..=newest`, its unfinished files and trim markers, and the patches that
+/// end before `floor`. Keeps any other file, such as a copy that a user made before a repair.
 pub(crate) fn remove_unneeded_files(
     dir: &dyn StoreDir,
     subdir: &str,
@@ -161,13 +161,14 @@ pub(crate) fn remove_unneeded_files(
     newest: u64,
     floor: LogIndex,
 ) -> Result<(), StoreError> {
-    let is_needed = |name: &str| match patch::parse_range(name) {
-        Some((_, through)) => through >= floor,
-        None => is_damaged_copy(name) || name.parse().is_ok_and(|n| (oldest..=newest).contains(&n)),
+    let is_unneeded = |name: &str| match (patch::parse_range(name), name.parse()) {
+        (Some((_, through)), _) => through < floor,
+        (None, Ok(segment)) => !(oldest..=newest).contains(&segment),
+        (None, Err(_)) => journal::is_unfinished(name) || name.starts_with(MARKER_PREFIX),
     };
     let remove = |names: Vec<String>| {
-        let mut others = names.iter().filter(|name| !is_needed(name));
-        others.try_for_each(|name| dir.remove(&format!("{subdir}/{name}")))
+        let mut unneeded = names.iter().filter(|name| is_unneeded(name));
+        unneeded.try_for_each(|name| dir.remove(&format!("{subdir}/{name}")))
     };
     let removed = dir.list_files(subdir).and_then(remove);
     removed.io_context(format_args!("{}/{subdir}", dir.display_path()), "removing old files")

@@ -162,7 +162,7 @@ impl Store {
             open_files: Mutex::new(log.open_files()),
             history_ranges: recovered.history.coverage.published(),
             history: Mutex::new(recovered.history),
-            history_damage: recovered.history_damage,
+            history_damage: Mutex::new(recovered.history_damage),
             index,
             budget,
             recent_bytes_max: config.recent_bytes_max,
@@ -272,10 +272,11 @@ impl Store {
         if from < recent_from {
             CodeProbe::LogReadFromDisk.hit();
             let dir = shared.dir()?;
-            shared.log.read(&*dir, from, recent_from - 1, &mut |row| {
+            let mut visit = |row| {
                 wants_more = collect_row(row);
                 wants_more
-            })?;
+            };
+            shared.log.read(&*dir, (from, recent_from - 1), &mut visit, &mut |damage| Err(damage.error))?;
         }
         if wants_more {
             let _ = recent.into_iter().all(collect_row);

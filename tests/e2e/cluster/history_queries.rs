@@ -1,6 +1,7 @@
 //! Tests queries and verification of the event history, and that a node keeps its history when it catches up from a
 //! snapshot. The *history* is a node's store of past events, which outlives log compaction.
 
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -91,6 +92,56 @@ async fn history_survives_catch_ups() {
     let (succeeded, results, _) = log(&cluster, "verify").await;
     assert!(succeeded && results[0]["is_whole_state"] == true, "{results:?}");
     assert_eq!(results[0]["not_covered"], serde_json::json!([]));
+}
+
+/// Creates a key, and then flips a bit in the middle of the first node's history while that node runs. Returns the key.
+async fn damage_history(cluster: &Cluster) -> String {
+    let key = create_key(cluster, "test").await;
+    let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
+    for number in 0..12 {
+        let update = || kms.update_key_description().key_id(&key).description(format!("{number:8000}")).send();
+        sdk::retry_on_timeout(async || update().await).await;
+    }
+
+    let file = cluster.data().join("us-east-1/node-1/store/history/00000000000000000000");
+    let is_written = async || file.metadata().unwrap().len() > 64 << 10;
+    wait::until_true("history on disk", wait::LONG, is_written).await;
+    let mut bytes = std::fs::read(&file).unwrap();
+    let in_a_description = (40 << 10) + bytes[40 << 10..].windows(64).position(|run| run == [b' '; 64]).unwrap();
+    bytes[in_a_description] ^= 1;
+    let opened = std::fs::File::options().write(true).open(&file).unwrap();
+    opened.write_all_at(&bytes[in_a_description..=in_a_description], in_a_description as u64).unwrap();
+    key
+}
+
+/// Catches damage to the history of a Region's only node that fails a query, or that the query hides.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_a_query_finds_is_reported_as_a_gap() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let key = damage_history(&cluster).await;
+
+    let output = cluster.run_keyrum("log", &["show", "--region", FIRST_REGION, "--key-id", &key]).await;
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        output.status.success() && text.contains("CreateKey") && text.contains("has a gap from log entry"),
+        "{}",
+        text.replace("  ", "")
+    );
+
+    let (succeeded, results, stderr) = log(&cluster, "verify").await;
+    assert!(succeeded, "{results:?} {stderr}");
+    assert!(results[0]["not_covered"].to_string().contains("which no responding node has"), "{results:?}");
+}
+
+/// Catches damage that `log verify` finds, but that stays a gap although other nodes have the entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_a_query_finds_is_repaired_from_peers() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
+    damage_history(&cluster).await;
+
+    let (succeeded, results, stderr) = log(&cluster, "verify").await;
+    assert!(succeeded && results[0]["is_whole_state"] == true, "{results:?} {stderr}");
+    wait_for_complete_histories(&cluster).await;
 }
 
 fn open_store(node: &Path) -> Store {

@@ -293,7 +293,7 @@ async fn impossible_additions_are_rejected() {
     let node = cluster.data().join(west).join("node-1");
     std::fs::create_dir_all(&node).unwrap();
     std::fs::write(node.join("started"), "").unwrap();
-    assert_rejected(&cluster, &args, &["cluster.json", "move that directory away"]).await;
+    assert_rejected(&cluster, &args, &["cluster.json", "move that directory elsewhere and keep it"]).await;
     assert!(node.join("started").exists());
     std::fs::remove_dir_all(cluster.data().join(west)).unwrap();
 

@@ -143,7 +143,6 @@ impl Group {
         links: Links,
     ) -> Result<Self, StartError> {
         let plan = StartPlan::make(deployment, &config, &world, &store).await?;
-        warn_of_history_damage(&config, &store);
         if plan.is_new {
             domain_key_check::check_peers(&config, &world, &links).await?;
         }
@@ -153,6 +152,7 @@ impl Group {
         let peer_addr = listener.local_addr().map_err(listen_error)?;
 
         let inner = Inner::open(config, world, store, &links, peer_addr, &plan).await?;
+        inner.report_history_damage();
         let group = Self { inner: Arc::new(inner) };
         group.inner.start_tasks(listener, links, &plan);
         group.set_remote_regions(&group.inner.config.remote_regions);
@@ -377,24 +377,6 @@ impl Inner {
             let _ = self.raft.trigger().elect(WITH_PRE_VOTE).await;
         }
     }
-}
-
-/// Logs the damage that the store found in its event history, and the resulting gaps.
-fn warn_of_history_damage(config: &GroupConfig, store: &Store) {
-    if store.history_damage().is_empty() {
-        return;
-    }
-
-    let missing = store.history_missing();
-    let gaps = Vec::from_iter(missing.as_slice().iter().map(|(from, through)| format!("{from} to {through}")));
-    let effect = if gaps.is_empty() {
-        "no event is lost".to_owned()
-    } else {
-        format!("it lacks the events of log entries {}, unless another node has them", gaps.join(", "))
-    };
-    tracing::warn!(region = %config.region, node = config.node,
-        "the event history is damaged: {}. The keys are not affected, and {effect}. Check the disk",
-        store.history_damage().join("; "));
 }
 
 /// Returns openraft's configuration. `enable_elections` is whether the node may start an election right away.

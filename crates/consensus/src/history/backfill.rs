@@ -1,5 +1,5 @@
-//! Fills the gaps that snapshots leave in this node's event history with the rows of its peers. The history has a row
-//! for each applied log entry that caused events, and an installed snapshot skips entries.
+//! Fills the gaps that snapshots and damage leave in this node's event history with the rows of its peers. The history
+//! has a row for each applied log entry that caused events, and an installed snapshot skips entries.
 //!
 //! The task queries each member in turn, and retries while a member that may have the entries does not respond. Once
 //! every member has reported that it lacks a range, the task gives up on that range until the next start. It fetches 64
@@ -26,18 +26,22 @@ const PATCH_BYTES: usize = 256 << 10;
 /// Nothing is fetched with less spare disk space than this.
 const SPARE_BYTES_MIN: u64 = 16 << 20;
 
-/// Fills gaps at startup and after each installed snapshot, until the node closes. Without a gap, it sleeps.
+/// Fills gaps at startup, after each installed snapshot and after damage, until the node closes. Without a gap, it sleeps.
 pub(crate) async fn fill_forever(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
     let fill = async {
         let mut installed = inner.shared.snapshots_installed.subscribe();
+        let mut damaged = inner.shared.history_damage_reported.subscribe();
         // The ranges that no member has.
         let mut lost = Ranges::default();
         let mut pause = RETRY_MIN;
         while inner.store.failure().is_none() {
             if fill_gaps(&inner, &mut lost).await {
                 pause = RETRY_MIN;
-                if installed.changed().await.is_err() {
-                    return;
+                // `inner` owns both senders, so neither call fails.
+                tokio::select! {
+                    biased;
+                    _ = installed.changed() => {}
+                    _ = damaged.changed() => {}
                 }
             } else {
                 sleep(pause).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use keyrum_peers::RpcKind;
 use keyrum_state::ReplayDigests;
-use keyrum_store::{LogRow, StoreError};
+use keyrum_store::{LogRow, Store, StoreError};
 use keyrum_types::{LogIndex, NodeId, byte_string};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -103,8 +103,7 @@ impl Inner {
         // Read the applied index before the rows, so that all rows through that index are already stored.
         let applied = *self.shared.applied.borrow();
 
-        let store = self.store.clone();
-        let read = move || {
+        let read = move |store: &Store| {
             let ranges = store.history_ranges();
             let &(begins, end) = ranges
                 .as_slice()
@@ -129,7 +128,7 @@ impl Inner {
             let begins = begins.max(store.history_begins());
             Ok::<_, StoreError>(HistoryPart { begins, through, rows })
         };
-        self.world.blocking.run(read).await.map_err(|error| error.to_string())
+        self.read_history(read).await.map_err(|error| error.to_string())
     }
 
     /// Queries the other members for the entries from `from` through `through`, until one has the first of them. Starts

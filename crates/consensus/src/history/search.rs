@@ -68,6 +68,9 @@ pub struct HistoryMatches<T> {
     pub rest: Option<IndexRange>,
     /// While the index is being built: how many log entries it covers, and how many it needs to.
     pub indexing: Option<(u64, u64)>,
+    /// The gaps that this node's history has in the range. A search that finds damage may have just caused one.
+    #[serde(default)]
+    pub gaps: Vec<IndexRange>,
 }
 
 /// Describes which parts of its Region's history a node has.
@@ -169,7 +172,8 @@ fn index_terms(row: &LogRow, terms: &mut Vec<Term>) -> io::Result<u64> {
 pub(crate) fn search(store: &Store, request: &HistorySearch) -> io::Result<HistoryMatches<HistoryEntry>> {
     let HistorySearch { filter, range, newest_first, limit } = request;
     let rest = (range.0 <= range.1).then_some(*range);
-    let mut matches = HistoryMatches { entries: Vec::new(), bytes: 0, rest, indexing: None };
+    let gaps = store.history_missing().within(range.0, range.1).as_slice().to_vec();
+    let mut matches = HistoryMatches { entries: Vec::new(), bytes: 0, rest, indexing: None, gaps };
 
     for _ in 0..STORE_QUERIES_MAX {
         let remaining = limit.saturating_sub(matches.entries.len());
@@ -214,8 +218,7 @@ impl Group {
     /// Searches the entries of a range that this node has applied. Repeat the call with the returned `rest` for more.
     pub async fn search_history(&self, mut request: HistorySearch) -> Result<HistoryMatches<HistoryEntry>, StopReason> {
         request.range.1 = request.range.1.min(*self.inner.shared.applied.borrow());
-        let store = self.inner.store.clone();
-        let page = self.inner.world.blocking.run(move || search(&store, &request)).await;
+        let page = self.inner.read_history(move |store| search(store, &request)).await;
         page.map_err(|error| StopReason(error.to_string()))
     }
 

@@ -50,6 +50,8 @@ pub(crate) struct SharedState {
     pub(crate) outbox: watch::Sender<u64>,
     /// Counts the snapshots from peers, each of which leaves a gap in the history.
     pub(crate) snapshots_installed: watch::Sender<u64>,
+    /// How many items of the history's damage have been logged.
+    pub(crate) history_damage_reported: watch::Sender<usize>,
     /// The number of keys in the state.
     pub(crate) key_count: AtomicU64,
     pub(super) node: NodeId,
@@ -144,6 +146,7 @@ impl SharedState {
             applied: watch::Sender::new(index),
             outbox: watch::Sender::new(0),
             snapshots_installed: watch::Sender::new(0),
+            history_damage_reported: watch::Sender::new(0),
             key_count: AtomicU64::new(0),
             node,
             newest_start_number: AtomicU64::new(0),

@@ -201,6 +201,11 @@ impl RegionNodes {
 
             // The node may have trimmed its history since it reported its status.
             source.available = source.available.within(response.begins, LogIndex::MAX);
+            // It may also have found damage. Search the range again, because another node may have the lost entries.
+            if !response.matches.gaps.is_empty() {
+                source.available = source.available.without(&Ranges::from_iter(response.matches.gaps));
+                continue;
+            }
             if let Some((done, total)) = response.matches.indexing {
                 progress(&self.region, done, total);
             }

@@ -183,8 +183,10 @@ async fn read_batch(
     for (source, response) in sources_with_rows.iter_mut().zip(responses) {
         let name = source.name.clone();
         match response {
-            // The node has trimmed its history since it reported its status.
-            Ok(batch) if batch.begins > from => source.available = source.available.within(batch.begins, LogIndex::MAX),
+            // The node has trimmed its history, or found damage in it, since it reported its status.
+            Ok(batch) if batch.begins > from => {
+                source.available = source.available.without(&Ranges::of(from, batch.begins - 1));
+            }
             Ok(batch) if batch.through >= from => {
                 through = through.min(batch.through);
                 batches.push((name, batch.rows));

@@ -8,6 +8,7 @@ use keyrum_consensus::StartError;
 use keyrum_crypto::{KeyFileError, WrongDomainKey, WrongRegionKey};
 use keyrum_peers::{NodeName, TlsCredentialsError};
 use keyrum_server::http::TlsError;
+use keyrum_store::CORRUPT_NODE_ADVICE;
 use keyrum_store::StoreError;
 use keyrum_types::Region;
 use keyrum_types::text::shell_quote;
@@ -155,8 +156,7 @@ pub enum NodeError {
         cause: WrongDomainKey,
     },
     /// The store's fingerprint of the domain key is missing or corrupt, so the domain key cannot be checked.
-    #[error("{}: the stored fingerprint of the domain key is {problem}; stop using this directory: move it away and \
-         add the node again under a new id, so that it catches up from the other nodes", store.display())]
+    #[error("{}: the stored fingerprint of the domain key is {problem}; {CORRUPT_NODE_ADVICE}", store.display())]
     DomainKeyFingerprint {
         /// The directory of the node's store.
         store: PathBuf,

@@ -24,7 +24,7 @@ pub enum DataError {
     },
     /// The directory contains other Regions or nodes than the requested ones.
     #[error("the data directory {} contains {existing}, but you requested {requested}. Specify the Regions and nodes that it \
-         already contains, pass another directory with --data, or remove this directory to start with an empty cluster", dir.display())]
+         already contains, or pass another directory with --data to start an empty cluster", dir.display())]
     OtherCluster {
         /// The data directory.
         dir: PathBuf,
@@ -211,7 +211,8 @@ pub enum DataError {
     },
     /// The directory has data of a Region that `cluster.json` does not list.
     #[error("nothing was changed: {} contains data of Region {region}, which cluster.json does not list: restore the \
-         cluster.json that lists the Region, or move that directory away", dir.display())]
+         cluster.json that lists the Region. To do without the Region, move that directory elsewhere and keep it, \
+         because it may have the only copy of the Region's keys", dir.display())]
     UnlistedRegionData {
         region: Region,
         /// The Region's directory.

@@ -56,7 +56,8 @@ enum ForceQuorumError {
     NewerLogExists { node: NodeName, last: LogIndex },
     #[error(
         "nothing was changed: {node} has a more recent log (through entry {last}), but is not a voter. Save its writes \
-         with `keyrum cluster backup --partial`. To discard them, stop it, move its data away, and add it to --lost"
+         with `keyrum cluster backup --partial`. To go on without them, stop it, rename and keep its directory, and \
+         add it to --lost"
     )]
     LearnerIsAhead { node: NodeName, last: LogIndex },
     #[error(
@@ -119,8 +120,8 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     output::print(&format!(
         "{node} is now the only node of its Region, with its log through entry {last_index}. Acknowledged writes that \
          were not replicated to it are lost.\n\
-         Start the node, then add nodes with new IDs using `keyrum cluster add`. Delete any remaining data of the \
-         other nodes, which must never start again.\n{reconcile_hint}"
+         Start the node, then add nodes with new IDs using `keyrum cluster add`. The other nodes must never start \
+         again. Keep what remains of their data, which may have the only copy of a key from a lost write.\n{reconcile_hint}"
     ))?;
     Ok(())
 }

@@ -16,7 +16,7 @@ pub enum CertsError {
     },
     /// The CA's certificate or key file is unusable.
     #[error(
-        "{}: not usable as the cluster's certificate authority ({reason}); remove the directory {} to regenerate all \
+        "{}: not usable as the cluster's certificate authority ({reason}); restore the file, or rename the directory {} to regenerate all \
          certificates, which does not affect any KMS key", path.display(), dir.display()
     )]
     Authority {

@@ -108,7 +108,7 @@ impl Notice {
         let mut text = String::new();
         if !self.of_key_lists.is_empty() {
             text += "keyrum: warning: these keys differ from their seed file, which never changes an existing key; to \
-                     apply an edit, reset the cluster, or use another data directory:\n";
+                     apply an edit, use another data directory:\n";
             text.extend(self.of_key_lists.iter().map(|line| format!("  {line}\n")));
         }
         for label in self.created.iter().take(CREATED_LINES_MAX) {

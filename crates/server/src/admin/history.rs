@@ -94,11 +94,16 @@ pub(super) async fn page(group: &Group, query: &str) -> Result<Value, AdminError
             _ => return Err(AdminError(400, format!("unknown query parameter {name}"))),
         }
     }
-    let begins = group.history_begins();
-    let search =
-        HistorySearch { filter, range: (begins.max(from), LogIndex::MAX), newest_first: false, limit: ENTRIES_MAX };
-    let result = run_search(group, LogRequest { search, with_messages: false }).await?;
-    Ok(json!(LogPage { begins, entries: result.entries, next: result.rest.map(|(next, _)| next) }))
+    loop {
+        let begins = group.history_begins();
+        let range = (begins.max(from), LogIndex::MAX);
+        let search = HistorySearch { filter: filter.clone(), range, newest_first: false, limit: ENTRIES_MAX };
+        let result = run_search(group, LogRequest { search, with_messages: false }).await?;
+        // A search that finds damage moves the last gap.
+        if result.gaps.is_empty() {
+            return Ok(json!(LogPage { begins, entries: result.entries, next: result.rest.map(|(next, _)| next) }));
+        }
+    }
 }
 
 /// Handles `POST /log/rows`. Returns the undecoded rows from a log index on, as a binary record.
@@ -113,11 +118,11 @@ async fn run_search(group: &Group, request: LogRequest) -> Result<HistoryMatches
     search.limit = search.limit.clamp(1, ENTRIES_MAX);
     let filter = search.filter.clone();
     let result = group.search_history(search).await;
-    let HistoryMatches { entries, bytes, rest, indexing } =
+    let HistoryMatches { entries, bytes, rest, indexing, gaps } =
         result.map_err(|reason| AdminError(503, reason.to_string()))?;
     let state = group.state();
     let entries = entries.iter().map(|entry| to_log_entry(&state, entry, &filter, with_messages)).collect();
-    Ok(HistoryMatches { entries, bytes, rest, indexing })
+    Ok(HistoryMatches { entries, bytes, rest, indexing, gaps })
 }
 
 fn to_log_entry(state: &State, entry: &HistoryEntry, filter: &HistoryFilter, with_messages: bool) -> LogEntry {

@@ -64,6 +64,14 @@ pub(super) async fn key_at_index(group: &Group, query: &str) -> Result<Value, Ad
         let search = HistorySearch { filter: filter.clone(), range, newest_first: false, limit: BATCH_SIZE };
         let unavailable = |reason: &dyn ToString| AdminError(503, reason.to_string());
         let batch = group.search_history(search).await.map_err(|reason| unavailable(&reason))?;
+        if let Some((first, last)) = batch.gaps.first() {
+            // If the search has just found damage, the replay can start after it.
+            if find_replay_start(group, at) > replay_start {
+                return Box::pin(key_at_index(group, query)).await;
+            }
+            let message = format!("The history lacks log entries {first} to {last}, which may have changed key {key}.");
+            return Err(AdminError(404, message));
+        }
         remaining = batch.rest;
         for entry in batch.entries {
             let mut event_keys = entry.events.iter().flat_map(|event| event.keys());

@@ -54,7 +54,8 @@ impl Store {
         Ok(rows)
     }
 
-    /// Calls `visit` with the rows of a range in ascending order, until it returns false. Blocks.
+    /// Calls `visit` with the rows of a range in ascending order, until it returns false. Damaged rows become a
+    /// gap, which the read passes over. Blocks.
     pub fn visit_history(&self, range: IndexRange, visit: &mut dyn FnMut(LogRow) -> bool) -> Result<(), StoreError> {
         self.inner.shared.visit_history(range, visit)
     }
@@ -71,10 +72,23 @@ impl Store {
         self.inner.shared.budget.has_trimmed_early.load(Ordering::Relaxed)
     }
 
-    /// Returns a description of each damaged or missing file that was found in the history when the store was opened.
-    /// Their rows up to the snapshot are [missing](Self::history_missing), and the caller must add the later ones again.
-    pub fn history_damage(&self) -> &[String] {
-        &self.inner.shared.history_damage
+    /// Returns a description of each damage that was found in the history, at startup or by a later read. The lost rows
+    /// are [missing](Self::history_missing), except that the caller must add the newest ones again after a start.
+    pub fn history_damage(&self) -> Vec<String> {
+        lock(&self.inner.shared.history_damage).clone()
+    }
+
+    /// Repeats `read` until no damage was found while it ran. The [ranges](Self::history_ranges) that it obtains before
+    /// it reads rows then include no index whose row it has passed over.
+    pub fn with_stable_history<T>(&self, mut read: impl FnMut() -> T) -> T {
+        let shared = &self.inner.shared;
+        loop {
+            let count = shared.history_damage_count();
+            let result = read();
+            if shared.history_damage_count() == count {
+                return result;
+            }
+        }
     }
 
     /// Returns the size of the search index's files.
@@ -187,6 +201,7 @@ impl Shared {
                         }
                         // The patch was trimmed in the meantime.
                         Err(_) if lock(&self.history).coverage.floor() > patch.through => {}
+                        Err(error @ StoreError::Corrupt { .. }) => self.discard_patch(&*dir, patch, &error)?,
                         Err(error) => return Err(error),
                     }
                     patch.through
@@ -201,9 +216,14 @@ impl Shared {
                     drop(history);
 
                     if let Some(written) = written {
-                        locator.read(&*dir, *range.start(), written.min(*range.end()), &mut |row| {
+                        let mut visit_row = |row| {
                             wants_more = visit(row);
                             wants_more
+                        };
+                        let on_disk = (*range.start(), written.min(*range.end()));
+                        locator.read(&*dir, on_disk, &mut visit_row, &mut |damage| {
+                            self.skip_damaged_rows(&damage);
+                            Ok(())
                         })?;
                     }
                     wants_more = wants_more && pending.into_iter().all(&mut *visit);

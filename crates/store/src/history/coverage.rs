@@ -127,6 +127,16 @@ impl Coverage {
         self.update();
     }
 
+    /// Returns whether the journal is taken to have the rows of any of these indexes.
+    pub(crate) fn is_in_journal(&self, indexes: &Ranges) -> bool {
+        indexes.without(&self.journal) != *indexes
+    }
+
+    pub(crate) fn remove_patch(&mut self, patch: Patch) {
+        self.patches.retain(|listed| (listed.from, listed.through) != (patch.from, patch.through));
+        self.update();
+    }
+
     pub(crate) fn add_patch(&mut self, patch: Patch) {
         let position = self.patches.partition_point(|existing| existing.from < patch.from);
         self.patches.insert(position, patch);

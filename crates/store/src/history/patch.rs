@@ -80,6 +80,9 @@ impl Patch {
     pub(crate) fn read(&self, dir: &dyn StoreDir) -> Result<Vec<LogRow>, StoreError> {
         let name = format!("{}/{}", dir.display_path(), self.path());
         let read = dir.open_file(&self.path()).and_then(|file| read_all(&*file));
+        if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Err(StoreError::corrupt(&name, "the whole file", "missing"));
+        }
         let bytes = Bytes::from(read.io_context(&name, "reading")?);
         match record::parse(&bytes) {
             Some(Ok(record)) if record.number == self.from => {

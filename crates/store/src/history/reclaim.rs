@@ -18,7 +18,7 @@ use crate::error::IoContext;
 use crate::journal::{self, HISTORY};
 use crate::{StoreError, snapshot};
 
-const MARKER_PREFIX: &str = "trimmed.";
+pub(crate) const MARKER_PREFIX: &str = "trimmed.";
 
 /// The values in the name of a marker file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

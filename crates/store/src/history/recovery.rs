@@ -3,8 +3,8 @@
 //! Neither Raft nor the keys depend on the history, so damage to it does not keep a store from opening. Replaying the
 //! log regenerates the lost rows after the snapshot. Earlier ones become a gap, which peers fill if they can.
 //!
-//! Recovery reads the newest segment in full, but only the first record of each older one. Corruption elsewhere is
-//! reported when the affected rows are read.
+//! Recovery reads the newest segment in full, but only the first record of each older one. The `damage` module handles
+//! corruption elsewhere, when the affected rows are read.
 //!
 //! | Damage | Result | The damaged file |
 //! |---|---|---|
@@ -27,9 +27,9 @@ use crate::journal::{self, HISTORY, Journal, SegmentReader};
 use crate::log::sync_dir;
 
 /// Follows the segment's name in the name of a damaged segment's copy.
-const DAMAGED_INFIX: &str = ".damaged-";
+pub(super) const DAMAGED_INFIX: &str = ".damaged-";
 
-/// Returns whether a file in the history's directory is the copy of a damaged segment.
+/// Returns whether a file in the history's directory is the copy of a damaged segment or patch.
 pub(crate) fn is_damaged_copy(name: &str) -> bool {
     name.contains(DAMAGED_INFIX)
 }

@@ -3,25 +3,30 @@
 //! A *journal* is a sequence of numbered records in *segment* files, and each record holds *rows*, one per log index.
 //! The locator is a sparse index in memory. It divides the journal into *extents*, which are runs of consecutive
 //! records in one segment, and knows the first row of each.
+//!
+//! A read that finds an extent damaged reports the lost rows to its caller. If the caller can do without them, the extent
+//! is replaced by its intact records, so that later reads pass over the damage.
 
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::sync::Mutex;
 
 use bytes::Bytes;
 use keyrum_types::LogIndex;
 
 use crate::StoreError;
-use crate::disk::{StoreDir, read_all};
+use crate::disk::StoreDir;
 use crate::error::IoContext;
-use crate::journal::{self, SegmentReader, record};
+use crate::journal::{self, record};
 use crate::mutex::lock;
+use crate::ranges::{IndexRange, Ranges};
 use crate::row::LogRow;
 
 /// The maximum size of an extent, unless a single record is larger. Reading one row reads its whole extent.
 const EXTENT_BYTES_MAX: u64 = 64 << 10;
 
 /// A run of consecutive records in one segment.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Extent {
     /// The log index of the extent's first row. Any of its rows at or after the next extent's first row were truncated,
     /// and are invalid.
@@ -32,6 +37,13 @@ struct Extent {
     end_offset: u64,
     /// Whether the extent is a placeholder for a whole segment that has not been scanned yet.
     is_placeholder: bool,
+}
+
+/// A corrupt, short or missing file that a read has found.
+pub(crate) struct Damage {
+    pub(crate) error: StoreError,
+    /// The log indexes whose rows are lost. The last range has no end if the journal's last record is lost.
+    pub(crate) lost: Ranges,
 }
 
 /// A journal's extents, ordered by their first rows.
@@ -45,7 +57,7 @@ pub(crate) struct RowLocator {
 #[derive(Debug, Default)]
 struct ExtentList {
     extents: VecDeque<Extent>,
-    /// Whether the next record must start a new extent, because the last extent ends with truncated rows.
+    /// Whether the next record must start a new extent, because truncated rows or damage precede it.
     needs_new_extent: bool,
 }
 
@@ -63,6 +75,56 @@ impl ExtentList {
             }
             _ => self.extents.push_back(Extent { first_row, segment, start_offset, end_offset, is_placeholder: false }),
         }
+    }
+}
+
+impl Extent {
+    /// Returns the extents of the intact records in this extent's `bytes`, and the log indexes of the other records.
+    /// `next` is the extent that follows this one.
+    fn scan(&self, bytes: &[u8], next: Option<Self>) -> (VecDeque<Self>, Ranges) {
+        let end_row = next.map_or(LogIndex::MAX, |next| next.first_row);
+        let (mut intact, mut lost) = (ExtentList::default(), Ranges::default());
+        let mut next_row = self.first_row;
+        let mut next_record = self.is_placeholder.then_some(self.segment);
+        let (mut offset, mut intact_end) = (0, 0);
+
+        while offset < bytes.len() {
+            let Some(Ok(record)) = record::parse(&bytes[offset..]) else {
+                // Every record starts on a page boundary.
+                offset += record::PAGE_BYTES;
+                continue;
+            };
+            let start = offset;
+            offset += record.length;
+            let (Some(&(first, _)), Some(&(last, _))) = (record.rows.first(), record.rows.last()) else {
+                continue;
+            };
+            if !(next_row..end_row).contains(&first) {
+                continue;
+            }
+
+            let follows_damage = start != intact_end || next_record.is_some_and(|number| number != record.number);
+            if follows_damage && next_row < first {
+                lost.insert((next_row, first - 1));
+            }
+            intact.needs_new_extent = follows_damage;
+            intact.add(first, self.segment, self.start_offset + start as u64, self.start_offset + offset as u64);
+            (next_row, next_record, intact_end) = (last + 1, Some(record.number + 1), offset);
+        }
+
+        // Only the next segment's name shows whether a whole segment is short, or the one after it is missing.
+        let is_complete = match next {
+            Some(next) if self.is_placeholder => next_record == Some(next.segment),
+            _ => intact_end >= bytes.len(),
+        };
+        if !is_complete && next_row < end_row {
+            lost.insert((next_row, end_row - 1));
+        }
+        if intact.extents.is_empty() {
+            // An empty extent keeps the file, and shows where the previous segment ends.
+            intact.extents.push_back(Self { end_offset: self.start_offset, is_placeholder: false, ..*self });
+        }
+        (intact.extents, lost)
     }
 }
 
@@ -88,26 +150,17 @@ impl RowLocator {
         });
     }
 
-    /// Scans a segment, and replaces its placeholder with its extents. If `next_segment` is given, fails unless the
-    /// segment ends just before the record with that number.
-    fn scan_segment(&self, mut reader: SegmentReader, next_segment: Option<u64>) -> Result<(), StoreError> {
-        let (first_record, mut scanned) = (reader.first, ExtentList::default());
-        while let Some((record, at)) = reader.next_record()? {
-            if let Some((first_row, _)) = record.rows.first() {
-                scanned.add(*first_row, first_record, at, at + record.length as u64);
-            }
-        }
-        if next_segment.is_some_and(|next_segment| next_segment != reader.next) {
-            return Err(reader.corruption_error());
-        }
-        let extents = &mut lock(&self.list).extents;
-        let is_its_placeholder = |extent: &Extent| extent.is_placeholder && extent.segment == reader.first;
-        if let Some(at) = extents.iter().position(is_its_placeholder) {
-            let later = extents.split_off(at);
-            extents.extend(scanned.extents);
-            extents.extend(later.into_iter().skip(1));
-        }
-        Ok(())
+    /// Replaces an extent with the result of its scan, unless it has changed meanwhile.
+    fn replace(&self, extent: Extent, scanned: VecDeque<Extent>) {
+        let mut list = lock(&self.list);
+        let Some(at) = list.extents.iter().position(|listed| *listed == extent) else {
+            return;
+        };
+        let later = list.extents.split_off(at);
+        // The next record must not join an extent that ends before damage.
+        list.needs_new_extent |= later.len() == 1;
+        list.extents.extend(scanned);
+        list.extents.extend(later.into_iter().skip(1));
     }
 
     /// Invalidates the rows after `last`.
@@ -162,13 +215,13 @@ impl RowLocator {
     }
 
     /// Calls `visit` with the rows from log index `from` up to and including `through`, until it returns false. Each
-    /// iteration reads one extent.
+    /// iteration reads one extent. The read continues after the rows of any damage that `on_damage` accepts.
     pub(crate) fn read(
         &self,
         dir: &dyn StoreDir,
-        mut from: LogIndex,
-        through: LogIndex,
+        (mut from, through): IndexRange,
         visit: &mut dyn FnMut(LogRow) -> bool,
+        on_damage: &mut dyn FnMut(Damage) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         while from <= through {
             let Some((extent, next)) = self.find(from) else {
@@ -183,49 +236,46 @@ impl RowLocator {
                 continue;
             }
 
+            // Read the whole extent. Bytes that no longer exist stay zero, and are then found to be damaged.
             let name = format!("{}/{path}", dir.display_path());
-            if extent.is_placeholder {
-                // Replace the placeholder with the segment's extents, and look up `from` again.
-                let bytes = file.and_then(|file| read_all(&*file)).io_context(&name, "reading")?;
-                let reader = SegmentReader::from_bytes(name, bytes, extent.segment);
-                self.scan_segment(reader, next.map(|next| next.segment))?;
-                continue;
-            }
-
-            // Read the whole extent, and visit the requested rows in its records.
-            let next_first_row = next.map(|next| next.first_row);
             let length = usize::try_from(extent.end_offset - extent.start_offset)
                 .expect("an extent is small enough to fit in memory");
             let mut bytes = vec![0; length];
-            file.and_then(|file| file.read_at(extent.start_offset, &mut bytes)).io_context(&name, "reading")?;
+            let problem = match file.and_then(|file| file.read_at(extent.start_offset, &mut bytes)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => "the file is missing",
+                read => read.map(|_| "a record is missing or has a checksum mismatch").io_context(&name, "reading")?,
+            };
 
-            // Skip any rows that the next extent replaces, because they were truncated.
-            let end = next_first_row.map_or(through, |next_first_row| through.min(next_first_row - 1));
-            let mut rest = &bytes[..];
-            while !rest.is_empty() {
-                let Some(Ok(record)) = record::parse(rest) else {
-                    let what = "checksum mismatch, although the record was intact when the store was opened";
-                    return Err(StoreError::corrupt(&name, format!("near row {from}"), what));
-                };
-                for (index, bytes) in record.rows {
-                    if index < from {
-                        continue;
+            if !extent.is_placeholder {
+                // Skip any rows that the next extent replaces, because they were truncated.
+                let end = next.map_or(through, |next| through.min(next.first_row.saturating_sub(1)));
+                let mut rest = &bytes[..];
+                while let Some(Ok(record)) = record::parse(rest) {
+                    let wanted = from..=end;
+                    for (index, bytes) in record.rows.into_iter().filter(|(index, _)| wanted.contains(index)) {
+                        let bytes = Bytes::copy_from_slice(bytes);
+                        if !visit(LogRow { index, bytes }) || index == through {
+                            return Ok(());
+                        }
+                        from = index + 1;
                     }
-                    if index > end {
-                        break;
-                    }
-                    let bytes = Bytes::copy_from_slice(bytes);
-                    if !visit(LogRow { index, bytes }) || index == through {
-                        return Ok(());
-                    }
+                    rest = &rest[record.length.min(rest.len())..];
                 }
-                rest = &rest[record.length.min(rest.len())..];
+
+                if rest.is_empty() {
+                    let Some(next) = next else { return Ok(()) };
+                    from = from.max(next.first_row);
+                    continue;
+                }
             }
 
-            match next_first_row {
-                Some(next_first_row) => from = next_first_row.max(from),
-                None => return Ok(()),
+            // The extent is a placeholder or is damaged. Replace it, and look up `from` again.
+            let (scanned, lost) = extent.scan(&bytes, next);
+            if !extent.is_placeholder || lost.count() > 0 {
+                let near = lost.first().map_or(from, |(first, _)| first);
+                on_damage(Damage { error: StoreError::corrupt(&name, format!("near row {near}"), problem), lost })?;
             }
+            self.replace(extent, scanned);
         }
         Ok(())
     }

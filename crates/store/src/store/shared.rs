@@ -37,8 +37,8 @@ pub(crate) struct Shared {
     pub(crate) history: Mutex<RecentHistory>,
     /// The log indexes that the history covers.
     pub(crate) history_ranges: Arc<Mutex<Ranges>>,
-    /// The damaged or missing files that recovery found in the history.
-    pub(crate) history_damage: Vec<String>,
+    /// The damaged or missing files that recovery and reads have found in the history. The list only grows.
+    pub(crate) history_damage: Mutex<Vec<String>>,
     /// The history's search index.
     pub(crate) index: Index,
     /// The limits on the disk space of the log and the history.

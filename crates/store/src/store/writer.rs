@@ -453,7 +453,11 @@ impl Writer {
         let mut outcome = Ok(());
         if let Some(path) = self.obsolete_files.pop_front() {
             let name = format_args!("{}/{path}", self.dir.display_path());
-            outcome = self.dir.remove(&path).io_context(name, "removing");
+            outcome = match self.dir.remove(&path) {
+                // A read may have renamed a damaged patch meanwhile.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+                removed => removed.io_context(name, "removing"),
+            };
         }
         if lock(&self.shared.history).is_write_due() {
             outcome = outcome.and_then(|()| self.history_files.write_pending(&*self.dir, &self.shared.history));

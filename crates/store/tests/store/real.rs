@@ -185,7 +185,7 @@ fn missing_files_are_detected() {
         fill(dir.path());
         fs::remove_file(dir.path().join(file)).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(error.to_string().contains("stop using this node's data directory"), "{file}: {error}");
+        assert!(error.to_string().contains("keep this node's directory"), "{file}: {error}");
     }
 }
 

@@ -137,7 +137,7 @@ fn missing_or_corrupt_old_rows_are_detected() {
         disk.put_format_2_rows(Path::new(STORE_DIR), rows);
         let error = open(&disk).unwrap_err().to_string();
         assert!(error.contains("data/rows/db"), "{key:?}: {error}");
-        assert!(error.contains("stop using this node's data directory"), "{error}");
+        assert!(error.contains("keep this node's directory"), "{error}");
     }
     // Flip one bit in each row's value, at a varying offset.
     for corrupted in 0..all_rows.len() {
