@@ -120,8 +120,8 @@ def faults(verdict):
 
 
 def source(scenario: str) -> list[str]:
-    """Returns the flags that select the scenario, or none if each seed draws its own."""
-    return ["--scenario", scenario] if scenario else []
+    """Returns the arguments that select the scenario, or none if each seed draws its own."""
+    return [scenario] if scenario else []
 
 
 def told(verdict):

@@ -204,14 +204,14 @@ is_localstack() {
 }
 
 # LocalStack starts whatever /init/seed.yaml contains. A seed file that the user has named must still be valid.
-if ! env | grep -Eq '^(KEYRUM_SEED|KEYRUM_SEED_FILE|KMS_SEED_PATH|SEED_PATH)=.' && ! has_flag --seed "$@" &&
+if ! env | grep -Eq '^(KEYRUM_SEED_FILE|KMS_SEED_PATH|SEED_PATH)=.' &&
   ! has_flag --seed-file "$@" && is_localstack; then
   export KEYRUM_IGNORE_INVALID_SEED="${KEYRUM_IGNORE_INVALID_SEED:-1}"
 fi
 
 # Old versions of LocalStack can run local-kms behind their own port, and then load its seed file.
 if [ "${KMS_PROVIDER-}" = local-kms ] && [ -f /init/seed.yaml ]; then
-  export KEYRUM_SEED_FILE="${KEYRUM_SEED_FILE:-${KEYRUM_SEED:-/init/seed.yaml}}"
+  export KEYRUM_SEED_FILE="${KEYRUM_SEED_FILE:-/init/seed.yaml}"
 fi
 
 case ${DEBUG-0} in

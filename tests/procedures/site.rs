@@ -172,7 +172,7 @@ impl Site {
     pub(crate) async fn kill(&mut self, filter: impl Fn(&Node) -> bool) {
         for node in self.layout.select(|node| node.is_started && filter(node)) {
             if self.supervisor.is_some() {
-                let kill = self.command(node.host, &format!("cluster kill {}", node.name));
+                let kill = self.command(node.host, &format!("fault kill {}", node.name));
                 let result = kill.run().await;
                 assert!(result.is_ok() || node.is_wiped, "{} had exited", node.name);
             } else if self.processes.remove(&node.name).is_some() {

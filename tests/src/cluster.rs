@@ -263,6 +263,12 @@ impl Cluster {
         self.run_keyrum("cluster", args).await
     }
 
+    /// Runs `keyrum fault <args>`, and asserts that it succeeds.
+    pub async fn fault(&self, args: &[&str]) {
+        let output = self.run_keyrum("fault", args).await;
+        assert!(output.status.success(), "fault {args:?}: {output:?}");
+    }
+
     /// Runs `keyrum <subcommand> <args>` on this cluster, which may fail.
     pub async fn run_keyrum(&self, subcommand: &str, args: &[&str]) -> Output {
         run(self.keyrum(subcommand, args)).await

@@ -175,7 +175,7 @@ fn mock_store() -> Value {
         "CustomKeyStoreName": "hsm",
         "CloudHsmClusterId": "cluster-keyrumstandin",
         "KeyStorePassword": "kmsPswd",
-        "TrustAnchorCertificate": "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----",
+        "TrustAnchorCertificate": include_str!("../../../crates/lab/src/workload/kinds/anchor.pem"),
     })
 }
 

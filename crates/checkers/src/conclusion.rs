@@ -22,15 +22,6 @@ pub struct Conclusion {
     pub reasons: Vec<Finding>,
 }
 
-/// Maps a checker's name to the name under which its violations are reported if they involve a client of the `sessions`
-/// workload.
-const SESSION_CHECKS: [(&str, &str); 4] = [
-    ("linearizable", "session-order"),
-    ("durable", "acknowledged"),
-    ("decryptable", "decrypts"),
-    ("authorization-order", "authorization"),
-];
-
 /// The maximum number of reasons that the terminal output and a report's summary list.
 pub const REASONS_SHOWN_MAX: usize = 12;
 
@@ -107,24 +98,10 @@ impl Experiment {
         results.any(|result| result.checker == EXERCISED && result.verdict == CheckVerdict::False)
     }
 
-    /// Returns a violation's finding, under the check name from `SESSION_CHECKS` if the violation involves a client of
-    /// the `sessions` workload.
-    fn reported_finding(&self, violation: &Violation) -> Finding {
-        let calls = violation.calls.iter().filter_map(|call| self.calls.get(*call));
-        let mut clients = calls.filter_map(|call| self.clients.get(call.client));
-        let mut finding = violation.finding.clone();
-        if clients.any(|client| client.starts_with("sessions"))
-            && let Some((_, name)) = SESSION_CHECKS.iter().find(|(checker, _)| *checker == finding.check)
-        {
-            finding.check = (*name).into();
-        }
-        finding
-    }
-
     /// Returns the findings that explain why a check did not pass.
     fn reasons(&self, result: &CheckResult) -> Vec<Finding> {
         let CheckResult { checker, verdict, about, findings } = result;
-        let mut findings = findings.iter().map(|violation| self.reported_finding(violation));
+        let mut findings = findings.iter().map(|violation| violation.finding.clone());
         match self.expected.get(checker.as_ref()) {
             Some(expected) => {
                 let reason = findings.next().map_or(about.clone(), |first| first.message);

@@ -23,11 +23,25 @@ const text = (value, properties = {}) => h('input', { value: value ?? '', spellc
 
 const NEEDS_DISCONNECT = 'Disconnect the key store to change this';
 
+/** A self-signed certificate. The mock HSM accepts any certificate as its trust anchor. */
+const SAMPLE_CERTIFICATE = `-----BEGIN CERTIFICATE-----
+MIIBjDCCATGgAwIBAgIURSJTLh8YQr4EenH4DDVLb84mcdAwCgYIKoZIzj0EAwIw
+GjEYMBYGA1UEAwwPYW55IGNlcnRpZmljYXRlMCAXDTI2MTIyNDA0MzEwN1oYDzIx
+MjYxMTMwMDQzMTA3WjAaMRgwFgYDVQQDDA9hbnkgY2VydGlmaWNhdGUwWTATBgcq
+hkjOPQIBBggqhkjOPQMBBwNCAASTnBKoYZCfnYFhXr3O8afCs9ktujOnTyCJL58n
+QeiSWZQAJgeW2l0Zo+QY4wENlO0S/LicbtkSSuNyijgEjQ3No1MwUTAdBgNVHQ4E
+FgQUf1ONGVS7+wXk2CwPiu7t1UB1sRYwHwYDVR0jBBgwFoAUf1ONGVS7+wXk2CwP
+iu7t1UB1sRYwDwYDVR0TAQH/BAUwAwEB/zAKBggqhkjOPQQDAgNJADBGAiEA340U
+mwurAvmESi67aATve1VvyDDUnfcA8NhXSkBZF8oCIQDh7slMxLowgM1Uk6kiTb81
+mSnkkjiSvIvIIZG/ZFNSaw==
+-----END CERTIFICATE-----
+`;
+
 /** @param {Initial} initial */
 function clusterFields({ isNew, isConnected, mock, cluster: id }) {
   const cluster = text(id, { required: true, disabled: isConnected });
   const password = text(mock ? 'kmsPswd' : '', { type: 'password', required: isNew, minLength: 7, maxLength: 32, disabled: isConnected });
-  const anchor = h('textarea', { rows: 3, class: 'code', required: true, spellcheck: false, value: mock ? '-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n' : '' });
+  const anchor = h('textarea', { rows: 3, class: 'code', required: true, spellcheck: false, value: mock ? SAMPLE_CERTIFICATE : '' });
   return {
     fields: [
       field('Cluster ID', cluster, isConnected ? NEEDS_DISCONNECT : mock ? 'All fields are prefilled for the mock HSM, whose password is kmsPswd' : undefined),

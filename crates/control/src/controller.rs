@@ -328,10 +328,7 @@ impl Controller {
     }
 
     /// Injects a fault.
-    pub async fn inject(&self, mut request: FaultRequest) -> Result<InjectionResult, ControlError> {
-        if let faults::FaultSpec::Outage { kms_only: kms_only @ None, all_services: false, .. } = &mut request.spec {
-            *kms_only = faults::outage_default::kms_only().map_err(faults::FaultError::Invalid)?;
-        }
+    pub async fn inject(&self, request: FaultRequest) -> Result<InjectionResult, ControlError> {
         match self {
             Self::Local(local) => {
                 let cluster = local.find_using(request.spec.regions()).await?;

@@ -25,7 +25,6 @@ mod key_stores;
 pub mod ledger;
 mod names;
 mod no_effect;
-pub(crate) mod outage_default;
 mod plan;
 mod report;
 mod request;

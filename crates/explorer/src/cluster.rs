@@ -109,13 +109,13 @@ impl DevCluster {
             .parse()
             .map_err(|_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key")?;
         let data_dir = data_dir_in(&ready).ok_or("the cluster's ready file names no node")?.to_owned();
-        // Matching a prefix covers `--regions=LIST`, and both `--seed-file` and its alias `--seed`.
+        // Matching a prefix covers `--regions=LIST`.
         let has_flag = |prefix: &str| arguments.iter().any(|argument| argument.to_string_lossy().starts_with(prefix));
         Ok(Self {
             child,
             address: ClusterAddress { url, data_dir },
             ready,
-            has_seed_files: has_flag("--seed"),
+            has_seed_files: has_flag("--seed-file"),
             has_fixed_regions: has_flag("--regions"),
         })
     }

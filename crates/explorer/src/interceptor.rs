@@ -536,7 +536,7 @@ impl Interceptor {
             }
             // A client library reports the start or end of set-up calls, a test's progress, or a test's failure.
             ("POST", "/_keyrum/explore/setup") => {
-                return self.handle_report(&request, |run, SetupRequest { active }| run.mark_setup(active));
+                return self.handle_report(&request, |run, SetupRequest { active }| run.is_setup = active);
             }
             ("POST", "/_keyrum/explore/test") => {
                 let now = self.started_at.elapsed();

@@ -98,8 +98,6 @@ pub(crate) struct RunObservations {
     pub(crate) keys_discarded: usize,
     /// Whether the command is now making set-up calls, which never get a fault.
     pub(crate) is_setup: bool,
-    /// Whether the command has ever marked set-up calls through the explorer's API, as Keyrum's pytest plugin does.
-    pub(crate) has_marked_setup: bool,
     /// Whether a test has checked an *invariant*, a condition that must hold even when KMS fails, after the fault and
     /// before the next reset of the cluster. Packages that do not report their tests give no other sign of one.
     pub(crate) has_run_invariant: bool,
@@ -181,12 +179,6 @@ impl RunObservations {
     /// Returns whether a call since the last reset got a fault.
     pub(crate) fn has_fault_since_reset(&self) -> bool {
         self.faults.iter().filter_map(|state| state.first_hit).any(|position| position >= self.test_start)
-    }
-
-    /// Records that the command begins or ends its set-up calls.
-    pub(crate) fn mark_setup(&mut self, is_active: bool) {
-        self.is_setup = is_active;
-        self.has_marked_setup = true;
     }
 
     /// Records that a test is about to check an invariant.

@@ -149,11 +149,6 @@ impl TestReports {
         })
     }
 
-    /// Returns whether the command has reported the start of any test.
-    pub(crate) fn has_tests(&self) -> bool {
-        self.running > 0 || !self.ended.is_empty()
-    }
-
     /// Returns the ended tests whose reports leave open if there was *harm*, which is damage beyond a mere failure.
     /// `usual` is the run without faults, and `has_check` says whether the user's `--check` command looks for harm.
     pub(crate) fn unclear_tests(&self, usual: &Self, has_check: bool) -> Vec<&ReportedTest> {
@@ -171,7 +166,7 @@ impl TestReports {
         self.ended.iter().filter(is_unclear).collect()
     }
 
-    /// Returns whether an `Unclear` failure belongs to no ended test, as with the Python package of version 1.4.0.
+    /// Returns whether an `Unclear` failure belongs to no ended test, as when the command exits during that test.
     pub(crate) fn is_unclear_outside_tests(&self) -> bool {
         self.failures.contains(&TestFailure::Unclear)
     }

@@ -178,9 +178,7 @@ impl<'o> VerdictRules<'o> {
         let observations = &run.observations;
         let lines: Vec<&str> = run.output.iter().map(|printed| printed.line.as_str()).collect();
         let errors: Vec<&str> = observations.errors_since_fault.iter().map(|error| error.name.as_str()).collect();
-        // An old test package marks its set-up calls, but does not report when its tests start and end.
-        let has_old_package = observations.has_marked_setup && !observations.tests.has_tests();
-        let assertion = assertions::find(&lines, &errors, has_old_package)?;
+        let assertion = assertions::find(&lines, &errors)?;
 
         let has_looked_for_harm = self.options.check.is_some() || observations.has_run_invariant;
         // A test that only saw an HTTP error status is fine if something else looks for harm. Any other assertion may

@@ -54,7 +54,6 @@ pub(crate) async fn print_target(command: &CliCommand) {
         CliCommand::Clock(Clock::Advance(args)) => describe_control_target(&args.cluster).await,
         CliCommand::Clock(Clock::Accept(args)) => describe_running_cluster(&args.cluster).await,
         CliCommand::Cluster(Cluster::Stop(selector)) => describe_running_cluster(selector).await,
-        CliCommand::Cluster(Cluster::Kill(args)) => describe_control_target(&args.cluster).await,
         CliCommand::Cluster(Cluster::Remove(args)) => describe_running_cluster(&args.cluster).await,
         CliCommand::Cluster(Cluster::RemoveRegion(args)) => describe_running_cluster(&args.cluster).await,
         CliCommand::Cluster(Cluster::ForceQuorum(args)) => {

@@ -86,7 +86,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
         &[
             experiment!(
                 "primary-region-lost",
-                "--set values.down=us-east-1/follower",
+                "--set values.fault=kill --set values.down=us-east-1/follower",
                 "The Region keeps its quorum, so the rotation and the first promotion succeed."
             ),
             experiment!("move-cut-off", "--without step-down-first --seed 1", "The key briefly has two primaries."),

@@ -167,7 +167,7 @@ async fn multi_process_clusters_enforce_quotas() {
     assert_eq!(per_node.await, [3, 3, 3]);
 
     // The endpoint still enforces the quota after a node is killed.
-    cluster.command(&["kill", &format!("{FIRST_REGION}/1")]).await;
+    cluster.fault(&["kill", &format!("{FIRST_REGION}/1")]).await;
     let via_endpoint = caller(cluster.endpoint(), ACCOUNT, "local");
     wait::until_true("response from another node", wait::LONG, async || {
         let request = RawRequest::kms("ListKeys", "{}").with_dummy_signature(OTHER_ACCOUNT, FIRST_REGION);

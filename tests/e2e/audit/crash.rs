@@ -100,7 +100,7 @@ async fn each_write_has_exactly_one_record() {
             0 => format!("{FIRST_REGION}/{}", round % 3 + 1),
             _ => cluster.leader().await,
         };
-        cluster.command(&["kill", &node]).await;
+        cluster.fault(&["kill", &node]).await;
         // In one round, the node stays down until the entries that it needs have been compacted.
         wait_for_writes(if round == 3 { WRITES_UNTIL_COMPACTION } else { 60 }).await;
         cluster.command(&["restart", &node]).await;

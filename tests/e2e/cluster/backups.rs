@@ -84,7 +84,7 @@ async fn a_partial_backup_keeps_what_remains() {
     original.wait_for_agreement().await;
     // Destroy the second Region's quorum and the third Region's only node.
     for node in ["eu-west-1/1", "eu-west-1/2", "ap-south-1/1"] {
-        original.command(&["kill", node]).await;
+        original.fault(&["kill", node]).await;
     }
     for node in ["eu-west-1/node-1", "eu-west-1/node-2", "ap-south-1/node-1"] {
         std::fs::remove_dir_all(original.data().join(node)).unwrap();

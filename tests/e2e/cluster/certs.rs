@@ -129,7 +129,7 @@ async fn nodes_that_missed_a_rotation_rejoin() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let initial_fingerprints = cluster.stored_fingerprints();
     // One node is down during a certificate rotation, and then another during a CA rotation.
-    cluster.command(&["kill", "us-east-1/2"]).await;
+    cluster.fault(&["kill", "us-east-1/2"]).await;
     let rotated = cluster.command(&["certs", "rotate"]).await;
     let text = combined_output(&rotated);
     assert!(text.contains("us-east-1/2: killed; it will load"), "{text}");
@@ -139,7 +139,7 @@ async fn nodes_that_missed_a_rotation_rejoin() {
     cluster.wait_for_agreement().await;
     assert_all_in_use(&cluster).await;
 
-    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.fault(&["kill", "us-east-1/3"]).await;
     cluster.command(&["certs", "rotate", "--authority"]).await;
     cluster.command(&["restart", "us-east-1/3"]).await;
     cluster.wait_for_agreement().await;
@@ -147,7 +147,7 @@ async fn nodes_that_missed_a_rotation_rejoin() {
 
     // A paused node cannot report which CAs it trusts, so a CA rotation fails. The node's own certificate can be
     // rotated, and the node loads it when it resumes.
-    cluster.command(&["pause", "us-east-1/1"]).await;
+    cluster.fault(&["pause", "us-east-1/1"]).await;
     let before = read_files(&certs_dir(&cluster));
     let ca_rotation = cluster.try_command(&["certs", "rotate", "--authority"]).await;
     assert_rejected(&ca_rotation, &["nothing was changed", "us-east-1/1 is paused"]);

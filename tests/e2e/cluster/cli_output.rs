@@ -16,7 +16,7 @@ async fn a_closed_pipe_is_ignored_but_a_full_disk_is_an_error() {
     for (subcommand, args) in [
         ("cluster", &["status"][..]),
         ("cluster", &["status", "--json"]),
-        ("cluster", &["pause", "us-east-1/1"]),
+        ("fault", &["pause", "us-east-1/1"]),
         ("cluster", &["resume", "us-east-1/1"]),
         ("clock", &["advance", "1s"]),
         ("log", &["show", "--region", FIRST_REGION]),
@@ -129,9 +129,9 @@ async fn the_ready_file_exists_only_while_the_cluster_runs() {
 async fn messages_explain_the_problem() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let node = "us-east-1/2";
-    cluster.command(&["kill", node]).await;
-    for subcommand in ["pause", "resume"] {
-        let output = cluster.try_command(&[subcommand, node]).await;
+    cluster.fault(&["kill", node]).await;
+    for (group, subcommand) in [("fault", "pause"), ("cluster", "resume")] {
+        let output = cluster.run_keyrum(group, &[subcommand, node]).await;
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{stderr}");
         assert!(stderr.contains("first with `keyrum cluster restart us-east-1/2`"), "{stderr}");

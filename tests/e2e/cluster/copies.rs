@@ -121,7 +121,7 @@ async fn a_copied_node_is_not_mistaken_for_the_original() {
     cluster.start().await;
 
     // Create a twin of the node with `cp`, so that it has the same name, token and certificates.
-    cluster.command(&["kill", "us-east-1/2"]).await;
+    cluster.fault(&["kill", "us-east-1/2"]).await;
     let twin = cluster.dir().join("twin");
     let mut cp = std::process::Command::new("cp");
     let cp_status = cp.arg("-r").arg(cluster.data()).arg(&twin).status().unwrap();

@@ -36,7 +36,7 @@ fn a_command_finds_its_cluster() {
         [ $AWS_ENDPOINT_URL_KMS$AWS_ENDPOINT_URL_STS = $KEYRUM_ENDPOINT$KEYRUM_ENDPOINT ] || exit 1
         keyrum log show --region eu-west-1 | tail -1 | wc -l
         keyrum health | sed 's/.* is //'
-        keyrum cluster kill eu-west-1/leader
+        keyrum fault kill eu-west-1/leader
         exit 7";
     let mut command = dev_with_script(&["--regions", "eu-west-1,us-east-1"], script);
     let user_variables = [
@@ -49,7 +49,8 @@ fn a_command_finds_its_cluster() {
     let (stdout, stderr) = stdout_and_stderr(&output);
     assert_eq!(output.status.code(), Some(7), "{stdout}{stderr}");
     // The user's Region and endpoint are kept. The Region that the cluster lacks and the empty access key are replaced.
-    let expected = "us-east-1 eu-west-1 http://other test\n1\nready: eu-west-1, us-east-1\neu-west-1/1 is killed\n";
+    let expected = "us-east-1 eu-west-1 http://other test\n1\nready: eu-west-1, us-east-1\n\
+                    eu-west-1/1 is killed until `keyrum fault heal`\n";
     assert_eq!(stdout, expected, "{stderr}");
 }
 

@@ -56,7 +56,7 @@ async fn start_with_altered_node() -> (Cluster, &'static str) {
     let leader = cluster.leader().await;
     let victim = if leader == "us-east-1/2" { "us-east-1/3" } else { "us-east-1/2" };
     let node_dir = cluster.data().join(FIRST_REGION).join(victim.replace("us-east-1/", "node-"));
-    cluster.command(&["kill", victim]).await;
+    cluster.fault(&["kill", victim]).await;
     alter_snapshot(&node_dir.join("store"));
     (cluster, victim)
 }
@@ -65,7 +65,7 @@ async fn start_with_altered_node() -> (Cluster, &'static str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_differ_without_a_majority_serve_only_weak_reads() {
     let (cluster, victim) = start_with_altered_node().await;
-    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.fault(&["kill", "us-east-1/1"]).await;
     cluster.try_command(&["restart", victim]).await;
     let running = wait::until("a suspension on both nodes", wait::LONG, async || {
         let mut reports = cluster.status().await;

@@ -168,7 +168,7 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
     let leader = cluster.leader().await;
     let nodes = ["us-east-1/1", "us-east-1/2", "us-east-1/3"];
     let down_node = *nodes.iter().find(|node| **node != leader).unwrap();
-    cluster.command(&["kill", down_node]).await;
+    cluster.fault(&["kill", down_node]).await;
     let down_node_id = &down_node[down_node.len() - 1..];
     let output = domain_key(&cluster, &["rotate", "--wait", "2s"]).await;
     let waiting_message = format!("is waiting for nodes {down_node_id} to store it");
@@ -212,7 +212,7 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
     // Let the tokens expire. The destruction still waits for a node that is down.
     let advanced = cluster.run_keyrum("clock", &["advance", "1d"]).await;
     assert!(advanced.status.success());
-    cluster.command(&["kill", down_node]).await;
+    cluster.fault(&["kill", down_node]).await;
     let output = domain_key(&cluster, &["destroy", "1", "--wait", "2s"]).await;
     assert_output(&output, FAILS, &["to purge the log entries that use it", down_node_id]);
     assert!(read_key_file(&cluster, FIRST_REGION).contains("version 1 "));
@@ -257,7 +257,7 @@ async fn a_rotation_survives_failover_and_keeps_messages_readable() {
     let samples = SealedSamples::new(&kms).await;
     // Messages that are queued for the other Region are sealed too.
     for id in 1..=3 {
-        cluster.command(&["pause", &format!("{SECOND_REGION}/{id}")]).await;
+        cluster.fault(&["pause", &format!("{SECOND_REGION}/{id}")]).await;
     }
     for _ in 0..200 {
         kms.create_key().send().await.unwrap();
@@ -266,7 +266,7 @@ async fn a_rotation_survives_failover_and_keeps_messages_readable() {
     let rotate = ["rotate", "--wait", "100ms", "--region", FIRST_REGION];
     domain_key(&cluster, &rotate).await;
     let leader = cluster.leader().await;
-    cluster.command(&["kill", &leader]).await;
+    cluster.fault(&["kill", &leader]).await;
     cluster.command(&["restart", &leader]).await;
     for id in 1..=3 {
         cluster.command(&["resume", &format!("{SECOND_REGION}/{id}")]).await;

@@ -26,13 +26,13 @@ async fn disrupt_leader(cluster: &Cluster, writers: &Writers, number: u32) {
     let leader = cluster.leader().await;
     match number % 3 {
         0 => {
-            cluster.command(&["kill", &leader]).await;
+            cluster.fault(&["kill", &leader]).await;
             wait_for_another_leader(cluster, &leader).await;
             wait_for_progress(writers, "after the leader was killed").await;
             cluster.command(&["restart", &leader]).await;
         }
         1 => {
-            cluster.command(&["pause", &leader]).await;
+            cluster.fault(&["pause", &leader]).await;
             wait_for_another_leader(cluster, &leader).await;
             wait_for_progress(writers, "while the old leader is paused").await;
             cluster.command(&["resume", &leader]).await;

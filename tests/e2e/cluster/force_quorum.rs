@@ -64,7 +64,7 @@ async fn a_forced_quorum_removes_nodes_that_the_survivor_never_knew() {
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     kms.create_key().send().await.unwrap();
     cluster.wait_for_agreement().await;
-    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.fault(&["kill", "us-east-1/3"]).await;
     cluster.leader().await;
     for node in ["us-east-1/4", "us-east-1/5"] {
         cluster.command(&["add", node]).await;

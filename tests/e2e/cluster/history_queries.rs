@@ -52,7 +52,7 @@ const MISSED_ENTRIES: u32 = 70;
 
 /// Kills a node, and then writes so many entries that the node needs a snapshot to catch up.
 async fn miss_entries(cluster: &Cluster, node: &str) {
-    cluster.command(&["kill", node]).await;
+    cluster.fault(&["kill", node]).await;
     create_key(cluster, "test").await;
     sdk::write_log_entries(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), MISSED_ENTRIES).await;
 }
@@ -300,7 +300,7 @@ async fn queries_filter_page_and_follow() {
 
     // `--follow` has printed the first key, and continues after a failover and after a reset.
     assert_followed_once(&key).await;
-    cluster.command(&["kill", "us-east-1/leader"]).await;
+    cluster.fault(&["kill", "us-east-1/leader"]).await;
     assert_followed_once(&create_key(&cluster, "test").await).await;
     let reset = RawRequest::keyrum_route("POST", "reset").send(cluster.endpoint()).await.unwrap();
     assert_eq!(reset.status, 200, "{}", reset.text());
@@ -353,7 +353,7 @@ async fn a_primary_region_update_is_shown_in_causal_order() {
     assert_eq!(paged, entries);
 
     // If one Region is down, the other Region's history is still shown.
-    cluster.command(&["kill", "eu-west-1/1"]).await;
+    cluster.fault(&["kill", "eu-west-1/1"]).await;
     let (succeeded, rest, stderr) = log(&cluster, &format!("show --all-regions --key-id {key}")).await;
     assert!(succeeded && rest.iter().all(|entry| entry["region"] == FIRST_REGION) && !rest.is_empty());
     assert!(stderr.contains("eu-west-1: the history is unavailable"), "{stderr}");

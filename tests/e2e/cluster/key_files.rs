@@ -141,7 +141,7 @@ async fn a_passphrase_unlocks_the_domain_key() {
 
     // Once the cluster runs, it no longer needs the passphrase file.
     fs::rename(&passphrase_file, cluster.dir().join("elsewhere")).unwrap();
-    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.fault(&["kill", "us-east-1/1"]).await;
     cluster.command(&["restart", "us-east-1/1"]).await;
     cluster.command(&["add", "us-east-1/4"]).await;
     let added = cluster.run_keyrum("cluster", &["add-region", "ap-south-1", "--nodes", "1"]).await;

@@ -70,7 +70,7 @@ async fn stores_survive_node_failures() {
     // The leader dies while the store is connecting, and its successor finishes the operation.
     call_ok(&url, "ConnectCustomKeyStore", &store).await;
     let leader = cluster.leader().await;
-    cluster.command(&["kill", &leader]).await;
+    cluster.fault(&["kill", &leader]).await;
     let described = call_ok(&url, "DescribeCustomKeyStores", &store).await;
     assert_eq!(described["CustomKeyStores"][0]["ConnectionState"], "CONNECTING");
     wait_for_state(&cluster, &store, "CONNECTED").await;
@@ -87,7 +87,7 @@ async fn stores_survive_node_failures() {
     for (operation, state) in [("DisconnectCustomKeyStore", "DISCONNECTED"), ("ConnectCustomKeyStore", "CONNECTED")] {
         let leader = cluster.leader().await;
         call_ok(&url, operation, &store).await;
-        cluster.command(&["pause", &leader]).await;
+        cluster.fault(&["pause", &leader]).await;
         wait_for_state(&cluster, &store, state).await;
         cluster.command(&["resume", &leader]).await;
         assert_ne!(cluster.leader().await, leader);

@@ -159,7 +159,7 @@ async fn a_founding_node_may_miss_the_first_start() {
     cluster.wait_for_agreement().await;
 
     // `cluster.json` does not list the node as started, so only its peers know that it has run.
-    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.fault(&["kill", "us-east-1/3"]).await;
     fs::remove_dir_all(node_dir.join("store")).unwrap();
     fs::remove_file(node_dir.join("started")).unwrap();
     fs::remove_file(node_dir.with_extension("start")).unwrap();

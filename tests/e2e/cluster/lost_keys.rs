@@ -191,7 +191,7 @@ async fn rerunning_an_interrupted_rotation_finishes_it() {
     .await;
     // With a node down, the rotation finishes only in the second Region.
     let original_file = fs::read(key_file(&cluster, FIRST_REGION)).unwrap();
-    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.fault(&["kill", "us-east-1/3"]).await;
     let output = domain_key(&cluster, &["rotate", "--wait", "1s"]).await;
     assert_output(&output, FAILS, &["us-east-1: version 2", "eu-west-1: version 2 of the domain key ("]);
     cluster.stop().await;
@@ -202,7 +202,7 @@ async fn rerunning_an_interrupted_rotation_finishes_it() {
     assert_output(&output, SUCCEEDS, &["no reachable node has that version", "version 2 of the domain key ("]);
 
     // A rotation that was waiting for a node is resumed.
-    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.fault(&["kill", "us-east-1/3"]).await;
     let begin = ["rotate", "--region", FIRST_REGION, "--wait", "1s"];
     assert_output(&domain_key(&cluster, &begin).await, FAILS, &["version 3"]);
     cluster.command(&["restart", "us-east-1/3"]).await;

@@ -71,7 +71,7 @@ async fn a_failed_addition_is_rolled_back() {
     make_unreachable(&cluster, 4);
     let kill = async {
         wait_for_learner(&cluster, 4).await;
-        cluster.command(&["kill", "us-east-1/4"]).await;
+        cluster.fault(&["kill", "us-east-1/4"]).await;
     };
     let (added, ()) = tokio::join!(cluster.try_command(&["add", "us-east-1/4"]), kill);
     assert_fails_with(&added, &["us-east-1/4 is killed"]);
@@ -86,7 +86,7 @@ async fn a_failed_addition_is_rolled_back() {
         let all = (1..=3).map(|id| format!("{FIRST_REGION}/{id}"));
         let others: Vec<_> = all.filter(|node| *node != leader).collect();
         for node in others.iter().chain([&leader]) {
-            cluster.command(&["kill", node]).await;
+            cluster.fault(&["kill", node]).await;
         }
     };
     let (added, ()) = tokio::join!(cluster.try_command(&["add", "us-east-1/5"]), kill);
@@ -118,11 +118,11 @@ async fn no_membership_change_starts_without_a_quorum() {
     let before = record();
 
     // With one follower down, the other follower is needed for the quorum and cannot be removed.
-    cluster.command(&["kill", others[0]]).await;
+    cluster.fault(&["kill", others[0]]).await;
     let needed = cluster.try_command(&["remove", others[1]]).await;
     assert_fails_with(&needed, &["nothing was changed", others[0], "would be needed"]);
     // With both followers down, every change is rejected.
-    cluster.command(&["pause", others[1]]).await;
+    cluster.fault(&["pause", others[1]]).await;
     for args in [["add", "us-east-1/4"], ["remove", others[0]]] {
         let output = cluster.try_command(&args).await;
         assert_fails_with(&output, &["no quorum", others[0], others[1]]);
@@ -189,7 +189,7 @@ async fn nodes_join_and_leave() {
     assert_eq!(voters, 3);
     // With three voters again, the group tolerates one failure.
     let leader = cluster.leader().await;
-    cluster.command(&["kill", &leader]).await;
+    cluster.fault(&["kill", &leader]).await;
     wait::until_true("write with one of three voters down", wait::LONG, async || kms.create_key().send().await.is_ok())
         .await;
 }

@@ -40,7 +40,7 @@ async fn a_reset_finishes_even_if_the_client_disconnects() {
         reset.http2 = disconnects_early;
         if disconnects_early {
             // A killed node makes the reset restart all nodes, which is slow enough to observe.
-            run(&dev, &["cluster", "kill", "eu-west-1/5"]);
+            run(&dev, &["fault", "kill", "eu-west-1/5"]);
             let started = wait::until_true("start of the reset", wait::SHORT, async || {
                 dev.health().await["status"] == "starting"
             });
@@ -79,7 +79,7 @@ async fn a_reset_without_a_restart_reaches_the_disks() {
     })
     .await;
     for node in ["us-east-1/1", "us-east-1/2", "us-east-1/3"] {
-        run(&dev, &["cluster", "kill", node]);
+        run(&dev, &["fault", "kill", node]);
     }
     run(&dev, &["fault", "heal"]);
     let listed = wait::until("a leader", wait::LONG, async || kms.list_keys().send().await.ok()).await;

@@ -165,7 +165,7 @@ impl Soak {
         self.wait_for_compaction("a slow disk", None).await;
 
         let down = self.follower().await;
-        self.cluster.command(&["kill", &down]).await;
+        self.cluster.fault(&["kill", &down]).await;
         self.wait_for_compaction("a crash", Some(&down)).await;
         self.cluster.command(&["restart", &down]).await;
         self.wait_for_compaction("a restart", None).await;

@@ -194,7 +194,7 @@ async fn a_node_without_its_data_does_not_rejoin() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     cluster.wait_for_agreement().await;
     let node = "us-east-1/2";
-    cluster.command(&["kill", node]).await;
+    cluster.fault(&["kill", node]).await;
     std::fs::remove_dir_all(cluster.data().join(FIRST_REGION).join("node-2").join("store")).unwrap();
     let output = cluster.try_command(&["restart", node]).await;
     assert!(!output.status.success(), "{output:?}");

@@ -25,7 +25,7 @@ async fn an_interrupted_cluster_exits_promptly() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     // A paused node must exit too.
     let leader = cluster.leader().await;
-    cluster.command(&["pause", &leader]).await;
+    cluster.fault(&["pause", &leader]).await;
     let pids = cluster.pids();
     assert_eq!(pids.len(), 4, "the supervisor and three nodes");
     let start = Instant::now();
@@ -160,7 +160,7 @@ async fn a_closed_terminal_causes_a_graceful_shutdown() {
 async fn no_node_outlives_its_supervisor() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let leader = cluster.leader().await;
-    cluster.command(&["pause", &leader]).await;
+    cluster.fault(&["pause", &leader]).await;
     let pids = cluster.pids();
     cluster.signal(Signal::KILL);
     cluster.wait_for_exit(wait::SHORT).await;

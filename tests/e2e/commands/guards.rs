@@ -15,7 +15,7 @@ async fn a_silent_node_blocks_a_stop_only_if_its_keys_are_at_risk() {
     let (_cluster, operator) = start(&[(US, 1)]).await;
     let file = operator.data.join(US).join("domain.key");
     let intact = fs::read(&file).unwrap();
-    operator.run("cluster pause us-east-1/1").await;
+    operator.run("fault pause us-east-1/1").await;
 
     fs::write(&file, "corrupt").unwrap();
     operator.assert_fails("cluster stop", "us-east-1/1 does not respond").await;
@@ -32,8 +32,8 @@ async fn a_node_without_the_active_version_does_not_allow_a_stop() {
     operator.run("domain-key rotate").await;
     // A restart makes the nodes record the active version beside the key file first.
     operator.run("cluster restart us-east-1/2").await;
-    operator.run("cluster kill us-east-1/2").await;
-    operator.run("cluster pause us-east-1/1").await;
+    operator.run("fault kill us-east-1/2").await;
+    operator.run("fault pause us-east-1/1").await;
 
     fs::write(&file, outdated).unwrap();
     operator.run("cluster restart us-east-1/2").await;

@@ -30,7 +30,7 @@ impl Operator {
     async fn connect_hsm(&self) -> Value {
         let request = json!({
             "CustomKeyStoreName": "hsm", "KeyStorePassword": "kmsPswd", "CloudHsmClusterId": "cluster-keyrumstandin",
-            "TrustAnchorCertificate": "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----",
+            "TrustAnchorCertificate": include_str!("../../../crates/lab/src/workload/kinds/anchor.pem"),
         });
         let store = self.call(US, "CreateCustomKeyStore", request).await;
         self.call(US, "ConnectCustomKeyStore", store.clone()).await;

@@ -86,7 +86,7 @@ impl Client {
         let input = json!({
             "CustomKeyStoreName": name,
             "CloudHsmClusterId": "cluster-keyrumstandin",
-            "TrustAnchorCertificate": "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n",
+            "TrustAnchorCertificate": include_str!("../../../crates/lab/src/workload/kinds/anchor.pem"),
             "KeyStorePassword": password,
         });
         self.call("CreateCustomKeyStore", input).await

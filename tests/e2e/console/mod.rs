@@ -54,7 +54,7 @@ async fn cluster_with_identities() -> Dev {
 /// Like [`small_cluster`], with the example CDK app. Its role `orders` may use `alias/orders` only in the first Region.
 async fn cluster_with_cdk_app() -> Dev {
     let app = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cdk-app/cdk.out");
-    Dev::start(&["--ephemeral", "--nodes", "1", "--seed", app]).await
+    Dev::start(&["--ephemeral", "--nodes", "1", "--seed-file", app]).await
 }
 
 /// Returns the address of a key's page.

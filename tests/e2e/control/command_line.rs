@@ -55,7 +55,7 @@ async fn commands_accept_an_endpoint_and_print_json() {
     assert_eq!(healed.lines().count(), faults.len(), "{healed}");
 
     // The survivor of a quorum loss still reports that it is ready.
-    assert!(text("cluster kill us-east-1/1").0 && text("cluster kill us-east-1/2").0);
+    assert!(text("fault kill us-east-1/1").0 && text("fault kill us-east-1/2").0);
     let (succeeded, status) = json("status");
     assert!(!succeeded && status["regions"][0]["status"] == "unavailable", "{status}");
 }

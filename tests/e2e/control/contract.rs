@@ -295,7 +295,7 @@ async fn check_process_faults(cluster: &ControlledCluster) {
         return;
     }
     cluster.run("fault kill us-east-1/1").await;
-    cluster.run("cluster pause us-east-1/2").await;
+    cluster.run("fault pause us-east-1/2").await;
     cluster.assert_writes_fail("only one node is running").await;
     cluster.run("cluster resume us-east-1/2").await;
     cluster.wait_until_writable().await;

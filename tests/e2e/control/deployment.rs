@@ -52,11 +52,11 @@ impl Project {
 async fn extended_the_cdk_failover_is_denied_in_every_mode() {
     let project = Project::new();
     // The scenario's script expects the denial.
-    for mode in ["sim --seed 1 --scenario", "sweep --seeds 1 --vary nodes=1,3", "run --set nodes=1"] {
+    for mode in ["sim --seed 1", "sweep --seeds 1 --vary nodes=1,3", "run --set nodes=1"] {
         project.expect(0, &format!("./keyrum lab {mode} app/failover.toml {SEED}")).await;
     }
     // The status 3 means that both runs pass, and 1 that a run with the mechanism fails.
-    let compare = "./keyrum lab compare --without read-index --scenario app/failover.toml";
+    let compare = "./keyrum lab compare --without read-index app/failover.toml";
     project.expect(3, &format!("{compare} {SEED}")).await;
     project.expect(1, &format!("{compare} --seed-file app/fixed.out")).await;
     if !keyrum_prerequisites::boto3() {
@@ -88,7 +88,7 @@ async fn extended_the_cdk_failover_is_denied_in_every_mode() {
 #[tokio::test]
 async fn a_simulated_deployment_is_checked_and_replayed() {
     let project = Project::new();
-    project.expect(0, "./keyrum lab sim --seed 1 --scenario fixtures/own-names.toml").await;
+    project.expect(0, "./keyrum lab sim --seed 1 fixtures/own-names.toml").await;
     let flags = "--minutes 0.25 --region-count 2 --nodes 1 --faults none --seed-file @sa-east-1=fixtures/keys.yaml --seed-file fixtures/rsa.yaml --account 111122223333";
     project.expect(0, &format!("./keyrum lab sim --seed 1 {flags} --trace first --history history.json")).await;
     let history = fs::read_to_string(project.0.path().join("history.json")).unwrap();
@@ -102,9 +102,8 @@ async fn a_simulated_deployment_is_checked_and_replayed() {
 #[tokio::test]
 async fn the_installation_is_not_measured() {
     let project = Project::new();
-    let run = format!(
-        "./keyrum lab sim --seed 1 --scenario app/failover.toml {SEED} --history history.json --json > verdict.json"
-    );
+    let run =
+        format!("./keyrum lab sim --seed 1 app/failover.toml {SEED} --history history.json --json > verdict.json");
     project.expect(0, &run).await;
     let [history, verdict] = ["history.json", "verdict.json"].map(|name| {
         serde_json::from_slice::<serde_json::Value>(&fs::read(project.0.path().join(name)).unwrap()).unwrap()
@@ -215,7 +214,7 @@ async fn a_simulation_waits_for_held_states() {
 async fn workloads_need_one_partition() {
     let project = Project::new();
     fs::write(project.0.path().join("s.toml"), "title = 't'\n[[workload]]\nkind = 'identities'").unwrap();
-    for flags in ["", "--scenario s.toml"] {
+    for flags in ["", "s.toml"] {
         let line = format!("./keyrum lab sim --seed 1 --regions us-east-1,us-gov-west-1 {flags}");
         let text = project.expect(1, &line).await;
         assert!(text.contains("one AWS partition"), "{text}");

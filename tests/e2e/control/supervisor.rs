@@ -39,7 +39,7 @@ async fn start_dev(data: &Path) -> Dev {
 async fn status_reports_the_real_state_of_a_process() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     let node = cluster.node_pids()[0];
-    cluster.command(&["pause", "us-east-1/1"]).await;
+    cluster.fault(&["pause", "us-east-1/1"]).await;
 
     for (sent, state) in [(Signal::CONT, "running"), (Signal::STOP, "paused")] {
         signal(node, sent);
@@ -92,7 +92,7 @@ async fn the_supervisor_exits_once_its_directory_is_gone() {
 async fn a_paused_node_keeps_the_supervisor_running_beside_its_successor() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     let node = cluster.node_pids()[0];
-    cluster.command(&["pause", "us-east-1/1"]).await;
+    cluster.fault(&["pause", "us-east-1/1"]).await;
     shell(cluster.dir(), "mv data moved");
     let _successor = start_dev(&cluster.data()).await;
     let record = || std::fs::read_to_string(cluster.data().join("cluster.json")).unwrap();

@@ -136,7 +136,7 @@ async fn explanations_cover_the_second_region() {
         explain("UpdatePrimaryRegion", &json!({ "KeyId": key, "PrimaryRegion": "us-east-2" })) + " --check";
     let text = app.expect(&check_move, 0, "kms:UpdatePrimaryRegion on arn:aws:kms:us-east-2");
     assert!(!text.contains("Not evaluated"), "{text}");
-    app.expect("cluster pause us-east-2/1", 0, "paused");
+    app.expect("fault pause us-east-2/1", 0, "paused");
     app.expect(&check_move, 1, "NOT DECIDED");
     let list = explain("ListAliases", &json!({}));
     app.expect(&list, 0, "Not evaluated:\n  The real value of aws:SourceIp");

@@ -14,7 +14,7 @@ async fn invalid_targets_are_rejected_with_the_valid_ones() {
         (&["cut", "us-east-1/1", "us-east-1/9"], "there is no node us-east-1/9"),
         (&["cut", "eu-west-1"], "the cluster has us-east-1"),
         (&["kill", "us-east-1/9"], "there is no node us-east-1/9"),
-        (&["error", "us-east-1/9", "sync"], "there is no node us-east-1/9"),
+        (&["sync-fails", "us-east-1/9"], "there is no node us-east-1/9"),
         (&["cut", "us-east-1"], "the only Region"),
         (&["cut", "us-east-1/1", "us-east-1/1"], "specify two different nodes"),
         (&["cut", "us-east-1", "--shape", "ring"], "requires 4 nodes"),
@@ -76,7 +76,7 @@ async fn killed_and_paused_nodes_are_brought_back() {
 async fn only_test_clusters_accept_faults() {
     let spec = ClusterSpec { test_clock: false, ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&spec).await;
-    for args in [&["error", "us-east-1/1", "sync"][..], &["cut", "us-east-1/1", "--clients"], &["status"]] {
+    for args in [&["sync-fails", "us-east-1/1"][..], &["cut", "us-east-1/1", "--clients"], &["status"]] {
         let error = fault_error(&cluster, args).await;
         assert!(error.contains("test clusters only"), "{args:?}: {error}");
     }
@@ -115,7 +115,7 @@ async fn dev_supports_network_and_file_faults() {
     create_key_with_retries(&kms, "by the others").await;
     let (succeeded, text) = run_fault(&["status"]).await;
     assert!(succeeded && text.contains("cut from every other node"), "{text}");
-    let (succeeded, text) = run_fault(&["error", "us-east-1/1", "--flip"]).await;
+    let (succeeded, text) = run_fault(&["flip", "us-east-1/1"]).await;
     assert!(!succeeded && text.contains("first with `keyrum fault kill us-east-1/1`"), "{text}");
     let (succeeded, text) = run_fault(&["heal"]).await;
     assert!(succeeded && text.contains("cleared fault 1 on us-east-1/1"), "{text}");

@@ -26,7 +26,7 @@ async fn a_node_stops_at_a_failed_sync() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let writers = Writers::start("disk", WRITERS, &cluster.clients("test"));
     let leader = cluster.leader().await;
-    fault(&cluster, &["error", &leader, "sync", "--after", "2"]).await;
+    fault(&cluster, &["sync-fails", &leader, "--after", "2"]).await;
     let ended = async || process_state(&cluster, &leader).await.starts_with("ended");
     wait::until_true("exit of the node", wait::LONG, ended).await;
     let node_log = cluster.node_output(&leader);
@@ -45,7 +45,7 @@ async fn a_node_recovers_when_its_disk_has_free_space() {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let writers = Writers::start("room", WRITERS, &cluster.clients("test"));
     for node in [cluster.leader().await, next_node(&cluster.leader().await)] {
-        fault(&cluster, &["error", &node, "full", "--after", "2"]).await;
+        fault(&cluster, &["disk-full", &node, "--after", "2"]).await;
         wait::until_true("report of a full disk", wait::LONG, async || {
             let reason = stop_reason(&cluster, &node).await;
             reason.is_some_and(|reason| reason.contains("disk full"))
@@ -157,7 +157,7 @@ async fn a_slow_disk_delays_writes() {
     let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     let node = format!("{FIRST_REGION}/1");
-    fault(&cluster, &["error", &node, "slow=300ms"]).await;
+    fault(&cluster, &["slow-disk", "300ms", &node]).await;
     let start = Instant::now();
     create_key(&kms, "slow").await;
     assert!(start.elapsed() >= Duration::from_millis(300));
@@ -172,8 +172,8 @@ async fn a_slow_disk_delays_writes() {
 #[tokio::test]
 async fn a_corrupted_node_serves_no_wrong_data() {
     // Each corruption needs a cluster of its own, because two nodes that refuse to start would cost the quorum.
-    for (node, corruption) in [(1, "--flip"), (2, "--tear"), (3, "--flip=mark")] {
-        assert_corruption_does_no_harm(&format!("{FIRST_REGION}/{node}"), corruption).await;
+    for (node, corruption, file) in [(1, "flip", "journal"), (2, "tear", "journal"), (3, "flip", "mark")] {
+        assert_corruption_does_no_harm(&format!("{FIRST_REGION}/{node}"), corruption, file).await;
     }
 }
 
@@ -195,18 +195,18 @@ async fn catches_up(cluster: &Cluster, node: &str) -> bool {
 }
 
 /// Corrupts a node of a new cluster under load, and asserts that the clients see no wrong data.
-async fn assert_corruption_does_no_harm(node: &str, corruption: &str) {
+async fn assert_corruption_does_no_harm(node: &str, corruption: &str, file: &str) {
     let cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let writers = Writers::start("flip", WRITERS, &cluster.clients("test"));
     let goal = async || writers.acknowledged() >= 50;
     wait::until_true("data to corrupt", wait::LONG, goal).await;
 
-    let reason = fault_error(&cluster, &["error", node, corruption]).await;
+    let reason = fault_error(&cluster, &[corruption, node, file]).await;
     assert!(reason.contains("nothing was corrupted"), "{reason}");
     assert!(reason.contains("is running"), "{reason}");
 
     fault(&cluster, &["kill", node]).await;
-    let printed = fault(&cluster, &["error", node, corruption]).await;
+    let printed = fault(&cluster, &[corruption, node, file]).await;
     assert!(printed.contains("`keyrum fault heal` does not repair the file"), "{printed}");
 
     // The node refuses to start, or starts and then learns from the leader that it has lost entries, or recovers.
@@ -235,13 +235,13 @@ async fn a_flipped_bit_in_the_log_is_reported() {
     let node = next_node(&cluster.leader().await);
     fault(&cluster, &["kill", &node]).await;
     // `--flip` accepts only the files in the node's store.
-    let reason = fault_error(&cluster, &["error", &node, "--flip=../started"]).await;
+    let reason = fault_error(&cluster, &["flip", &node, "../started"]).await;
     assert!(reason.contains("there is no file"), "{reason}");
-    let reason = fault_error(&cluster, &["error", &node, "--flip=nothing"]).await;
+    let reason = fault_error(&cluster, &["flip", &node, "nothing"]).await;
     assert!(reason.contains("journal, mark, rows, snapshot"), "{reason}");
     // The flipped bit may occasionally be an unused one, so repeat until the restart fails.
     let reason = wait::until("failed restart", wait::LONG, async || {
-        fault(&cluster, &["error", &node, "--flip=rows"]).await;
+        fault(&cluster, &["flip", &node, "rows"]).await;
         let output = cluster.try_command(&["restart", &node]).await;
         if !output.status.success() {
             return Some(String::from_utf8(output.stderr).unwrap());

@@ -54,7 +54,7 @@ async fn a_killed_node_disconnects_and_restarts_from_its_disk() {
     for node in 1..=3 {
         connections.push(connect(&dev, node).await);
     }
-    let leader = node_id_in(&run_ok(&dev, &["cluster", "kill", "us-east-1/leader"]));
+    let leader = node_id_in(&run_ok(&dev, &["fault", "kill", "us-east-1/leader"]));
     let mut connection = connections.remove(usize::try_from(leader).unwrap() - 1);
     // The connection must be closed or reset, as if a process had exited.
     let ended = tokio::time::timeout(wait::SHORT, connection.read_u8()).await;
@@ -64,9 +64,9 @@ async fn a_killed_node_disconnects_and_restarts_from_its_disk() {
     let reason = &health["regions"][FIRST_REGION]["reasons"][leader.to_string()];
     assert_eq!(reason, "killed", "{health}");
 
-    run_ok(&dev, &["cluster", "kill", "us-east-1/leader"]);
+    run_ok(&dev, &["fault", "kill", "us-east-1/leader"]);
     // The last node has no quorum, so it cannot become the leader.
-    let (succeeded, text) = try_run(&dev, &["cluster", "kill", "us-east-1/leader"]);
+    let (succeeded, text) = try_run(&dev, &["fault", "kill", "us-east-1/leader"]);
     assert!(!succeeded && text.contains("has no leader at the moment"), "{text}");
     // The quorum then depends on the restarted node.
     let first_killed = format!("us-east-1/{leader}");
@@ -85,7 +85,7 @@ async fn a_killed_node_disconnects_and_restarts_from_its_disk() {
 async fn a_paused_node_responds_only_after_it_resumes() {
     let dev = three_nodes().await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
-    let paused = node_id_in(&run_ok(&dev, &["cluster", "pause", "us-east-1/leader"]));
+    let paused = node_id_in(&run_ok(&dev, &["fault", "pause", "us-east-1/leader"]));
     let node = dev.ready.nodes().find(|node| node.id == paused).unwrap();
     let paused_client = sdk::client(&node.api, FIRST_REGION, "test");
     let pending = spawn(async move { paused_client.list_keys().send().await });
@@ -103,7 +103,7 @@ async fn a_paused_node_responds_only_after_it_resumes() {
 async fn a_stopped_node_is_started_again() {
     let dev = three_nodes().await;
     let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
-    run_ok(&dev, &["fault", "error", "us-east-1/2", "sync"]);
+    run_ok(&dev, &["fault", "sync-fails", "us-east-1/2"]);
     wait::until_true("stop of node 2", wait::LONG, async || {
         // The fault triggers when the node syncs the next entry.
         create_key_with_retries(&kms, "by the others").await;
@@ -121,8 +121,8 @@ async fn a_reset_brings_all_nodes_back() {
     let dev = three_nodes().await;
     run_ok(&dev, &["fault", "kill", "us-east-1/1", "--for", "1s"]);
     wait::until_true("recovery of node 1", wait::LONG, async || dev.health().await["status"] == "ok").await;
-    run_ok(&dev, &["cluster", "pause", "us-east-1/2"]);
-    run_ok(&dev, &["cluster", "kill", "us-east-1/3"]);
+    run_ok(&dev, &["fault", "pause", "us-east-1/2"]);
+    run_ok(&dev, &["fault", "kill", "us-east-1/3"]);
     let reset = RawRequest::keyrum_route("POST", "reset");
     let response = reset.send(&dev.ready.endpoint).await.unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
@@ -140,7 +140,7 @@ async fn a_killed_leader_does_not_transfer_leadership() {
     // On a busy machine, the other nodes may elect a leader before the test checks, so try several times.
     for _ in 0..10 {
         create_key_with_retries(&kms, "with a leader").await;
-        run_ok(&dev, &["cluster", "kill", "us-east-1/leader"]);
+        run_ok(&dev, &["fault", "kill", "us-east-1/leader"]);
         if dev.health().await["regions"][FIRST_REGION]["leader"].is_null() {
             return;
         }

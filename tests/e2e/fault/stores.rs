@@ -1,4 +1,4 @@
-//! Tests `keyrum fault store`, which injects faults into the mock XKS proxy and the mock HSM behind custom key stores.
+//! Tests `keyrum fault store-*`, which injects faults into the mock XKS proxy and the mock HSM behind custom key stores.
 
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::{Cluster, ClusterSpec, wait};
@@ -55,10 +55,10 @@ async fn key_store_faults_are_injected_and_cleared() {
     let encrypted = call_with_retries(&cluster, "Encrypt", input).await;
     let decrypt = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] });
 
-    let rejection = fault_error(&cluster, &["store", "locks-out", "--only", "proxy"]).await;
+    let rejection = fault_error(&cluster, &["store-locks-out", "--only", "proxy"]).await;
     assert!(rejection.contains("only the mock HSM can lock out its crypto user"), "{rejection}");
     // Make the proxy forget its key. Decrypt fails, and the status counts the affected call.
-    let printed = fault(&cluster, &["store", "forgets=foo", "--for", "10m"]).await;
+    let printed = fault(&cluster, &["store-forgets", "foo", "--for", "10m"]).await;
     assert!(printed.contains("fault 1: key store proxy, key store HSM: reports foo as not found"), "{printed}");
     let (status, response) = call(&cluster, "Decrypt", decrypt.clone()).await;
     assert_eq!((status, &response["__type"]), (400, &json!("KMSInvalidStateException")));

@@ -12,7 +12,7 @@ const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/failover-st
 /// Catches an option that does not reach the check, and a pass despite a finding, a typo or an unread Region.
 #[tokio::test]
 async fn the_assertion_passes_only_if_every_selected_use_survives() {
-    let builder = cluster_builder().nodes(1).flag("--seed").flag(STACK);
+    let builder = cluster_builder().nodes(1).flag("--seed-file").flag(STACK);
     let cluster = builder.start().unwrap();
     let kms = sdk::client(cluster.endpoint(), "us-east-1", "test");
     let created = kms.create_key().multi_region(true).send().await.unwrap();

@@ -19,7 +19,7 @@ set -e
 [ "$AWS_REGION" = us-east-1 ]
 echo 'hello from the program'
 "$KEYRUM_BIN" clock advance 1d >&2
-"$KEYRUM_BIN" fault error us-east-1/leader slow=2s >&2
+"$KEYRUM_BIN" fault slow-disk 2s us-east-1/leader >&2
 port=${AWS_ENDPOINT_URL##*:}
 call() {
   exec 3<>/dev/tcp/127.0.0.1/$port

@@ -38,19 +38,19 @@ fn a_comparison_shows_the_failure_and_the_cost() {
     // The printed scenario gives the same runs, even if the file itself switches the mechanism off.
     let (_, scenario) = run(directory, "lab compare --without read-index --print-scenario");
     std::fs::write(directory.join("s.toml"), format!("without = ['read-index']\n{scenario}")).unwrap();
-    let (_, own) = run_json(directory, "lab compare --without read-index --scenario s.toml");
+    let (_, own) = run_json(directory, "lab compare --without read-index s.toml");
     for side in ["with", "without"] {
         assert_eq!(own[side]["measurements"], built_in[side]["measurements"]);
     }
-    assert_eq!(run(directory, "lab sim --seed 1 --scenario s.toml").0, 1);
-    assert_eq!(run(directory, "lab sim --seed 1 --scenario s.toml --set without=none").0, 0);
+    assert_eq!(run(directory, "lab sim --seed 1 s.toml").0, 1);
+    assert_eq!(run(directory, "lab sim --seed 1 s.toml --set without=none").0, 0);
     let (_, sweep) = run_json(directory, "lab sweep s.toml --without read-index --seeds 2");
     let counts = |cell: usize, word: &str| &sweep["cells"][cell]["verdicts"][word];
     assert_eq!([counts(0, "passed"), counts(1, "failed")], [2, 2], "{sweep}");
 
     // A mechanism that the file switches off stays off beside another one.
     assert_eq!(run(directory, "lab sweep s.toml --without pre-vote --seeds 1").0, 1);
-    let (code, text) = run(directory, "lab compare --without pre-vote --scenario s.toml");
+    let (code, text) = run(directory, "lab compare --without pre-vote s.toml");
     assert!(code == 1 && text.contains("Both runs also lack read-index"), "{text}");
 }
 
@@ -62,9 +62,9 @@ fn a_scenario_that_does_not_break_says_whether_it_needed_the_mechanism() {
     std::fs::write(directory.join("quiet.toml"), QUIET).unwrap();
     std::fs::write(directory.join("wrong.toml"), QUIET.replace("$key\n", "$key => KeyState=Disabled\n")).unwrap();
     for (arguments, code, outcome) in [
-        ("read-index --scenario quiet.toml", 3, "nothing-broke"),
-        ("pre-vote --scenario quiet.toml --seeds 2", 3, "not-exercised"),
-        ("read-index --scenario wrong.toml", 1, "fails-anyway"),
+        ("read-index quiet.toml", 3, "nothing-broke"),
+        ("pre-vote quiet.toml --seeds 2", 3, "not-exercised"),
+        ("read-index wrong.toml", 1, "fails-anyway"),
     ] {
         let (actual, json) = run_json(directory, &format!("lab compare --without {arguments}"));
         assert_eq!((actual, json["outcome"].as_str().unwrap()), (code, outcome), "{json}");

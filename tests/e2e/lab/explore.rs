@@ -234,27 +234,6 @@ fn an_unclear_case_with_a_check_is_inconclusive_only_if_strict() {
     }
 }
 
-/// Catches an invariant of the Python package 1.4.0 that does not count, and one that counts for another test. That
-/// package reports only failures and invariants, and resets the cluster before each test.
-#[test]
-fn an_invariant_of_an_older_package_counts_for_its_own_test() {
-    let directory = tempfile::tempdir().unwrap();
-    let test = r#"
-control() {
-  exec 3<>"/dev/tcp/127.0.0.1/${KEYRUM_ENDPOINT##*:}"
-  printf 'POST /_keyrum/%s HTTP/1.0\r\nContent-Length: %d\r\n\r\n%s' "$1" ${#2} "$2" >&3
-  cat <&3 >/dev/null
-}
-status=0
-run_test() { kms CreateKey {} >/dev/null || { status=1; control explore/failure '{"kind":"unclear"}'; }; }
-"#;
-    for (steps, code) in [("run_test; control explore/heal", 0), ("run_test; control reset; control explore/heal", 3)] {
-        let exploration = explore(directory.path(), &["--fault=outage"], &format!("{test}{steps}; exit $status"));
-        assert_eq!(exploration.code, code, "{steps}: {}", exploration.text);
-        assert_eq!(exploration.verdict(0, "outage"), "unclear", "{steps}");
-    }
-}
-
 /// Catches a false pass of a command that fails over on status 503, but not on a connection error.
 #[test]
 fn a_failover_must_survive_connection_errors() {

@@ -105,7 +105,7 @@ fn run_lab_column(mode: ExecutionMode, arguments: &[&str], others: &[Example]) {
 /// Catches words that a simulation accepts but ignores, or rejects without naming another mode.
 #[test]
 fn the_column_of_lab_sim_is_true() {
-    run_lab_column(ExecutionMode::Simulation, &["sim", "--scenario"], &[]);
+    run_lab_column(ExecutionMode::Simulation, &["sim"], &[]);
 }
 
 /// Catches words that `keyrum lab run` accepts but ignores, or rejects without naming another mode.

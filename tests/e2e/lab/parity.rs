@@ -93,11 +93,7 @@ fn simulate(text: &str, seed: u64) -> Experiment {
     let [file, history] = ["scenario.toml", "history.json"].map(|name| directory.path().join(name));
     std::fs::write(&file, text).unwrap();
     let mut command = Command::new(keyrum());
-    command
-        .args(["lab", "sim", "--measure", "--seed", &seed.to_string(), "--scenario"])
-        .arg(file)
-        .arg("--history")
-        .arg(&history);
+    command.args(["lab", "sim", "--measure", "--seed", &seed.to_string()]).arg(file).arg("--history").arg(&history);
     let output = command.output().unwrap();
     serde_json::from_slice(&std::fs::read(history).unwrap_or_else(|_| panic!("{output:?}"))).unwrap()
 }

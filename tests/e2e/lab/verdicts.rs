@@ -31,7 +31,7 @@ fn all_outputs_of_a_simulation_agree() {
         std::fs::write(directory.path().join("s.toml"), scenario).unwrap();
         let [plain, full] = ["--json", "--json --history h.json --output r.html"].map(|flags| {
             let mut command = Command::new(keyrum());
-            command.args("lab sim --seed 1 --scenario s.toml".split(' ')).args(flags.split(' '));
+            command.args("lab sim --seed 1 s.toml".split(' ')).args(flags.split(' '));
             command.current_dir(directory.path()).output().unwrap()
         });
         assert_eq!((plain.status, &plain.stdout), (full.status, &full.stdout));

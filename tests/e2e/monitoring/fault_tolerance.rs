@@ -48,7 +48,7 @@ async fn a_region_that_passes_the_check_survives_its_leader() {
     fault(&cluster, &format!("delay 50ms {one}")).await;
     fault(&cluster, &format!("slow-disk 200ms {other}")).await;
     cluster.command(&check).await;
-    cluster.command(&["kill", &cluster.leader().await]).await;
+    cluster.fault(&["kill", &cluster.leader().await]).await;
     wait_until_serving(&cluster).await;
 }
 
@@ -103,6 +103,6 @@ async fn the_check_counts_only_nodes_that_clients_reach() {
 
     fault(&cluster, "heal 2").await;
     cluster.command(&["status", "--check"]).await;
-    cluster.command(&["kill", &leader]).await;
+    cluster.fault(&["kill", &leader]).await;
     wait_until_serving(&cluster).await;
 }

@@ -141,7 +141,7 @@ async fn one_scrape_covers_all_nodes() {
     let long_outage_tests = files.join("long-outage.test.yml");
     assert_promtool_accepts(&["test", "rules", &tests, long_outage_tests.to_str().unwrap()], "");
 
-    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.fault(&["kill", "us-east-1/3"]).await;
     wait::until_true("metrics that show two nodes up", wait::LONG, async || {
         sum_samples(&scrape(cluster.endpoint()).await, "keyrum_node_up", &[FIRST_REGION]) == 2.0
     })

@@ -141,7 +141,7 @@ async fn partial_contact_is_not_enough() {
     }
     wait_for_readiness(followers[3], None).await;
     // Without a third follower, the leader has no quorum, although the fourth still receives its heartbeats.
-    run(cluster, &format!("cluster kill {FIRST_REGION}/{}", followers[2].id), SUCCESS);
+    run(cluster, &format!("fault kill {FIRST_REGION}/{}", followers[2].id), SUCCESS);
     wait_for_readiness(followers[3], Some("quorum")).await;
     heal(cluster).await;
 }
@@ -156,18 +156,18 @@ async fn a_single_node_depends_on_its_disk() {
     run(cluster, "cluster status --check", SUCCESS);
     assert!(metric("keyrum_disk_free_bytes").await > 0.0);
 
-    run(cluster, "fault error us-east-1/1 full", SUCCESS);
+    run(cluster, "fault disk-full us-east-1/1", SUCCESS);
     wait_for_readiness(node, Some("disk")).await;
     assert_eq!(metric("keyrum_disk_free_bytes").await, 0.0);
     heal(cluster).await;
 
-    run(cluster, "fault error us-east-1/1 slow=60s", SUCCESS);
+    run(cluster, "fault slow-disk 60s us-east-1/1", SUCCESS);
     let write = RawRequest::kms("CreateKey", "{}").send(&node.api).await.unwrap();
     assert_eq!(write.status, 500);
     wait_for_readiness(node, Some("lag")).await;
     heal(cluster).await;
 
-    run(cluster, "cluster kill us-east-1/1", SUCCESS);
+    run(cluster, "fault kill us-east-1/1", SUCCESS);
     assert!(run(cluster, "cluster status --check", FAILURE).contains("no:down"));
     assert_eq!(metric("keyrum_region_info").await, 1.0);
 }

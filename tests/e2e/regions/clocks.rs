@@ -19,7 +19,7 @@ async fn a_clock_that_missed_an_advance_is_leveled() {
     call.pending_window_in_days(7).send().await.unwrap();
     // The Region with the key misses the advance.
     let node = format!("{ireland}/1");
-    cluster.command(&["kill", &node]).await;
+    cluster.fault(&["kill", &node]).await;
 
     let advanced = cluster.run_keyrum("clock", &["advance", "31d"]).await;
     assert!(!advanced.status.success(), "{advanced:?}");

@@ -22,7 +22,7 @@ async fn messages_wait_for_a_region_that_is_down() {
     clients.wait_for_family(&replicated_key, east, &[east, ireland]).await;
     // Requests that need the Region that is down fail, and change nothing.
     for node in &nodes {
-        cluster.command(&["kill", node]).await;
+        cluster.fault(&["kill", node]).await;
     }
 
     let call = clients.kms(east).replicate_key().key_id(&key);

@@ -106,8 +106,8 @@ async fn identities_reach_every_region() {
 
     // Kill the first Region's leader and one node of the other Region.
     let leader = cluster.leader().await;
-    cluster.command(&["kill", &leader]).await;
-    cluster.command(&["kill", &format!("{IRELAND}/2")]).await;
+    cluster.fault(&["kill", &leader]).await;
+    cluster.fault(&["kill", &format!("{IRELAND}/2")]).await;
     let created = wait::until("access key", wait::LONG, async || {
         let args = ["create-access-key", ADA, "--json"];
         let output = run_identity_command(&cluster, &args).await;
@@ -127,7 +127,7 @@ async fn identities_reach_every_region() {
 
     // The command names an unreachable Region, which receives the change once it is back.
     for node in 1..=3 {
-        cluster.command(&["pause", &format!("{IRELAND}/{node}")]).await;
+        cluster.fault(&["pause", &format!("{IRELAND}/{node}")]).await;
     }
     let deleted = change_identity(&cluster, &["delete-access-key", &id]).await;
     assert_eq!(deleted["has"], serde_json::json!([EAST]), "{deleted}");

@@ -60,8 +60,8 @@ async fn a_region_joins_under_load() {
     });
     let paused = paused.expect("the first Region has a follower").node.clone();
     let killed = format!("{ireland}/3");
-    cluster.command(&["pause", &paused]).await;
-    cluster.command(&["kill", &killed]).await;
+    cluster.fault(&["pause", &paused]).await;
+    cluster.fault(&["kill", &killed]).await;
     // On a busy machine, the paused node may have become the leader in the meantime. Writes then fail until another
     // node takes over.
     wait::until_true("a leader that is not paused", wait::LONG, async || {
@@ -155,7 +155,7 @@ async fn a_node_that_was_not_notified_discovers_the_region() {
     call.primary_region(ireland).send().await.unwrap();
     clients.wait_for_family(&key, ireland, &[east, ireland]).await;
     // Run the first Region's node outside the supervisor, which regards it as killed and so does not notify it.
-    cluster.command(&["kill", &format!("{east}/1")]).await;
+    cluster.fault(&["kill", &format!("{east}/1")]).await;
     let mut command = cluster.keyrum("node", &["--region", east, "--node", "1"]);
     let command = command.arg("--config").arg(cluster.config());
     let _node = StandaloneNode(command.stdout(Stdio::null()).spawn().unwrap());

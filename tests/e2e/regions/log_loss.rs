@@ -125,7 +125,7 @@ async fn diverged_material_is_merged() {
     cluster.start().await;
     let ciphertext_after_restore = rotate_and_encrypt(&cluster).await;
     // The reconciliation fails because a third Region is down, but it still repairs the key.
-    cluster.command(&["kill", "ap-south-1/1"]).await;
+    cluster.fault(&["kill", "ap-south-1/1"]).await;
 
     let status = async || String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
     assert!(status().await.contains(&key), "{}", status().await);

@@ -108,7 +108,7 @@ async fn a_drain_is_canceled_when_another_region_is_lost() {
     assert!(heal.status.success());
 
     // Removing a lost Region cancels the drain, and the first Region accepts writes again.
-    cluster.command(&["kill", "ap-south-1/1"]).await;
+    cluster.fault(&["kill", "ap-south-1/1"]).await;
     let output = cluster.command(&["remove-region", THIRD, "--lost", "--yes"]).await;
     assert!(String::from_utf8_lossy(&output.stdout).contains("is canceled"), "{output:?}");
     kms.create_key().send().await.unwrap();

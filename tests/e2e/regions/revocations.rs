@@ -53,7 +53,7 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     cluster.wait_until_settled().await;
     cluster.wait_for_agreement().await;
     let survivor = format!("{region}/3");
-    cluster.command(&["kill", &survivor]).await;
+    cluster.fault(&["kill", &survivor]).await;
     change_identity(&cluster, revocation).await;
     let is_revoked = async || list_keys(&cluster, SECOND_REGION, BOB).await == UNRECOGNIZED;
     wait::until_true("the revocation", wait::LONG, is_revoked).await;
@@ -110,7 +110,7 @@ async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
     assert!(String::from_utf8_lossy(&rejected.stderr).contains(&remedy), "{rejected:?}");
     assert_eq!(list_keys(&cluster, SECOND_REGION, BOB).await, UNRECOGNIZED);
     // The status must say so even if the Region that it waits for is down.
-    cluster.command(&["kill", "eu-west-1/1"]).await;
+    cluster.fault(&["kill", "eu-west-1/1"]).await;
     let status = String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
     assert!(status.contains("IAM writes are frozen"), "{status}");
     cluster.command(&["restart", "eu-west-1/1"]).await;
@@ -167,7 +167,7 @@ async fn a_deleted_user_stays_deleted_without_the_first_region() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_region_waits_for_the_identities() {
     let cluster = start(&[(FIRST_REGION, 1), (SECOND_REGION, 1)], "any").await;
-    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.fault(&["kill", "us-east-1/1"]).await;
     let added = cluster.command(&["add-region", THIRD, "--nodes", "1"]).await;
     assert!(String::from_utf8_lossy(&added.stdout).contains("rejects requests for now"), "{added:?}");
     assert_eq!(list_keys(&cluster, THIRD, ADA).await, "DependencyTimeoutException");
@@ -180,7 +180,7 @@ async fn a_new_region_waits_for_the_identities() {
     };
     cluster.command(&["restart", "us-east-1/1"]).await;
     wait::until_true("the identities", wait::LONG, is_denied).await;
-    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.fault(&["kill", "us-east-1/1"]).await;
     cluster.command(&["restart", "ap-south-1/1"]).await;
     wait::until_true("the restarted Region", wait::LONG, is_denied).await;
 }
@@ -190,7 +190,7 @@ async fn a_new_region_waits_for_the_identities() {
 async fn a_cluster_without_identities_grows_while_its_first_region_is_down() {
     let spec = ClusterSpec { regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)], ..ClusterSpec::one_region(1) };
     let cluster = Cluster::up(&spec).await;
-    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.fault(&["kill", "us-east-1/1"]).await;
     cluster.command(&["add-region", THIRD, "--nodes", "1"]).await;
     let serves = async || list_keys(&cluster, THIRD, "test").await == "ok";
     wait::until_true("the new Region", wait::LONG, serves).await;
@@ -200,7 +200,7 @@ async fn a_cluster_without_identities_grows_while_its_first_region_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partial_backup_records_the_log_loss() {
     let cluster = start(&[(FIRST_REGION, 2), (SECOND_REGION, 1)], "declared").await;
-    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.fault(&["kill", "us-east-1/1"]).await;
     let backup = cluster.dir().join("backup");
     let backup = backup.to_str().unwrap();
     cluster.command(&["backup", "--output", backup, "--archive", "--partial"]).await;

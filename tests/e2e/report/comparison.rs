@@ -67,7 +67,7 @@ fn a_busy_scenario_shows_the_calls_of_its_violation() {
         [[fault]]\nkind = 'isolate'\nnode = 1\nat = '4s'\nfor = '6s'\n";
     std::fs::write(&scenario, text).unwrap();
     browser.set_viewport(DESKTOP_WIDTH, DESKTOP_HEIGHT, LIGHT);
-    browser.open(&write_comparison(dir.path(), &["read-index", "--scenario", scenario.to_str().unwrap()]));
+    browser.open(&write_comparison(dir.path(), &["read-index", scenario.to_str().unwrap()]));
     assert_eq!(text_of(&mut browser, "h2"), "<img src=x>");
     assert_eq!(browser.evaluate("document.images.length"), 0);
     assert!(counts(&mut browser, ".ring")[1] > 0 && counts(&mut browser, "text.call")[1] >= 2);

@@ -4,7 +4,6 @@
 //! files call [`parse`]. A *party* of a network fault is a node or a Region.
 
 mod answer;
-mod disk_alias;
 mod key_stores;
 mod words;
 
@@ -20,8 +19,7 @@ use crate::discovery::leader::OrLeader;
 use crate::faults::{FaultRequest, FaultSpec, OutageMode};
 use crate::logical_ids::KeyName;
 use answer::ApiFaultArgs;
-use disk_alias::{DiskFaultAlias, disk_fault};
-use key_stores::{MockStoreFault, StoreFaultAlias};
+use key_stores::MockStoreFault;
 pub use words::{is_fault, parse, split};
 
 /// The faults. They have the same names in the control API and in scenario files.
@@ -108,12 +106,6 @@ enum Kind {
     Tear(CorruptFile),
     #[command(flatten)]
     MockStore(MockStoreFault),
-    /// Alias for the disk faults and for flip and tear
-    #[command(hide = true)]
-    Error(DiskFaultAlias),
-    /// Alias for the store-* faults
-    #[command(hide = true)]
-    Store(StoreFaultAlias),
 }
 
 /// The parsed words of one fault, which a command line can embed as subcommands.
@@ -142,7 +134,7 @@ impl Inject {
     }
 
     /// Returns the fault request.
-    pub fn into_request(self) -> Result<FaultRequest, String> {
+    pub fn into_request(self) -> FaultRequest {
         let (spec, common) = match self.0 {
             Kind::Cut(args) => {
                 let spec = FaultSpec::Cut {
@@ -196,7 +188,7 @@ impl Inject {
                 (spec, args.common)
             }
             Kind::Outage(Outage { region, mode, kms_only, all_services, common }) => {
-                (FaultSpec::Outage { region, mode, kms_only: kms_only.then_some(true), all_services }, common)
+                (FaultSpec::Outage { region, mode, kms_only, all_services }, common)
             }
             Kind::Lag(Lag { region, common }) => (FaultSpec::Lag { region }, common),
             Kind::Hold(Hold { key, pending_rotations, common }) => (FaultSpec::Hold { key, pending_rotations }, common),
@@ -213,12 +205,10 @@ impl Inject {
             Kind::Flip(CorruptFile { node, file }) => (FaultSpec::Flip { node, file }, CommonFaultArgs::default()),
             Kind::Tear(CorruptFile { node, file }) => (FaultSpec::Tear { node, file }, CommonFaultArgs::default()),
             Kind::MockStore(fault) => fault.into_spec(),
-            Kind::Error(args) => (disk_fault(&args)?, args.common),
-            Kind::Store(args) => args.stores.into_fault_spec(args.fault),
         };
 
         let for_ms = common.duration.map(to_millis);
-        Ok(FaultRequest { spec, for_ms })
+        FaultRequest { spec, for_ms }
     }
 }
 
@@ -233,11 +223,11 @@ struct Outage {
     /// How the Region's requests fail
     #[arg(long, value_parser = outage_mode_parser(), default_value = "unavailable")]
     mode: OutageMode,
-    /// Keep STS and IAM up. KEYRUM_OUTAGE_KMS_ONLY=1, for this command or for the cluster, has the same effect
+    /// Keep STS and IAM up
     #[arg(long)]
     kms_only: bool,
     /// Also fail the requests that `keyrum dev --forward` passes to another emulator, if they are signed for the
-    /// Region. Overrides KEYRUM_OUTAGE_KMS_ONLY
+    /// Region
     #[arg(long, conflicts_with = "kms_only")]
     all_services: bool,
     #[command(flatten)]

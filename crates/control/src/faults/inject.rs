@@ -25,7 +25,7 @@ use super::injector::FaultInjector;
 use super::key_stores::MockStore;
 use super::ledger::{InjectedFault, LedgerKind};
 use super::plan::{self, AffectedLinks};
-use super::request::{FaultAction, FaultRequest, FaultSpec};
+use super::request::{FaultAction, FaultRequest};
 use super::{describe, no_effect, unknown_caller, unknown_key};
 use crate::ControlError;
 use crate::discovery::leader::{OrLeader, leader};
@@ -63,9 +63,6 @@ pub struct InjectionResult {
 pub async fn inject(injector: &FaultInjector, mut request: FaultRequest) -> Result<InjectionResult, ControlError> {
     request.validate()?;
     request.spec.resolve_names_in(&injector.cluster).await?;
-    if let FaultSpec::Outage { kms_only: kms_only @ None, all_services: false, .. } = &mut request.spec {
-        *kms_only = injector.outage_default().await?;
-    }
 
     let warnings = [
         unknown_key::warning(injector, &request.spec).await,

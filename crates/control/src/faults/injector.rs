@@ -122,15 +122,6 @@ impl FaultInjector {
         }
     }
 
-    /// Returns whether the endpoint's environment limits outages to KMS. An older endpoint does not know the request.
-    pub(super) async fn outage_default(&self) -> Result<Option<bool>, FaultError> {
-        let request = ApiFaultRequest::OutageDefault;
-        match self.cluster.request(Request::ApiFaults { request }).await {
-            Ok(Reply::OutageDefault(kms_only)) => kms_only.map_err(FaultError::Invalid),
-            _ => Ok(None),
-        }
-    }
-
     /// Injects all parts of a fault under one number. If any node fails, clears the parts that were injected.
     pub async fn inject_parts(
         &self,

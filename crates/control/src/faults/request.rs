@@ -101,10 +101,10 @@ pub enum FaultSpec {
         region: Region,
         #[serde(default)]
         mode: OutageMode,
-        /// Whether STS and IAM stay up. Without a value, the environment of the caller or of the endpoint decides.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        kms_only: Option<bool>,
-        /// Whether forwarded requests fail too. The environment then has no say.
+        /// Whether STS and IAM stay up.
+        #[serde(default)]
+        kms_only: bool,
+        /// Whether forwarded requests fail too.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         all_services: bool,
     },
@@ -256,7 +256,7 @@ impl FaultRequest {
             {
                 "the delay of a fault must be above 0 and at most 5 minutes"
             }
-            FaultSpec::Outage { kms_only: Some(true), all_services: true, .. } => {
+            FaultSpec::Outage { kms_only: true, all_services: true, .. } => {
                 "an outage cannot take both all services and only KMS; omit `all_services` or `kms_only`"
             }
             _ => return Ok(()),
@@ -335,7 +335,6 @@ impl FaultRequest {
                 FaultAction::Api(fault, times)
             }
             FaultSpec::Outage { region, mode, kms_only, all_services } => {
-                let kms_only = kms_only.unwrap_or(false);
                 let api_fault = ApiFault {
                     // A fault without operations affects all those of KMS.
                     operations: if kms_only { Vec::new() } else { vec!["*".to_owned()] },

@@ -108,8 +108,8 @@ pub enum Request {
 impl Request {
     /// Returns whether the supervisor replies at once, without changing the cluster.
     pub(crate) fn is_query(&self) -> bool {
-        use ApiFaultRequest::{Calls, List, OutageDefault};
-        matches!(self, Self::Processes | Self::ApiFaults { request: List | Calls(_) | OutageDefault })
+        use ApiFaultRequest::{Calls, List};
+        matches!(self, Self::Processes | Self::ApiFaults { request: List | Calls(_) })
     }
 
     /// Returns the name of the command for which the supervisor takes the
@@ -190,8 +190,6 @@ pub enum ApiFaultRequest {
     Calls(CallFilter),
     /// Reserve all fault numbers up to and including this one, so that they are not reused.
     Reserve(u64),
-    /// Report whether an outage is limited to KMS by default.
-    OutageDefault,
 }
 
 impl ApiFaultRequest {
@@ -209,7 +207,6 @@ impl ApiFaultRequest {
             ),
             (Self::Calls(filter), Some(faults)) => Reply::Calls(faults.log.list(&filter)),
             (Self::Reserve(number), Some(faults)) => Reply::Reserved(faults.reserve(number)),
-            (Self::OutageDefault, _) => Reply::OutageDefault(crate::faults::outage_default::kms_only()),
             (_, None) => Reply::ApiFaults(Vec::new()),
             (Self::Inject(injection), Some(faults)) => match faults.inject(injection) {
                 Ok(number) => {
@@ -263,8 +260,6 @@ pub enum Reply {
     NoSuchSnapshot,
     /// The outcome of [`Request::Heal`].
     Healed(HealReport),
-    /// Whether the endpoint's environment limits outages to KMS, or why its setting is invalid.
-    OutageDefault(Result<Option<bool>, String>),
 }
 
 /// The message for [`Reply::Busy`].
@@ -286,7 +281,6 @@ impl Reply {
             | Self::Healed(_)
             | Self::PowerLost { .. }
             | Self::ApiFaults(_)
-            | Self::OutageDefault(_)
             | Self::Calls(_)
             | Self::Ledger { .. }
             | Self::Reserved(_) => Ok("done".to_owned()),

@@ -174,7 +174,6 @@ impl<'t> ScriptedRun<'t> {
             }
             ["report", kind] => self.report(json!({ "kind": kind })),
             ["run", "invariant"] => observations.record_invariant(),
-            ["mark", "set-up"] => observations.mark_setup(false),
             ["count", "calls"] => observations.mark_counted(),
             ["reset", "cluster"] => observations.reset(),
 

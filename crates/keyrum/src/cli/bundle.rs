@@ -12,7 +12,7 @@ pub(crate) struct CreateBundle {
     #[arg(value_name = "REGION/ID", required = true)]
     pub(crate) nodes: Vec<NodeName>,
     /// Bundle file to create; it must not exist yet
-    #[arg(long, short, alias = "to", value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE")]
     pub(crate) output: PathBuf,
     /// Topology file; required for the first bundle, and after the file has changed
     #[arg(long, value_name = "FILE")]

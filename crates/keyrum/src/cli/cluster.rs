@@ -31,14 +31,8 @@ pub(crate) enum Cluster {
     Status(ClusterStatus),
     /// Stop a running `keyrum cluster up` or `keyrum dev` from another terminal
     Stop(ClusterSelector),
-    /// Kill a node immediately; the same as `keyrum fault kill`
-    #[command(hide = true)]
-    Kill(NodeTarget),
     /// Start a node again after `keyrum fault kill` or a crash; a running node is shut down gracefully first
     Restart(NodeTarget),
-    /// Pause a node; the same as `keyrum fault pause`
-    #[command(hide = true)]
-    Pause(NodeTarget),
     /// Resume a node after `keyrum fault pause`
     Resume(NodeTarget),
     /// Add a node to a Region, and promote it to voter once it has caught up
@@ -53,21 +47,18 @@ pub(crate) enum Cluster {
     #[command(after_help = "Examples:
   # Make node 3 the only member of us-east-1, after nodes 1 and 2 were lost permanently
   keyrum cluster force-quorum us-east-1/3 --lost us-east-1/1,us-east-1/2")]
-    #[command(alias = "rescue")]
     ForceQuorum(ForceQuorum),
     /// Clear a false divergence marker. The upgrade guide says when to use this
     ///
     /// A node that finds its state inconsistent with its Region's marks itself as diverged, and stops. If that was a
     /// false alarm, stop the nodes on its host and run this command there. It removes only the marker, loses no data
     /// and is safe to rerun.
-    #[command(alias = "recover")]
     UnmarkDiverged(ClusterSelector),
     /// Resume replication between the other Regions and a Region that has lost part of its log
     ///
     /// Use this command after `keyrum cluster force-quorum`, or after restoring a Region from a backup, if `keyrum
     /// cluster status` reports that two Regions have diverged, or that a multi-Region key needs repair. The members of
     /// each such key merge their key material and agree on one primary. The command is safe to rerun.
-    #[command(alias = "reunite")]
     Reconcile(Reconcile),
     /// Add a Region to a running cluster
     ///
@@ -93,7 +84,6 @@ pub(crate) enum Cluster {
     #[command(after_help = "Examples:
   # Back up a cluster to one encrypted file
   keyrum cluster backup --output monday.backup --passphrase-file passphrase")]
-    #[command(alias = "copy")]
     Backup(BackUpCluster),
     /// Create a new cluster from a backup, optionally with other addresses or another number of nodes
     ///
@@ -225,7 +215,7 @@ pub(crate) struct BackUpCluster {
     #[command(flatten)]
     pub(crate) cluster: ClusterSelector,
     /// Data directory to create for the backup, or the file with --archive; it must not exist yet
-    #[arg(long, short, alias = "to", value_name = "PATH")]
+    #[arg(long, short, value_name = "PATH")]
     pub(crate) output: PathBuf,
     /// Write one file with a checksum instead of a data directory
     #[arg(long)]
@@ -358,7 +348,7 @@ pub(crate) struct AddRegion {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: u64,
     /// IP address or host name of each of the new Region's nodes (clusters on several machines only)
-    #[arg(long, alias = "at", value_name = "HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
     pub(crate) addresses: Vec<Address>,
     /// The new nodes' API, peer and admin ports [default: ports that no other Region uses]
     #[arg(long, value_name = "API,PEER,ADMIN", value_parser = parse_node_ports, requires = "addresses")]

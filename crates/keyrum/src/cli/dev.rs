@@ -171,14 +171,13 @@ fn read_mode_parser() -> impl TypedValueParser<Value = ReadMode> {
 }
 
 /// Adapts a flag of [`Deployment`] to `keyrum dev` and the explorer. They have no file that could supply a missing
-/// setting, and no random seed that would need the name `--seed`.
+/// setting.
 pub(super) fn adapt_deployment_flag(flag: Arg) -> Arg {
     match flag.get_id().as_str() {
         "regions" => flag.help(
             "Run only these Regions. The first Region receives unsigned requests. Without this flag, a new cluster starts \
              with us-east-1 and eu-west-1, and any other AWS Region starts on first use",
         ),
-        "seed_files" => flag.alias("seed"),
         "seed_parameters" => flag.requires("seed_files"),
         "propagation_affects_writes" => flag.requires("propagation_delay"),
         _ => flag,

@@ -17,11 +17,8 @@ const PREFIX: &str = "KEYRUM_";
 
 /// The variables that have the prefix but are not flags, so they cause no warning. They belong to the binary, to the
 /// processes that it starts, or to its tests. An entry that ends in `_` matches every name that starts with it.
-const NON_FLAG_VARIABLES: [&str; 20] = [
-    "OUTAGE_KMS_ONLY",
-    "RESET_SUBTESTS",
+const NON_FLAG_VARIABLES: &[&str] = &[
     "STRICT",
-    "KEEP_CLIENT_IDENTITY",
     "SESSION_KEY",
     "LOG",
     "CORE_FILES",
@@ -102,8 +99,7 @@ impl CommandLine {
             variables.retain(|(name, _)| name != "DATA");
         }
 
-        // In reverse order, KEYRUM_SEED_FILE comes before its former name KEYRUM_SEED, and so takes precedence.
-        for (name, value) in variables.into_iter().rev() {
+        for (name, value) in variables {
             line.apply_variable(dev, &name, &value);
         }
         line
@@ -114,7 +110,7 @@ impl CommandLine {
         let flag = name.to_lowercase().replace('_', "-");
         let is_setting = |arg: &&Arg| !matches!(arg.get_id().as_str(), "help" | "version");
         let mut args = dev.get_arguments().filter(is_setting);
-        let Some(arg) = args.find(|arg| long_names(arg).contains(&&*flag)) else {
+        let Some(arg) = args.find(|arg| arg.get_long() == Some(&flag)) else {
             let matches_name = |entry: &&str| {
                 if entry.ends_with('_') { name.starts_with(*entry) } else { name == *entry }
             };
@@ -130,13 +126,11 @@ impl CommandLine {
         // The command line overrides the variable if it has this flag, or a flag that conflicts with it.
         let conflicts = |one: &Arg, other: &Arg| dev.get_arg_conflicts_with(one).contains(&other);
         let conflicting = dev.get_arguments().filter(|other| conflicts(arg, other) || conflicts(other, arg));
-        let mut overriding = conflicting.chain([arg]).flat_map(long_names);
-        let flag = long_names(arg)[0].to_owned();
-        let is_applied = self.applied.iter().any(|(_, applied)| *applied == flag);
+        let mut overriding = conflicting.chain([arg]).filter_map(Arg::get_long);
         // Kubernetes sets KEYRUM_PORT to `tcp://ADDRESS:PORT` for a Service named `keyrum`. That is not the user's
         // setting.
         let is_service_link = name == "PORT" && value.as_encoded_bytes().starts_with(b"tcp://");
-        if is_service_link || is_applied || overriding.any(|flag| self.has_explicit_flag(flag)) {
+        if is_service_link || overriding.any(|flag| self.has_explicit_flag(flag)) {
             return;
         }
 
@@ -183,12 +177,6 @@ impl CommandLine {
             (error, message)
         })
     }
-}
-
-/// Returns a flag's name, followed by its former names.
-fn long_names(arg: &Arg) -> Vec<&str> {
-    let aliases = arg.get_all_aliases().unwrap_or_default();
-    arg.get_long().into_iter().chain(aliases).collect()
 }
 
 #[cfg(test)]
@@ -240,17 +228,6 @@ mod tests {
         assert!(dev("keyrum dev --ephemeral", &[data]).is_ephemeral());
         let off = ("KEYRUM_EPHEMERAL", "no");
         assert_eq!(dev("keyrum dev", &[data, off]).data().to_str(), Some("x"));
-        // The former name of a flag or variable works, and follows the same rules.
-        let (former, current) = (("KEYRUM_SEED", "a"), ("KEYRUM_SEED_FILE", "b"));
-        for (args, variables, expected) in [
-            ("keyrum dev", &[former][..], "a"),
-            ("keyrum dev", &[former, current], "b"),
-            ("keyrum dev --seed c", &[current], "c"),
-            ("keyrum dev --seed-file c", &[former], "c"),
-        ] {
-            let sources = dev(args, variables).deployment.seed_files;
-            assert_eq!(sources, [Path::new(expected).to_owned().into()]);
-        }
         // Other subcommands ignore the variables.
         let other = line("keyrum cluster status", &[ports, ("KEYRUM_X", "1")]);
         assert_eq!((other.args.len(), other.warnings.len()), (3, 0));

@@ -79,7 +79,7 @@ pub(crate) struct LabExplore {
     #[arg(long, value_parser = super::parse_whole_millis, value_name = "DURATION", help_heading = RUNS)]
     timeout: Option<Duration>,
     /// Write an HTML report to this file
-    #[arg(long = "output", short = 'o', alias = "report", value_name = "FILE.html", help_heading = OUTPUT)]
+    #[arg(long = "output", short = 'o', value_name = "FILE.html", help_heading = OUTPUT)]
     report: Option<PathBuf>,
     /// Write a JUnit report to this file
     #[arg(long, value_name = "FILE.xml", help_heading = OUTPUT)]

@@ -95,6 +95,8 @@ pub(super) fn prepare(args: &mut Vec<OsString>) -> Result<(), clap::Error> {
 
 #[cfg(test)]
 mod tests {
+    use keyrum_lab::scenario::fault_modes::rows;
+
     use super::*;
     use crate::cli::{CliCommand, parser};
 
@@ -106,31 +108,14 @@ mod tests {
         }
     }
 
-    /// Catches an alias whose meaning differs from its fault's, and a command whose name differs from the API's.
+    /// Catches a command whose name differs from that of its fault in the control API.
     #[test]
-    fn aliases_and_names_agree_with_the_control_api() {
-        let request = |line: &str| match parse(&format!("keyrum fault {line}")).unwrap() {
-            Fault::Inject(args) => args.fault.into_request().unwrap(),
-            other => panic!("{other:?}"),
-        };
-        for (line, alias) in [
-            ("sync-fails us-east-1/1 --after 3", "error us-east-1/1 sync --after 3"),
-            ("disk-full us-east-1/1 --for 1s", "error us-east-1/1 full --for 1s"),
-            ("read-fails us-east-1/1", "error us-east-1/1 read"),
-            ("slow-disk 20ms us-east-1/1", "error us-east-1/1 slow=20ms"),
-            ("flip us-east-1/1 journal", "error us-east-1/1 --flip"),
-            ("tear us-east-1/1 mark", "error us-east-1/1 --tear=mark"),
-            ("store-slow 1s --only hsm", "store slow=1s --only hsm"),
-            ("store-refuses ThrottlingException", "store refuses=ThrottlingException"),
-            ("store-garbage --for 1s", "store garbage --for 1s"),
-            ("store-wrong-integrity", "store wrong-integrity"),
-            ("store-forgets foo", "store forgets=foo"),
-            ("store-rotates", "store rotates"),
-            ("store-locks-out", "store locks-out"),
-            ("store-dies", "store dies"),
-        ] {
-            assert_eq!(request(line), request(alias));
-            assert_eq!(request(line).to_json()["fault"], line.split(' ').next().unwrap());
+    fn names_agree_with_the_control_api() {
+        for row in rows().into_iter().filter(|row| row.cluster_error.is_none()) {
+            let Fault::Inject(args) = parse(&format!("keyrum fault {}", row.words)).unwrap() else {
+                panic!("`{}` injects no fault", row.words);
+            };
+            assert_eq!(args.fault.into_request().to_json()["fault"], row.words.split(' ').next().unwrap());
         }
     }
 
@@ -165,15 +150,15 @@ mod tests {
             "answer KMSInternalException CreateKey --after-change --times 1",
             "kill us-east-1/1 --for 10s",
             "pause us-east-1/1",
-            "error us-east-1/1 sync --after 3",
-            "error us-east-1/1 slow=200ms",
-            "error us-east-1/1 --flip",
-            "error us-east-1/1 --flip=rows",
-            "store slow=300ms --for 30s",
-            "store refuses",
-            "store refuses=ThrottlingException --only proxy",
-            "store forgets=foo",
-            "store locks-out",
+            "sync-fails us-east-1/1 --after 3",
+            "slow-disk 200ms us-east-1/1",
+            "flip us-east-1/1",
+            "flip us-east-1/1 rows",
+            "store-slow 300ms --for 30s",
+            "store-refuses",
+            "store-refuses ThrottlingException --only proxy",
+            "store-forgets foo",
+            "store-locks-out",
             "heal",
             "heal 3",
             "status --json",
@@ -198,14 +183,11 @@ mod tests {
             "answer slow",
             "answer throttling",
             "answer silence --times 0",
-            "error us-east-1/1",
-            "error us-east-1/1 slow",
-            "error us-east-1/1 sync --flip",
-            "error us-east-1/1 --flip --tear",
-            "store",
-            "store slow",
-            "store refuses=garbage",
-            "store dies=foo",
+            "slow-disk us-east-1/1",
+            "flip us-east-1/1 --for 1s",
+            "store-slow",
+            "store-refuses garbage",
+            "store-dies foo",
         ] {
             assert!(parse(&format!("keyrum fault {bad}")).is_err(), "{bad}");
         }

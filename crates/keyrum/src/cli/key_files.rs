@@ -95,7 +95,7 @@ pub(crate) struct KeyFilesBackup {
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
     /// Backup file to create; it must not exist yet
-    #[arg(long, short, alias = "to", value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE")]
     pub(crate) output: PathBuf,
     #[command(flatten)]
     pub(crate) new_lock: LockArgs,
@@ -136,6 +136,6 @@ pub(crate) struct LockArgs {
     #[arg(long, value_name = "K/N", conflicts_with = "passphrase_file", requires = "shares_dir")]
     pub(crate) shares: Option<ShareCounts>,
     /// Directory to write the shares to, one file per share. Use `-` to print them
-    #[arg(long, alias = "out", value_name = "DIR|-", requires = "shares")]
+    #[arg(long, value_name = "DIR|-", requires = "shares")]
     pub(crate) shares_dir: Option<PathBuf>,
 }

@@ -158,7 +158,7 @@ pub(crate) struct LabOutputs {
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub(crate) history: Option<PathBuf>,
     /// Write an HTML report of the experiment to this file
-    #[arg(long = "output", short = 'o', alias = "report", value_name = "FILE.html", help_heading = OUTPUT)]
+    #[arg(long = "output", short = 'o', value_name = "FILE.html", help_heading = OUTPUT)]
     pub(crate) report: Option<PathBuf>,
     /// Also print the main metrics, such as availability and latency. With --verbose or --json, print all of them
     #[arg(long, help_heading = OUTPUT)]
@@ -214,7 +214,7 @@ pub(crate) struct LabSweep {
     #[arg(long, default_value = "5", value_name = "COUNT")]
     pub(crate) seeds: NonZeroU32,
     /// Write an HTML report with plots, all values and replay commands to this file
-    #[arg(long = "output", short = 'o', alias = "report", value_name = "FILE.html", help_heading = OUTPUT)]
+    #[arg(long = "output", short = 'o', value_name = "FILE.html", help_heading = OUTPUT)]
     pub(crate) report: Option<PathBuf>,
     /// Write one CSV row for each combination to this file
     #[arg(long, value_name = "FILE.csv", help_heading = OUTPUT)]
@@ -289,7 +289,7 @@ pub(crate) struct LabReport {
     pub(crate) file: PathBuf,
     /// Write the report to this file, or to standard output with `-` [default: the history file's path, with the
     /// extension .html]
-    #[arg(long, short, alias = "out", value_name = "FILE.html|-", help_heading = OUTPUT)]
+    #[arg(long, short, value_name = "FILE.html|-", help_heading = OUTPUT)]
     pub(crate) output: Option<PathBuf>,
 }
 

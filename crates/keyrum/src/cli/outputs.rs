@@ -124,9 +124,9 @@ mod tests {
                 continue;
             };
             let mut harmless = INPUT_FLAGS.split(' ').chain(DIRECTORY_FLAGS.split(' '));
-            // `fault flip` and `fault tear`, also spelled as flags of `fault error`, exist to corrupt a file of a node.
+            // `fault flip` and `fault tear` exist to corrupt a file of a node.
             if harmless.any(|known| known == flag)
-                || matches!((line[1], flag), ("fault", "file" | "flip" | "tear"))
+                || matches!((line[1], flag), ("fault", "file"))
                 || (flag == "output" && NEVER_REPLACING.contains(&line[1..].join(" ").as_str()))
             {
                 continue;

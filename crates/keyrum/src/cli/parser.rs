@@ -4,7 +4,6 @@
 //! command needs no flag of its own.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 
@@ -56,9 +55,6 @@ fn add_json(command: Command, parent: &str) -> Command {
 /// Parses a command line, which starts with the program's name.
 pub(crate) fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
     let mut args = Vec::from_iter(args.into_iter().map(Into::into));
-    rename_json_file(&mut args);
-    rename_region_count(&mut args);
-    remove_scenario_flag(&mut args);
     super::fault::prepare(&mut args)?;
     let mut command = command();
     let matches = command.try_get_matches_from_mut(&args).map_err(|error| add_tip(error, &command, &args))?;
@@ -79,63 +75,6 @@ pub(crate) fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli
         files: NamedFiles::collect(&command, &matches).with_derived(lab),
         ..cli
     })
-}
-
-/// Replaces `lab explore --json FILE`, a former spelling, with `--json-file FILE`. An alias cannot do that, because
-/// `--json` without a value is another flag.
-fn rename_json_file(args: &mut [OsString]) {
-    if !args.iter().skip(1).take(2).eq(["lab", "explore"]) {
-        return;
-    }
-    for at in 3..args.iter().position(|arg| arg == "--").unwrap_or(args.len()) {
-        let is_value = |arg: &OsString| arg == "-" || !arg.as_encoded_bytes().starts_with(b"-");
-        if args[at].as_encoded_bytes().starts_with(b"--json=")
-            || args[at] == "--json" && args.get(at + 1).is_some_and(is_value)
-        {
-            let rest = &args[at].as_encoded_bytes()["--json".len()..];
-            args[at] = OsString::from_vec([b"--json-file", rest].concat());
-        }
-    }
-}
-
-/// Replaces `lab sim --regions NUMBER`, a former spelling, with `--region-count NUMBER`.
-fn rename_region_count(args: &mut [OsString]) {
-    if !args.iter().skip(1).take(2).eq(["lab", "sim"]) {
-        return;
-    }
-    for at in 3..args.len() {
-        let Some(rest) = args[at].to_str().and_then(|arg| arg.strip_prefix("--regions")) else {
-            continue;
-        };
-        let value = rest.strip_prefix('=').or_else(|| args.get(at + 1)?.to_str());
-        if value.is_some_and(|value| value.parse::<usize>().is_ok()) {
-            args[at] = format!("--region-count{rest}").into();
-        }
-    }
-}
-
-/// Replaces `--scenario FILE` of `lab sim` and `lab compare`, a former spelling, with the positional argument.
-fn remove_scenario_flag(args: &mut Vec<OsString>) {
-    let is_command = |name: &str| args.iter().skip(1).take(2).eq(["lab", name]);
-    if !is_command("sim") && !is_command("compare") {
-        return;
-    }
-
-    for at in 3..args.len() {
-        let is_value = |arg: &OsString| arg == "-" || !arg.as_encoded_bytes().starts_with(b"-");
-        if args[at] == "--scenario" && args.get(at + 1).is_some_and(is_value) {
-            args.remove(at);
-        } else if let Some(value) = args[at].as_encoded_bytes().strip_prefix(b"--scenario=") {
-            let directory: &[u8] = if value.starts_with(b"-") { b"./" } else { b"" };
-            args[at] = OsString::from_vec([directory, value].concat());
-        } else {
-            continue;
-        }
-
-        // Move the file to the front, where no flag can take it as its value.
-        args[3..=at].rotate_right(1);
-        return;
-    }
 }
 
 #[cfg(test)]
@@ -207,37 +146,14 @@ mod tests {
         assert!(["out", "report"].iter().all(|flag| !kinds.contains_key(*flag)));
     }
 
-    /// Catches a released spelling that is rejected, or that means something other than its replacement. Each word
-    /// `former>current` has both spellings.
+    /// Catches a second name for a command or flag, which `--help` and the reference would not show.
     #[test]
-    fn released_spellings_keep_their_meaning() {
-        for line in [
-            "cluster copy>backup --to>--output f",
-            "cluster rescue>force-quorum us-east-1/3 --lost us-east-1/1",
-            "cluster reunite>reconcile us-east-1",
-            "cluster recover>unmark-diverged",
-            "cluster bundle us-east-1/2 --to>-o f",
-            "cluster add-region us-west-2 --at>--addresses a.example --ports 1,2,3",
-            "dev --seed>--seed-file f",
-            "domain-key lock --shares 2/3 --out>--shares-dir d",
-            "domain-key backup --to>--output f --shares 2/3 --out>--shares-dir d",
-            "lab explore --seed>--seed-file f --report>--output r --json>--json-file j -- x --json y",
-            "lab explore --json=j>--json-file=j -- x",
-            "lab sim --seed 1 --regions>--region-count 2 --report>--output r",
-            "lab sim --seed 1 --scenario=f>f --set nodes=5",
-            "lab sim --scenario=-f>./-f",
-            "lab compare --without pre-vote --scenario>-- f",
-            "lab run f --report>--output r",
-            "lab sweep f --vary nodes=3 --report>--output r",
-            "lab report f --out>--output r",
-        ] {
-            let [former, current] = [0, 1].map(|side| {
-                let words = line.split(' ').map(|word| word.split('>').nth(side).unwrap_or(word));
-                format!("{:?}", parse(["keyrum"].into_iter().chain(words)).expect(line))
-            });
-            assert_eq!(former, current);
+    fn every_command_and_flag_has_one_name() {
+        for (path, command) in runnable(&command(), "") {
+            assert_eq!(command.get_all_aliases().next(), None, "{path}");
+            for arg in command.get_arguments() {
+                assert_eq!(arg.get_all_aliases(), None, "{arg} of {path}");
+            }
         }
-        let cli = parse("keyrum lab explore --json -- x --json y".split(' ')).unwrap();
-        assert!(cli.json && !format!("{cli:?}").contains("--json-file"));
     }
 }

@@ -143,6 +143,7 @@ mod tests {
             ("keyrum stop", "did you mean `keyrum cluster stop`?"),
             ("keyrum outage us-east-1", "did you mean `keyrum fault outage`?"),
             ("keyrum kill", "did you mean `keyrum fault kill`?"),
+            ("keyrum cluster pause us-east-1/1", "did you mean `keyrum fault pause`?"),
             ("keyrum cluster reset", "did you mean `keyrum test reset`?"),
             ("keyrum stauts", "some similar subcommands exist: 'fault', 'status'"),
         ] {

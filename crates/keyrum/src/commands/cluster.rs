@@ -54,9 +54,7 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
         Cluster::Up(args) => return cluster_up::run(*args).await,
         Cluster::Status(args) => status::run(&args.status, args.check).await?,
         Cluster::Stop(selector) => stop(&selector).await?,
-        Cluster::Kill(args) => control_node(args, NodeAction::Kill).await?,
         Cluster::Restart(args) => control_node(args, NodeAction::Restart).await?,
-        Cluster::Pause(args) => control_node(args, NodeAction::Pause).await?,
         Cluster::Resume(args) => control_node(args, NodeAction::Resume).await?,
         Cluster::Add(args) => {
             add_node(&args).await?;
@@ -84,7 +82,7 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Kills, restarts, pauses or resumes a node.
+/// Restarts or resumes a node.
 async fn control_node(args: cli::NodeTarget, action: NodeAction) -> Result<(), Failure> {
     let (controller, node) = (selection::controller(&args.cluster).await?, args.node);
     let response = controller.control_node(NodeRequest { action, node }).await?;

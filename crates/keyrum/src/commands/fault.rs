@@ -24,7 +24,7 @@ pub(crate) async fn run(command: cli::Fault) -> Result<ExitCode, Failure> {
         cli::Fault::Status(args) => {
             return status(&selection::controller(&args.cluster).await?, args.watch).await;
         }
-        cli::Fault::Inject(args) => (args.fault.into_request()?, args.cluster),
+        cli::Fault::Inject(args) => (args.fault.into_request(), args.cluster),
     };
     if matches!(request.spec, FaultSpec::Hold { .. })
         && let Some(lookup) = request.spec.clone().take_logical_key()

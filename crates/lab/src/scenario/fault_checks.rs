@@ -12,6 +12,7 @@ use std::time::Duration;
 use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
+use keyrum_xks::KeyStoreFault::{StoreForgets, StoreRotates};
 
 use super::effect::{DiskChange, StoreFiles};
 use super::fault_table::{FaultTable, Unsynced};
@@ -99,6 +100,11 @@ impl Scenario {
         }
         self.check_fits_run(fault, execution_mode)?;
         self.check_regions(fault)?;
+        if let Action::KeyStore(StoreForgets { key: Some(key) } | StoreRotates { key: Some(key) }, _) = &fault.action
+            && self.topology.regions().contains(key)
+        {
+            return Err(format!("{key} is a Region, but this fault takes an external key's ID; omit it for all keys"));
+        }
 
         // Any two different nodes will do as an example.
         let mut example = fault.clone();

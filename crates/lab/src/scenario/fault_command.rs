@@ -19,7 +19,7 @@ use super::effect::{DiskChange, LinkChange, StopMode};
 use super::fault_plan::{Action, Answer, NodeOrder, Traffic, Word};
 use super::fault_table::FaultTable;
 use super::fault_targets::{End, FarEnd, SAME_TARGETS, Targets};
-use super::{FaultKind, FaultPlan, NodeChoice, Origin, StoreFault};
+use super::{FaultKind, FaultPlan, NodeChoice, StoreFault};
 use crate::formatting::shell_quote;
 
 /// A Region, or one of its nodes.
@@ -51,11 +51,8 @@ impl FaultPlan {
             is_exact: true,
         };
 
-        // As on the command line, a fault that names no node is a rule. The exception is a script's plain `cut REGION`,
-        // for which released scripts expect that a kill ends the node's part.
-        let has_option = words.iter().any(|word| word.starts_with("--"));
-        let is_plain_cut = kind == FaultKind::Sever && options.origin == Origin::Script && !has_option;
-        let is_rule = !is_plain_cut && parties.iter().all(|(_, node)| node.is_none());
+        // As on the command line, a fault that names no node is a rule.
+        let is_rule = parties.iter().all(|(_, node)| node.is_none());
 
         Ok(Self {
             kind,
@@ -111,10 +108,9 @@ fn action_of(spec: FaultSpec, kill_mode: StopMode) -> Action {
         FaultSpec::Answer { answer, operations, region: _, key, caller, share, seed, times, after_change } => {
             Action::Answer(Answer { answer, operations, key, caller, share, seed, times, after_change })
         }
-        // A scenario ignores KEYRUM_OUTAGE_KMS_ONLY, so that its file and seed determine the run.
         // The lab forwards nothing, so KMS, STS and IAM are all of its services.
         FaultSpec::Outage { region: _, mode, kms_only, all_services: _ } => {
-            Action::Outage { mode, kms_only: Some(kms_only.unwrap_or(false)) }
+            Action::Outage { mode, kms_only: Some(kms_only) }
         }
         FaultSpec::Lag { region: _ } => Action::Lag,
         FaultSpec::Hold { key, pending_rotations } => Action::Hold { key, pending_rotations },

@@ -88,7 +88,7 @@ impl FaultTable {
                 (Some(_), Some(_)) => FaultKind::Slow,
                 (Some(_), None) => FaultKind::Distant,
                 (None, Some(_)) => return Err("this fault requires `latency`".to_owned()),
-                // Released versions give `delay` without `latency` this meaning, so it must stay.
+                // The kind `delay` has no latency: it holds the traffic between Regions back.
                 (None, None) => FaultKind::Delay,
             },
             kind => kind,
@@ -140,8 +140,7 @@ mod tests {
         Ok(scenario.faults().next().unwrap().kind.name())
     }
 
-    /// Catches a name from `keyrum fault` that means a different fault in a scenario file, and a released name whose
-    /// meaning changed.
+    /// Catches a name from `keyrum fault` that means a different fault in a scenario file.
     #[test]
     fn the_names_of_the_command_line_select_the_same_faults() {
         for (fault, expected) in [

@@ -1,14 +1,14 @@
 //! Defines a *planned fault*: the one form in which the simulator and the runner of real processes receive a fault.
 //!
-//! A fault can be written in several ways. These three have the same kind, targets and action:
+//! A fault can be written in several ways. These three have the same kind and action:
 //!
 //! | Source | Spelling | Converted by |
 //! |---|---|---|
 //! | The words of `keyrum fault` | `delay 50ms us-east-1/leader` | `fault_command` |
-//! | A kind with its settings | `slow us-east-1/leader latency=50ms` | `fault_words`, then `fault_table` |
+//! | A kind with its settings | `slow --latency 50ms --when vote-won` | `fault_words`, then `fault_table` |
 //! | The fields of a table | `kind = "slow"`, `region = "us-east-1"`, `latency = "50ms"` | `fault_table` |
 //!
-//! Where released spellings behave differently, the conversion records the difference as a value, such as `is_rule`. No
+//! Where these forms behave differently, the conversion records the difference as a value, such as `is_rule`. No
 //! later step asks how the fault was written. When the fault is due, a backend calls [`FaultPlan::resolve_nodes`],
 //! which turns `leader` into a node ID, and then executes [`FaultPlan::effects`].
 
@@ -230,7 +230,7 @@ impl FaultPlan {
     }
 }
 
-/// Formats the fault like a script's `fault` line, such as `cut us-east-1/2 --for 3s`.
+/// Formats the fault as it was written, such as `cut us-east-1/2 --for 3s`, or `isolate us-east-1/2 for=3s` for a table.
 impl fmt::Display for FaultPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let words = self.text.iter().filter_map(|word| match word {

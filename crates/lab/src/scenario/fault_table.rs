@@ -1,7 +1,7 @@
 //! Deserializes and validates the fields of a `[[fault]]` table.
 //!
-//! A table has either `inject`, whose words `fault_words` parses, or the released *older form*: a `kind` and its
-//! *settings*. These two tables describe the same fault:
+//! A table has either `inject`, whose words `fault_words` parses, or a `kind` and its *settings*. These two tables
+//! describe the same fault:
 //!
 //! ```toml
 //! [[fault]]
@@ -40,8 +40,7 @@ use crate::node_choice::NodeSetting;
 /// effect. Write `inject` and `at`, and optionally `for`, `when`, `when_in` and `random`. The other fields are a
 /// second way to write `inject`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-// Released versions use this name in their error for a `fault` that is not a table.
-#[serde(deny_unknown_fields, expecting = "struct FaultPlan")]
+#[serde(deny_unknown_fields, expecting = "a [[fault]] table")]
 pub(super) struct FaultTable {
     /// The fault, as the words after `keyrum fault`, such as `"delay 50ms us-east-1/leader"`.
     #[serde(default)]
@@ -157,7 +156,7 @@ pub(super) struct FaultTable {
 /// How a fault was written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Syntax {
-    /// The older form: the fields of a table, or a script's `slow us-east-1/2 latency=50ms`.
+    /// The fields of a table.
     #[default]
     Fields,
     /// A kind with its settings as options, as in `clock-off us-east-1/2 --by 5s`.
@@ -172,7 +171,7 @@ impl FaultTable {
         Self { name: kind.name().to_owned(), kind, ..Self::default() }
     }
 
-    /// Returns the settings that are specified, with their values in the syntax of a script.
+    /// Returns the settings that are specified, with their values as text.
     fn specified_settings(&self) -> Vec<(Setting, String)> {
         fn text(value: Option<impl ToString>) -> Option<String> {
             value.map(|value| value.to_string())
@@ -211,12 +210,12 @@ impl FaultTable {
     pub(super) fn check_settings(&self) -> Result<(), String> {
         let kind = self.kind;
         let accepted = kind.settings();
-        let is_older_table = self.origin != Origin::Script && self.syntax == Syntax::Fields;
+        let is_table = self.syntax == Syntax::Fields;
         let specified: Vec<Setting> = self.specified_settings().into_iter().map(|(setting, _)| setting).collect();
 
         // Reject a setting that the kind does not accept.
         if let Some(unsupported) = specified.iter().find(|setting| !accepted.contains(setting)) {
-            let common = if is_older_table { "kind, at, region, " } else { "" };
+            let common = if is_table { "kind, at, region, " } else { "" };
             let names: String = accepted.iter().map(|setting| format!("{setting}, ")).collect();
             return Err(format!("this fault does not accept `{unsupported}`; its settings are {common}{names}when"));
         }
@@ -224,7 +223,7 @@ impl FaultTable {
         // Require the accepted settings that have no default.
         let is_required = |setting: &&Setting| match (setting, kind) {
             // A script can clear its faults with `heal`, so it needs `for` only if the effect depends on the duration.
-            (Setting::For, _) => is_older_table || matches!(kind, FaultKind::ClockDrift | FaultKind::Away),
+            (Setting::For, _) => is_table || matches!(kind, FaultKind::ClockDrift | FaultKind::Away),
             (Setting::Percent, FaultKind::Answer) | (Setting::By | Setting::Days, FaultKind::TimePasses) => false,
             _ => [
                 Setting::Latency,

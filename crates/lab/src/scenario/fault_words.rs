@@ -1,25 +1,25 @@
 //! Parses a fault as the user wrote it: the words of a script's `fault` line, or a `[[fault]]` table with or without
 //! `inject`.
 //!
-//! Words have one of three syntaxes:
+//! The same words mean the same fault in both places. They have one of two syntaxes:
 //!
 //! | Example | Syntax | Parser |
 //! |---|---|---|
 //! | `delay 50ms us-east-1/2 --for 5s --when vote-won` | A fault of `keyrum fault` | The command line's [`grammar`] |
 //! | `clock-off us-east-1/2 --by 20s --for 5s` | A kind, its targets, and its settings as options | [`FaultTable`] |
-//! | `slow us-east-1/2 latency=50ms for=5s` | The *older form*, which only a script accepts | [`FaultTable`] |
 //!
 //! In the first example, the lab removes its own option `--when`, and the grammar parses the rest. The second becomes
-//! the table `kind = "clock-off"`, `node = "us-east-1/2"`, `by = "20s"`, `for = "5s"`, and the third likewise.
+//! the table `kind = "clock-off"`, `node = "us-east-1/2"`, `by = "20s"`, `for = "5s"`.
 //!
-//! Some words fit more than one syntax, such as `kill us-east-1`. [`ParsedFault::from_words`] chooses the meaning that
-//! released versions give them.
+//! The second syntax is for what `keyrum fault` cannot express: the lab's own faults, and a fault whose target an event
+//! supplies, as in `isolate --when vote-won`.
 
 use keyrum_control::faults::grammar;
 use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::fault_kinds::Example;
 use super::fault_names::parse_kind;
 use super::fault_table::{FaultTable, Syntax};
 use super::{FaultKind, FaultPlan, Origin, Setting};
@@ -27,9 +27,6 @@ use crate::formatting::compact_duration;
 
 /// The settings that are true if their option has no value.
 pub(super) const SWITCHES: [&str; 3] = ["clients", "after_change", "between_regions"];
-
-/// The names in arguments of `keyrum fault` that look like settings, such as `slow=300ms`.
-const NAMED_ARGUMENTS: [&str; 4] = ["slow", "refuses", "forgets", "rotates"];
 
 /// A fault that is not yet checked against a topology or a mode. Only its plan outlasts that check.
 pub(crate) struct ParsedFault {
@@ -68,7 +65,7 @@ impl FaultTable {
 
         let words = grammar::split(text)?;
         self.name = words.first().cloned().unwrap_or_default();
-        let parsed = self.parse_with_timing(words, self.origin)?;
+        let parsed = self.parse_with_timing(words)?;
 
         if !has_only_timing {
             self.name = parsed.table.name;
@@ -80,14 +77,14 @@ impl FaultTable {
     }
 
     /// Parses the words of a fault that has this table's `at`, `for` and `when`.
-    fn parse_with_timing(&self, mut words: Vec<String>, origin: Origin) -> Result<ParsedFault, String> {
+    fn parse_with_timing(&self, mut words: Vec<String>) -> Result<ParsedFault, String> {
         if !words.is_empty() {
             words.extend(self.lasts.into_iter().flat_map(|lasts| ["--for".to_owned(), compact_duration(lasts)]));
             words.extend(self.when.into_iter().flat_map(|event| ["--when".to_owned(), event.to_string()]));
             words.extend(self.when_in.iter().flat_map(|region| ["--when-in".to_owned(), region.clone()]));
         }
 
-        let mut parsed = ParsedFault::from_words(&words, origin)?;
+        let mut parsed = ParsedFault::from_words(&words, self.origin)?;
         parsed.plan.at = self.at;
         Ok(parsed)
     }
@@ -110,35 +107,21 @@ impl ParsedFault {
             );
         }
 
+        let has_event = arguments.iter().any(|word| word.starts_with("--when"));
         if !grammar::is_fault(name) {
-            parse_kind(name)?;
-        }
-
-        let may_be_older = origin == Origin::Script && !arguments.iter().any(|word| is_option(word));
-        if let Some((setting, value)) = older_setting(arguments) {
-            if may_be_older {
-                return Self::from_settings(words, origin);
+            let has_target = arguments.first().is_some_and(|word| !is_option(word));
+            let kind = parse_kind(name)?;
+            if has_target || !has_event {
+                check_is_lab_fault(kind)?;
             }
-            return Err(format!(
-                "`{setting}={value}` is the older form, which works only in a script's line without options; write \
-                 the fault as for `keyrum fault`, such as `delay 50ms us-east-1/2 --for 5s`"
-            ));
-        }
-
-        // Released scripts give these lines another meaning than `keyrum fault` does.
-        let names_region = matches!(arguments, [word] if word.parse::<Region>().is_ok());
-        let differs = names_region && ["outage", "store-forgets", "store-rotates"].contains(&name.as_str());
-        if !grammar::is_fault(name) || may_be_older && differs {
             return Self::from_settings(words, origin);
         }
 
+        check_no_assignment(arguments)?;
         Self::from_command(words, origin).or_else(|error| {
             // An event can supply the target that the command line requires.
-            let has_event = arguments.iter().any(|word| word.starts_with("--when"));
             if has_event && ["cut", "kill", "flip", "sync-fails", "disk-full", "hung-disk"].contains(&name.as_str()) {
                 Self::from_settings(words, origin)
-            } else if may_be_older {
-                Self::from_settings(words, origin).or(Err(error))
             } else if name == "kill" && !arguments.iter().any(|word| word.contains('/')) {
                 Err(format!("{error}, or `blackout REGION` for all nodes of a Region"))
             } else {
@@ -176,8 +159,8 @@ impl ParsedFault {
     fn from_settings(words: &[String], origin: Origin) -> Result<Self, String> {
         let name = words[0].as_str();
         let arguments = &words[1..];
-        let is_target = |word: &&String| !word.contains('=') && !is_option(word);
-        let (targets, rest) = arguments.split_at(arguments.iter().take_while(is_target).count());
+        check_no_assignment(arguments)?;
+        let (targets, rest) = arguments.split_at(arguments.iter().take_while(|word| !is_option(word)).count());
 
         // Collect the fields of a table: the settings, the targets and the kind.
         let mut settings = Map::new();
@@ -192,11 +175,7 @@ impl ParsedFault {
         for (field, target) in [first_field, "to"].into_iter().zip(targets) {
             settings.insert(field.to_owned(), json!(target));
         }
-
-        let kills_region =
-            matches!(name, "kill" | "crash") && targets.len() == 1 && !names_node && !settings.contains_key("when");
-        let kind = if kills_region { FaultKind::Blackout.name() } else { name };
-        settings.insert("kind".to_owned(), json!(kind));
+        settings.insert("kind".to_owned(), json!(name));
 
         let mut table = deserialize(settings, origin)?;
         let is_invalid = |target: &&String| !target.contains('/') && target.parse::<Region>().is_err();
@@ -207,11 +186,9 @@ impl ParsedFault {
             ));
         }
 
-        table.syntax = if older_setting(arguments).is_some() { Syntax::Fields } else { Syntax::Options };
+        table.syntax = Syntax::Options;
         table.resolve_origin();
         table.resolve_names()?;
-        // Describe the fault by the name that was written, also where that stands for `blackout`.
-        name.clone_into(&mut table.name);
         // A link fault that names a Region but no node affects that Region's links to the other Regions.
         if table.kind.settings().contains(&Setting::BetweenRegions) && !names_node && !targets.is_empty() {
             table.between_regions = Some(true);
@@ -234,17 +211,14 @@ impl ParsedFault {
             return Ok(Self { plan: table.to_plan(), table });
         }
 
-        // The lab has these kinds only in the words of `keyrum fault`, so write the table that way. Do not parse the
-        // words as a script's, because invalid ones would fall back to a table again.
+        // The lab has these kinds only in the words of `keyrum fault`, so write the table that way.
         table.check_settings()?;
         // `hold` applies to all Regions. It rejects one that a user names, but a drawn fault always has one.
         let is_drawn_hold = table.kind == FaultKind::Hold && table.origin == Origin::Random;
         let region = table.region.as_deref().filter(|_| !is_drawn_hold).unwrap_or_default();
         let node = table.node.map_or_default(|node| format!("/{node}"));
         let words = grammar::split(&format!("{} {region}{node}", table.kind))?;
-        let mut parsed = table.parse_with_timing(words, Origin::Listed)?;
-        parsed.plan.origin = table.origin;
-        Ok(parsed)
+        table.parse_with_timing(words)
     }
 }
 
@@ -269,26 +243,43 @@ fn check_options(name: &str, arguments: &[String]) -> Result<(), String> {
     }
 }
 
-/// Returns the first `SETTING=VALUE`. The name of a key or a caller may contain `=` too.
-fn older_setting(arguments: &[String]) -> Option<(&str, &str)> {
-    let is_name = |at: usize| at > 0 && ["--key", "--caller"].contains(&arguments[at - 1].as_str());
-    let words = arguments.iter().enumerate().filter(|(at, word)| !is_option(word) && !is_name(*at));
-    words.filter_map(|(_, word)| word.split_once('=')).find(|(name, _)| !NAMED_ARGUMENTS.contains(name))
+/// Rejects a kind for which `keyrum fault` has other words, such as `crash` for `kill`.
+fn check_is_lab_fault(kind: FaultKind) -> Result<(), String> {
+    match (kind, kind.example()) {
+        // Unlike `cut --shape`, these two can choose their node.
+        (FaultKind::Minority | FaultKind::Bridge, _) | (_, Example::Lab(..)) => Ok(()),
+        (_, Example::Command(words)) => Err(format!("this is the name of a kind; write the fault as in `{words}`")),
+    }
 }
 
-/// Adds `--NAME VALUE`, `--NAME=VALUE` or `NAME=VALUE` to the fields of a table. `rest` has the words after `word`.
+/// Rejects a word such as `for=5s`, which could pass for the name of a file or an external key.
+fn check_no_assignment(arguments: &[String]) -> Result<(), String> {
+    for (at, word) in arguments.iter().enumerate() {
+        // The name of a key or a caller may contain `=`, and `answer` has the argument `slow=DURATION`.
+        let is_name = at > 0 && ["--key", "--caller"].contains(&arguments[at - 1].as_str());
+        if word.contains('=') && !is_option(word) && !is_name && !word.starts_with("slow=") {
+            return Err(format!(
+                "unexpected `{word}`; write the fault as for `keyrum fault`, such as `delay 50ms us-east-1/2 --for 5s`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Adds `--NAME VALUE` or `--NAME=VALUE` to the fields of a table. `rest` has the words after `word`.
 fn add_setting(
     settings: &mut Map<String, Value>,
     word: &str,
     rest: &mut std::slice::Iter<'_, String>,
 ) -> Result<(), String> {
+    if !is_option(word) {
+        return Err(format!("unexpected `{word}`; name the targets first, and put a value with spaces in quotes"));
+    }
+
     let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
     let field = name.trim_start_matches("--").replace('-', "_");
     let text = match value {
         Some(value) => value,
-        None if !is_option(word) => {
-            return Err(format!("unexpected `{word}`; name the targets first, and put a value with spaces in quotes"));
-        }
         None if SWITCHES.contains(&field.as_str()) => "true",
         None => rest.next().ok_or_else(|| format!("{name} needs a value"))?,
     };
@@ -307,8 +298,8 @@ fn add_setting(
     };
 
     match settings.insert(field, value) {
-        Some(_) if is_option(word) => Err(format!("{name} is given twice; keep one")),
-        _ => Ok(()),
+        Some(_) => Err(format!("{name} is given twice; keep one")),
+        None => Ok(()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Changes one setting in the words of an `inject` fault, for `--set` and `--vary`.
 //!
-//! A setting has the name of its field in the older form, or that of its option. For example, `latency=80ms` turns
+//! A setting has the name of its field in a table with `kind`, or that of its option. For example, `latency=80ms` turns
 //! `delay 50ms us-east-1/2` into `delay 80ms us-east-1/2`, and `jitter=5ms` appends `--jitter 5ms`. The result is parsed
 //! like the file's own words, so a setting that the fault does not have is rejected there.
 

@@ -372,32 +372,47 @@ fn the_tables_are_checked_against_each_other() {
     }
 }
 
-/// Catches a fault whose words and whose older form have different effects.
+/// Catches a fault whose words and whose table with `kind` have different effects.
 #[test]
-fn words_and_older_forms_have_the_same_effects() {
+fn words_and_tables_have_the_same_effects() {
     let names = ["us-east-1/1", "us-east-1/2", "us-east-1/3", "eu-west-1/1"];
     let nodes = names.map(|name| name.parse().unwrap());
-    let effects = |text: &str| {
-        let words = Vec::from_iter(text.split(' ').map(str::to_owned));
-        let fault = ParsedFault::from_words(&words, Origin::Script).unwrap().plan;
-        let fault = fault.resolve_nodes(&nodes, |_| Some(1)).unwrap();
+    let effects = |fields: &str| {
+        let text = format!("title = 't'\nfault = [{{ at = '1s', for = '1s', {fields} }}]");
+        let scenario = parse(&text, ExecutionMode::Simulation).unwrap();
+        let fault = scenario.faults().next().unwrap().resolve_nodes(&nodes, |_| Some(1)).unwrap();
         format!("{} {:?}", fault.kind, fault.effects(&nodes, 7).unwrap())
     };
 
-    for (words, older) in [
-        ("cut us-east-1/follower", "isolate us-east-1/2"),
-        ("cut eu-west-1 us-east-1/2 --direction in", "cut us-east-1/2 eu-west-1 direction=out"),
-        ("cut us-east-1 --shape minority", "minority"),
-        ("delay 5ms us-east-1", "distant us-east-1 latency=5ms"),
-        ("lose 5% us-east-1/2", "lose us-east-1/2 percent=5"),
-        ("answer reset Sign --region eu-west-1", "answer eu-west-1 answer=reset operations=Sign"),
-        ("error us-east-1/2 slow=5ms", "slow-disk us-east-1/2 latency=5ms"),
-        ("kill us-east-1/2 --unsynced=torn", "crash us-east-1/2 unsynced=torn"),
-        ("blackout us-east-1", "kill us-east-1"),
-        ("store-forgets", "store-forgets us-east-1"),
-        ("clock-off us-east-1/2 --by -5s", "clock-off us-east-1/2 by=-5s"),
+    for (words, table) in [
+        ("cut us-east-1/follower", "kind = 'isolate', node = 2"),
+        ("cut eu-west-1 us-east-1/2 --direction in", "kind = 'cut', node = 2, to = 'eu-west-1', direction = 'out'"),
+        ("cut us-east-1 --shape minority", "kind = 'minority'"),
+        ("delay 5ms us-east-1", "kind = 'distant', latency = '5ms'"),
+        ("lose 5% us-east-1/2", "kind = 'lose', node = 2, percent = 5"),
+        ("answer reset Sign --region us-east-1", "kind = 'answer', answer = 'reset', operations = ['Sign']"),
+        ("slow-disk 5ms us-east-1/2", "kind = 'slow-disk', node = 2, latency = '5ms'"),
+        ("kill us-east-1/2 --unsynced=torn", "kind = 'crash', node = 2, unsynced = 'torn'"),
+        ("store-forgets", "kind = 'store-forgets'"),
+        ("clock-off us-east-1/2 --by -5s", "kind = 'clock-off', node = 2, by = '-5s'"),
     ] {
-        assert_eq!(effects(words), effects(older));
+        assert_eq!(effects(&format!("inject = '{words}'")), effects(table));
+    }
+}
+
+/// Catches words that mean one fault in a script, and another one in `inject` or with an option.
+#[test]
+fn the_same_words_mean_the_same_fault() {
+    let meaning = |text: &str, origin| {
+        let words = Vec::from_iter(text.split(' ').map(str::to_owned));
+        let fault = ParsedFault::from_words(&words, origin).unwrap().plan;
+        (fault.kind, fault.targets, fault.action, fault.is_rule)
+    };
+
+    for words in ["outage us-east-1", "cut us-east-1"] {
+        let in_script = meaning(words, Origin::Script);
+        assert_eq!(in_script, meaning(words, Origin::Listed));
+        assert_eq!(in_script, meaning(&format!("{words} --for 1s"), Origin::Script));
     }
 }
 
@@ -418,7 +433,7 @@ fn a_table_takes_the_words_of_the_command_line() {
         ("inject = 'lag --for 1s'\nfor = '2s'", "multiple times"),
         ("inject = 'kill us-east-1'", "blackout"),
         ("inject = 'cut us-east-1/1 eu-west-1/4'", "no node 4"),
-        ("inject = 'cut us-east-1/1 for=1s'", "older form"),
+        ("inject = 'cut us-east-1/1 for=1s'", "unexpected `for=1s`"),
     ] {
         let error = parse_fault(table).unwrap_err();
         assert!(error.contains(cause), "{table}: {error}");

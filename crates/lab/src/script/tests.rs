@@ -78,7 +78,6 @@ fn mistakes_are_rejected_with_their_line() {
         ("fault kill us-east-1 --for 1s", 4, "blackout REGION"),
         ("fault delay us-east-1/1 --by 1s", 4, "<DURATION> <PARTY>"),
         ("fault slow-disk us-east-1/1", 4, "<DURATION> <REGION/ID>"),
-        ("fault cut us-east-1/1 eu-west-1/1 for=1s", 4, "same Region"),
         ("fault heal $key", 4, "name = fault"),
         ("fault hold --key alias/app", 4, "not a key ID"),
         ("fault answer reset --caller role/r$i", 4, "only a node"),
@@ -86,7 +85,13 @@ fn mistakes_are_rejected_with_their_line() {
         ("fault stall --for 1s us-east-1/2", 4, "`us-east-1/2`"),
         ("fault hold --key $nothing", 4, "nothing"),
         ("fault lag ap-south-1", 4, "no Region ap-south-1"),
-        ("fault cut us-east-1/1 --clients for=1s", 4, "older form"),
+        ("fault cut us-east-1/1 for=1s", 4, "unexpected `for=1s`"),
+        ("fault store-forgets for=1s", 4, "unexpected `for=1s`"),
+        ("fault clock-off us-east-1/1 by=1s", 4, "unexpected `by=1s`"),
+        ("fault crash us-east-1/1 --for 1s", 4, "as in `kill us-east-1/follower`"),
+        ("fault kill us-east-1", 4, "blackout REGION"),
+        ("fault delay us-east-1", 4, "<DURATION> <PARTY>"),
+        ("fault store-rotates us-east-1", 4, "is a Region"),
         ("fault cut us-east-1 --shape ring", 4, "requires 4 nodes"),
         ("fault answer NoSuchException", 4, "no error"),
         ("fault store-locks-out --only proxy", 4, "omit --only"),
@@ -113,7 +118,7 @@ fn mistakes_are_rejected_with_their_line() {
     }
     // These lines are valid in the simulator, but not on real processes.
     let processes = ExecutionMode::Processes { power_loss: false };
-    for script in ["wait for vote-won", "fault clock-rate us-east-1/1 speed=2", "inspect nodes"] {
+    for script in ["wait for vote-won", "fault clock-rate us-east-1/1 --speed 2", "inspect nodes"] {
         assert!(parse(script, ExecutionMode::Simulation).is_ok(), "{script}");
         assert!(parse(script, processes).is_err(), "{script}");
     }

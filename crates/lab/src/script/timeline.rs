@@ -19,7 +19,7 @@ const TEXT_CHARS: usize = 84;
 const RESULT_CHARS: usize = 240;
 
 /// A fault gets separate rows for its beginning and end only if it lasted longer than this, or if it has an explicit
-/// duration (`for=`).
+/// duration (`--for`).
 const BRIEF_FAULT_US: u64 = 5_000;
 
 /// A line of the script, a fault or an election.

@@ -28,7 +28,7 @@ use crate::state_checks::Finding;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The check that a workload's valid requests are rejected only for a reason that the state of a key can explain.
-const WORKLOAD_ERRORS: &str = "workload-errors";
+pub(super) const WORKLOAD_ERRORS: &str = "workload-errors";
 
 /// How long a call may still be applied after its client gave up. No node keeps trying for longer.
 pub(super) const LATE_APPLY_MAX: Duration = Duration::from_secs(5);

@@ -8,10 +8,6 @@ use super::backend::{BackendCall, BackendError, host_of};
 use crate::key_stores::KeyStoreClients;
 use crate::{RequestContext, ServiceError};
 
-/// The lines of an empty certificate, which is also accepted for a cluster that has no configured trust anchor. Some
-/// applications send it, because an earlier version of Keyrum's guide used it.
-const EMPTY_CERTIFICATE: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
-
 impl KeyStoreClients {
     /// Fails if a store's backend is unreachable or unsuitable.
     pub(crate) async fn preflight_backend(
@@ -78,13 +74,12 @@ impl KeyStoreClients {
     /// Checks that the trust anchor is a certificate, and that it matches the cluster's configured trust anchor, if
     /// any.
     fn check_trust_anchor(&self, operation: &'static str, cluster: &CloudHsmBackend) -> Result<(), ServiceError> {
-        let text = &cluster.trust_anchor;
-        let given = TrustAnchor::from_pem(text.as_bytes());
+        let given = TrustAnchor::from_pem(cluster.trust_anchor.as_bytes());
         let config = self.backends.clusters.get(&cluster.id);
         let configured = config.and_then(|config| config.trust_anchor.as_ref());
         let is_valid = match configured {
             Some(_) => given.as_ref() == configured,
-            None => given.is_some() || is_empty_certificate(text),
+            None => given.is_some(),
         };
         if is_valid {
             return Ok(());
@@ -120,11 +115,6 @@ impl KeyStoreClients {
             Err(BackendError::Remote(_)) => Ok(()),
         }
     }
-}
-
-fn is_empty_certificate(text: &str) -> bool {
-    let lines = text.lines().map(str::trim);
-    lines.filter(|line| !line.is_empty()).eq(EMPTY_CERTIFICATE)
 }
 
 fn proxy_failed(text: &'static str, error: &CallError) -> ServiceError {

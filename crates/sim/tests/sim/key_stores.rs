@@ -13,7 +13,7 @@ fn a_lagging_node_connects_a_cloudhsm_store_with_a_new_password() {
         "
         settle
         behind = node us-east-1/follower
-        fault slow-disk $behind latency=1s
+        fault slow-disk 1s $behind
         store = us-east-1/leader CreateCustomKeyStore CustomKeyStoreName=hsm CloudHsmClusterId=cluster-keyrumstandin \
             TrustAnchorCertificate={TRUST_ANCHOR:?} KeyStorePassword=kmsPswd
         $behind reads=local DescribeCustomKeyStores => CustomKeyStores.length=0

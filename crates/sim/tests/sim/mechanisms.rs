@@ -104,7 +104,7 @@ fn a_duplicate_is_explained_with_its_values() {
         settle
         old = node us-east-1/leader
         follower = node us-east-1/follower
-        fault cut $old $follower direction=out
+        fault cut $old $follower --direction out
         clients 1
           $follower attempts=1 RotateKeyOnDemand KeyId=$key
         end

@@ -72,7 +72,7 @@ fn the_longest_time_without_a_primary_is_reported() {
 /// Catches a run that passes although its fault had no effect, or that does not report why it had none.
 #[test]
 fn a_fault_without_an_effect_reports_the_reason() {
-    let script = "us-east-1 CreateKey\nsettle\nfault slow-disk us-east-1/2 latency=1s\nus-east-1 ListKeys";
+    let script = "us-east-1 CreateKey\nsettle\nfault slow-disk 1s us-east-1/2\nus-east-1 ListKeys";
     let verdict = record(scripted(SEED, script, "")).0;
     assert_eq!(verdict.status, Status::Inconclusive);
     assert!(verdict.findings[0].message.contains("did not write to its disk"), "{verdict}");
@@ -109,7 +109,7 @@ fn identities_call_kms_early() {
 /// Catches a slow disk that becomes fast when another, shorter fault on it ends.
 #[test]
 fn a_slow_disk_outlasts_an_overlapping_fault() {
-    let script = "fault slow-disk us-east-1/1 latency=500ms\nfault slow-disk us-east-1/1 latency=10ms for=1s\n\
+    let script = "fault slow-disk 500ms us-east-1/1\nfault slow-disk 10ms us-east-1/1 --for 1s\n\
                   us-east-1 CreateKey\nwait 2s\nus-east-1 CreateKey";
     let experiment = scripted(SEED, script, "nodes = 1").pass();
     let writes = experiment.calls.iter().filter(|call| call.operation == "CreateKey");

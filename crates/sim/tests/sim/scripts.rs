@@ -152,10 +152,10 @@ fn events_and_retries() {
         wait for vote-won us-east-1
         expect us-east-1/leader != $old
         $old attempts=1 ListKeys => not-executed
-        fault answer eu-west-1 answer=KMSInternalException after_change=true times=1
+        fault answer KMSInternalException --region eu-west-1 --after-change --times 1
         eu-west-1 CreateKey
         eu-west-1 ListKeys => Keys.length=2
-        fault outage eu-west-1
+        fault outage eu-west-1 --kms-only
         eu-west-1 ListKeys => ServiceUnavailable";
     let experiment = with_script(script).pass();
     let refused = &experiment.calls[0];
@@ -188,7 +188,7 @@ fn a_slow_monotonic_clock_makes_lease_reads_stale() {
     let script = "
         key = us-east-1 CreateKey
         old = node us-east-1/leader
-        fault clock-rate $old speed=0.1
+        fault clock-rate $old --speed 0.1
         fault cut $old
         within 5s: expect us-east-1/leader != $old
         us-east-1/leader DisableKey KeyId=$key
@@ -196,7 +196,7 @@ fn a_slow_monotonic_clock_makes_lease_reads_stale() {
     let verdict = record(with_script(script)).0;
     assert_eq!(verdict.findings.first().map(|finding| &*finding.check), Some("linearizable"), "{verdict}");
     // Without the slow clock, the same script passes.
-    with_script(&script.replace("fault clock-rate $old speed=0.1", "")).pass();
+    with_script(&script.replace("fault clock-rate $old --speed 0.1", "")).pass();
 }
 
 /// Catches a slow clock that also changes the timers of the other nodes, and Raft state that a script reads wrongly.
@@ -207,7 +207,7 @@ fn a_slow_leader_keeps_its_term_and_lease_while_its_peers_elect_on_time() {
         old = node us-east-1/leader
         $old reads=lease DescribeKey KeyId=$key
         term = $old.term
-        fault clock-rate $old speed=0.05
+        fault clock-rate $old --speed 0.05
         fault cut $old
         within 5s: expect us-east-1/leader.term > $term
         us-east-1/leader DisableKey KeyId=$key
@@ -240,7 +240,7 @@ fn extended_a_hundred_clients_of_one_key_are_decided() {
     with_script(script).pass();
     let stale_read = "
         old = node us-east-1/leader
-        fault clock-rate $old speed=0.05
+        fault clock-rate $old --speed 0.05
         fault cut $old
         within 5s: expect us-east-1/leader != $old
         us-east-1/leader UpdateKeyDescription KeyId=$key Description=last
@@ -268,7 +268,7 @@ fn a_write_is_checked_against_the_latest_state_in_every_read_mode() {
 #[test]
 fn metrics_and_retries_can_be_asserted() {
     let start = "key = us-east-1 CreateKey
-        fault answer us-east-1 answer=KMSInternalException times=1
+        fault answer KMSInternalException --region us-east-1 --times 1
         us-east-1 Encrypt KeyId=$key Plaintext=a => KeyId=$key";
     for (line, status) in [
         ("expect metric availability_percent >= 100", Status::Passed),
@@ -298,7 +298,7 @@ fn stale_decrypts_count_and_idle_time_does_not() {
         blob = us-east-1 Encrypt KeyId=$key Plaintext=hello
         settle
         stale = node us-east-1/follower
-        fault cut $stale for=6s
+        fault cut $stale --for 6s
         us-east-1 DisableKey KeyId=$key
         wait 100ms
         $stale reads=local Decrypt CiphertextBlob=$blob
@@ -329,7 +329,7 @@ fn a_key_that_a_retry_leaks_is_left_behind() {
         all = us-east-1 ListKeys
         us-east-1 Encrypt KeyId=$all.Keys.0.KeyId Plaintext=hello";
     for (lines, verdict) in [(retry, false), (search, true)] {
-        let fault = "fault answer us-east-1 answer=KMSInternalException after_change=true times=1";
+        let fault = "fault answer KMSInternalException --region us-east-1 --after-change --times 1";
         let tables = format!("[[expect]]\nchecker = 'left-behind'\nverdict = '{verdict}'");
         scripted(1, &format!("{fault}\n{lines}"), &tables).pass();
     }

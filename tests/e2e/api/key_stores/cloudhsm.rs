@@ -47,8 +47,7 @@ async fn keys_in_a_cluster_work() {
     wait::until("cluster without keys", wait::LONG, async || (key_count() == 0).then_some(())).await;
 }
 
-/// Catches an accepted trust anchor that is not a certificate or belongs to another cluster. Also catches the rejection
-/// of the empty placeholder certificate that applications send.
+/// Catches an accepted trust anchor that is not a certificate or belongs to another cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn trust_anchors_are_validated() {
     let fixture = Fixture::start(&["--nodes", "1", "--regions", "us-east-1"]).await;
@@ -61,6 +60,7 @@ async fn trust_anchors_are_validated() {
     // These anchors are rejected.
     for (cluster, anchor) in [
         (MOCK_CLUSTER, "none".into()),
+        (MOCK_CLUSTER, pem("")),
         (MOCK_CLUSTER, pem("aGVsbG8=\n")),
         (STRICT_CLUSTER, fixture.trust_anchor("cluster")),
         (STRICT_CLUSTER, pem("")),
@@ -69,11 +69,9 @@ async fn trust_anchors_are_validated() {
         assert_eq!(error, "IncorrectTrustAnchorException", "{cluster}");
     }
     // These anchors are accepted.
-    for (cluster, anchor) in [
-        (MOCK_CLUSTER, fixture.trust_anchor("stranger")),
-        (MOCK_CLUSTER, pem("")),
-        (STRICT_CLUSTER, fixture.trust_anchor("stranger")),
-    ] {
+    for (cluster, anchor) in
+        [(MOCK_CLUSTER, fixture.trust_anchor("stranger")), (STRICT_CLUSTER, fixture.trust_anchor("stranger"))]
+    {
         let store = fixture.create_store(request(cluster, anchor.clone())).await;
         assert_eq!(fixture.describe_store(&store).await["TrustAnchorCertificate"], anchor);
         fixture.ok("DeleteCustomKeyStore", store_request(&store)).await;

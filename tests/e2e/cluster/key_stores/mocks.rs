@@ -97,7 +97,7 @@ async fn a_copy_omits_only_what_is_disposable() {
     cluster.command(&["certs", "rotate"]).await;
     cluster.command(&["add", "us-east-1/2"]).await;
     cluster.command(&["remove", "us-east-1/2"]).await;
-    run(&cluster, "fault", &["store", "forgets"]).await;
+    run(&cluster, "fault", &["store-forgets"]).await;
     let faults = cluster.data().join("key-stores/proxy/faults.json");
     std::fs::write(faults, r#"{"answer":"garbage"}"#).unwrap();
     // Add an unknown entry at every level of the data directory. The copy must report exactly these as omitted.

@@ -99,7 +99,7 @@ pub(super) async fn cover(main_client: &KmsClient) {
     // The leader does not notice that its followers are paused. It still proposes commands, whose outcome is then
     // unknown.
     for node in &others {
-        cluster.command(&["pause", node]).await;
+        cluster.fault(&["pause", node]).await;
     }
     let isolated = KmsClient { read_mode: Some("local"), ..client_of(&leader) };
     let writes = requests.iter().filter(|(name, _)| !is_read_only(name));
@@ -117,8 +117,8 @@ pub(super) async fn cover(main_client: &KmsClient) {
     // A node that cannot connect to its leader proposes nothing, so its requests definitely fail.
     let leader = cluster.leader().await;
     let others: Vec<_> = (1..=3).map(|id| format!("{FIRST_REGION}/{id}")).filter(|node| *node != leader).collect();
-    cluster.command(&["kill", &others[1]]).await;
-    cluster.command(&["kill", &leader]).await;
+    cluster.fault(&["kill", &others[1]]).await;
+    cluster.fault(&["kill", &leader]).await;
     let isolated = client_of(&others[0]);
 
     // Until the node has seen its connection close, it forwards a write, whose outcome is then unknown.
@@ -135,7 +135,7 @@ pub(super) async fn cover(main_client: &KmsClient) {
     join_all(timeout_checks).await;
 
     // GenerateRandom needs only one running node, so it fails only after the last one is killed.
-    cluster.command(&["kill", &others[0]]).await;
+    cluster.fault(&["kill", &others[0]]).await;
     let random = json!({"NumberOfBytes": 8});
     kms.assert_error("GenerateRandom", random, "DependencyTimeoutException").await;
 }

@@ -210,7 +210,7 @@ fn an_outdated_host_loses_no_key() {
         added.create_key().send().await.unwrap();
         // A backup that is taken on the outdated host includes the new Region.
         let backup = path_string(&site.path("backup"));
-        let copied = run_ok(&["cluster", "copy", "--archive", "--output", &backup, "--data", &third_data], "");
+        let copied = run_ok(&["cluster", "backup", "--archive", "--output", &backup, "--data", &third_data], "");
         assert!(copied.contains("ap-south-1 (1 key)"), "{copied}");
 
         // Restore the backup into new data directories, and start the first Region from them.

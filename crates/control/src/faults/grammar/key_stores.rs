@@ -1,5 +1,4 @@
-//! The `keyrum fault store-*` subcommands, which inject faults into the mock key stores, and their hidden alias
-//! `keyrum fault store`.
+//! The `keyrum fault store-*` subcommands, which inject faults into the mock key stores.
 
 use std::time::Duration;
 
@@ -79,14 +78,14 @@ impl MockStoreFault {
 pub(super) struct StoreSelector {
     /// Inject the fault into only one of the two mock key stores
     #[arg(long, value_enum)]
-    pub(super) only: Option<MockStoreKind>,
+    only: Option<MockStoreKind>,
     #[command(flatten)]
-    pub(super) common: CommonFaultArgs,
+    common: CommonFaultArgs,
 }
 
 impl StoreSelector {
     /// Returns the specification of `fault` for the selected stores, and the flags that all faults share.
-    pub(super) fn into_fault_spec(self, fault: KeyStoreFault) -> (FaultSpec, CommonFaultArgs) {
+    fn into_fault_spec(self, fault: KeyStoreFault) -> (FaultSpec, CommonFaultArgs) {
         let only = self.only.map(|only| match only {
             MockStoreKind::Proxy => MockStore::Proxy,
             MockStoreKind::Hsm => MockStore::Hsm,
@@ -95,68 +94,11 @@ impl StoreSelector {
     }
 }
 
-/// The arguments of `keyrum fault store`, an alias for the `store-*` subcommands.
-#[derive(Debug, Args)]
-pub(super) struct StoreFaultAlias {
-    /// Fault to inject into the mock key stores
-    ///
-    /// `slow=DURATION` delays responses. Keyrum waits 250 ms for an XKS proxy and 2 s for an HSM.
-    ///
-    /// `refuses` or `refuses=ERROR` rejects every request.
-    ///
-    /// `garbage` returns responses that are not JSON.
-    ///
-    /// `wrong-integrity` corrupts ciphertexts in transit.
-    ///
-    /// `forgets` or `forgets=KEY` reports keys as not found.
-    ///
-    /// `rotates` or `rotates=KEY` replaces the material of external keys, so that they cannot decrypt older
-    /// ciphertexts.
-    ///
-    /// `locks-out` prevents the HSM's crypto user from logging in.
-    ///
-    /// `dies` makes the key store crash in the middle of every request.
-    #[arg(value_parser = parse_store_fault,
-          value_name = "slow=DURATION|refuses|garbage|wrong-integrity|forgets|rotates|locks-out|dies")]
-    pub(super) fault: KeyStoreFault,
-    #[command(flatten)]
-    pub(super) stores: StoreSelector,
-}
-
 /// One of the two mock key stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum MockStoreKind {
+enum MockStoreKind {
     /// The mock external key store (XKS) proxy
     Proxy,
     /// The mock hardware security module (HSM)
     Hsm,
-}
-
-/// Parses the `NAME` or `NAME=VALUE` argument of `keyrum fault store`.
-fn parse_store_fault(text: &str) -> Result<KeyStoreFault, String> {
-    let (word, value) = match text.split_once('=') {
-        Some((word, value)) => (word, Some(value)),
-        None => (text, None),
-    };
-    let key = || value.map(str::to_owned);
-
-    match (word, value) {
-        ("slow", Some(by)) => {
-            Ok(KeyStoreFault::StoreSlow { by_ms: u64::try_from(parse_delay(by)?.as_millis()).unwrap_or(u64::MAX) })
-        }
-        ("refuses", None) => Ok(KeyStoreFault::StoreRefuses { error: None }),
-        ("refuses", Some(name)) => {
-            Ok(KeyStoreFault::StoreRefuses { error: Some(InjectedError::try_from(name.to_owned())?) })
-        }
-        ("forgets", _) => Ok(KeyStoreFault::StoreForgets { key: key() }),
-        ("rotates", _) => Ok(KeyStoreFault::StoreRotates { key: key() }),
-        ("garbage", None) => Ok(KeyStoreFault::StoreGarbage),
-        ("wrong-integrity", None) => Ok(KeyStoreFault::StoreWrongIntegrity),
-        ("locks-out", None) => Ok(KeyStoreFault::StoreLocksOut),
-        ("dies", None) => Ok(KeyStoreFault::StoreDies),
-        _ => Err("expected slow=DURATION (such as slow=300ms), refuses, refuses=ERROR (such as \
-             refuses=ThrottlingException), garbage, wrong-integrity, forgets, forgets=KEY, rotates, rotates=KEY, \
-             locks-out or dies"
-            .to_owned()),
-    }
 }

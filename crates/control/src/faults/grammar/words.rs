@@ -30,7 +30,7 @@ pub fn parse(words: &[String]) -> Result<FaultRequest, String> {
             None => cause,
         }
     })?;
-    let request = fault.into_request()?;
+    let request = fault.into_request();
     request.validate().map_err(|error| error.cause())?;
     Ok(request)
 }

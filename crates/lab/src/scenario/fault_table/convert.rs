@@ -146,12 +146,12 @@ impl FaultTable {
 
     /// Returns the fault's description: its name, its targets and its settings, in the syntax in which it was written.
     fn text(&self) -> Vec<Word> {
-        let is_older = self.syntax == Syntax::Fields;
+        let is_table = self.syntax == Syntax::Fields;
         let target = |end| Word::Target { end, written: None };
         let mut words = vec![Word::Fixed(self.name.clone()), target(End::Near), target(End::Far)];
 
         let setting_word = |name: &str, value: &str| match value {
-            _ if is_older => Word::Fixed(format!("{name}={value}")),
+            _ if is_table => Word::Fixed(format!("{name}={value}")),
             "true" => Word::Fixed(format!("--{}", name.replace('_', "-"))),
             _ => Word::Fixed(format!("--{} {value}", name.replace('_', "-"))),
         };

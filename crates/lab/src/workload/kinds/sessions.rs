@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{alias_moves, key_lifecycle};
 use crate::experiment::Outcome;
 use crate::workload::client::WorkloadClient;
+use crate::workload::worker::WORKLOAD_ERRORS;
 use crate::workload::{SharedState, Worker};
 
 /// The number of its newest keys that a client works on.
@@ -77,7 +78,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                 }
             }
         }
-        worker.check_rejections(&mut client, "session-order", &EXPECTED_ERRORS);
+        worker.check_rejections(&mut client, WORKLOAD_ERRORS, &EXPECTED_ERRORS);
         worker.pause(&mut client).await;
     }
 
