@@ -4,6 +4,7 @@ use std::fmt;
 use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
+use keyrum_lab::scenario::ScenarioError;
 
 use crate::Failure;
 
@@ -32,6 +33,8 @@ pub(crate) fn of(failure: &Failure) -> ExitCode {
     match failure.downcast_ref::<DistinctFailure>() {
         Some(DistinctFailure::Usage(_)) => ExitCode::from(2),
         Some(DistinctFailure::Interrupted) => ExitCode::from(INTERRUPTED),
+        // Status 1 would read as a run that has failed, which a scenario may be meant to provoke.
+        None if failure.is::<ScenarioError>() => ExitCode::from(2),
         None => ExitCode::FAILURE,
     }
 }

@@ -27,7 +27,7 @@ fn every_command_takes_a_name() {
         ("list bridge", 0, "keyrum lab sim bridge --without pre-vote --seed 1"),
         ("list bridge", 0, "The returning pair forces an election."),
         ("report bridge", 1, "lab sim bridge --output"),
-        ("sim brigde", 1, "such as bridge"),
+        ("sim brigde", 2, "such as bridge"),
         ("sweep bridge", 2, "--vary"),
     ] {
         let (code, text) = lab(directory.path(), arguments);
@@ -104,8 +104,8 @@ fn the_answer_comes_from_the_run() {
         ("sim fresh-read --set nodes=2", 3, "read on the cut-off leader not reached"),
         ("sim event-faults --minutes 0.1 --faults none", 0, "did not reach the question"),
         ("sim bit-flip --seeds 1", 0, "the damaged node detected it"),
-        ("sim resultless.toml", 1, "this line has no result"),
-        ("sim wrong.toml", 1, "did you mean failover_ms"),
+        ("sim resultless.toml", 2, "this line has no result"),
+        ("sim wrong.toml", 2, "did you mean failover_ms"),
         ("sim quorum-loss --metric failover", 2, "did you mean failover_ms"),
     ] {
         let (code, text) = lab(directory, arguments);

@@ -84,19 +84,19 @@ fn a_power_loss_without_the_library_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("scenario.toml");
     std::fs::write(&file, BLACKOUT).unwrap();
-    let lab = |args: &[&str]| {
+    let lab = |args: &[&str], exit_code| {
         let mut lab = Command::new(keyrum());
         let output = lab.args(["lab", "run"]).arg(&file).args(args).output();
         let output = output.unwrap();
-        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
         let stderr = lossy_text(&output.stderr);
         assert!(!stderr.contains("starting 3 nodes"), "{stderr}");
         assert!(stderr.contains("cargo build --package keyrum-powerloss"), "{stderr}");
         stderr
     };
-    assert!(lab(&[]).contains("--power-loss LIBRARY"));
-    assert!(lab(&["--power-loss", "no-such.so"]).contains("no-such.so"));
-    assert!(lab(&["--power-loss", keyrum().to_str().unwrap()]).contains("not the power-loss library"));
+    assert!(lab(&[], 2).contains("--power-loss LIBRARY"));
+    assert!(lab(&["--power-loss", "no-such.so"], 1).contains("no-such.so"));
+    assert!(lab(&["--power-loss", keyrum().to_str().unwrap()], 1).contains("not the power-loss library"));
 
     // A cluster that is not a test cluster must reject `--power-loss`.
     let config = dir.path().join("topology.toml");
