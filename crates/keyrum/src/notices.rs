@@ -47,9 +47,8 @@ pub(crate) fn warn_about_unknown<'a>(regions: impl IntoIterator<Item = &'a Regio
 /// Prints the cluster that a command acts on, if the command can destroy data or stop nodes.
 pub(crate) async fn print_target(command: &CliCommand) {
     let target = match command {
-        CliCommand::Test(Test::Reset(target)) | CliCommand::Clock(Clock::Level(target)) => {
-            describe_control_target(target).await
-        }
+        CliCommand::Test(Test::Reset(args)) => describe_control_target(&args.cluster).await,
+        CliCommand::Clock(Clock::Level(target)) => describe_control_target(target).await,
         CliCommand::Test(Test::Restore(args)) => describe_control_target(&args.cluster).await,
         CliCommand::Clock(Clock::Advance(args)) => describe_control_target(&args.cluster).await,
         CliCommand::Clock(Clock::Accept(args)) => describe_running_cluster(&args.cluster).await,
