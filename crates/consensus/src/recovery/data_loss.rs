@@ -30,10 +30,10 @@
 //! passes these checks once the leader's log is as long as its own, or if it becomes the leader itself. It then serves
 //! reads until a comparison of state digests stops it, and that stop lasts only until its next start.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyrum_peers::{CallError, RpcKind};
+use keyrum_peers::RpcKind;
 use keyrum_store::Store;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, NodeId};
@@ -266,18 +266,15 @@ impl Inner {
         let other_nodes = self.config.peers.keys().filter(|node| **node != me);
         let query = |node: NodeId| async move {
             let peer = self.directory.request_client(node);
-            match peer.call_with_slack(RpcKind::Voters, &(), VOTERS_QUERY_TIMEOUT).await {
-                Ok(voters) => Some(voters),
-                // An older version does not support this RPC.
-                Err(CallError::Failed { .. }) => Some(BTreeSet::new()),
-                Err(CallError::Unreachable { .. } | CallError::NoResponse { .. }) => None,
-            }
+            // An error is no answer: a peer that has stopped itself may be the only one that knows this node.
+            let voters = peer.call_with_slack(RpcKind::Voters, &(), VOTERS_QUERY_TIMEOUT).await.ok()?;
+            Some((node, voters))
         };
         let queries = other_nodes.copied().map(query);
-        let responses: Vec<BTreeSet<NodeId>> =
+        let responses: BTreeMap<NodeId, BTreeSet<NodeId>> =
             futures_util::future::join_all(queries).await.into_iter().flatten().collect();
 
-        if responses.iter().any(|voters| voters.contains(&me)) {
+        if responses.values().any(|voters| voters.contains(&me)) {
             CodeProbe::VoterWithoutData.hit();
             self.stop(format!(
                 "node {me} is a voter in its Region but has no data: the data is lost or is on another host. The node \
@@ -287,9 +284,11 @@ impl Inner {
             return true;
         }
 
-        // If this node was ever made a voter, every majority includes a node that knows it.
-        let voter_count = responses.iter().map(BTreeSet::len).max().unwrap_or(0);
-        if responses.len() <= voter_count / 2 {
+        // If this node was ever made a voter, every majority of the voters includes a node that knows it. A learner or
+        // another node without data need not know, so its response does not count.
+        let voter_count = responses.values().map(BTreeSet::len).max().unwrap_or(0);
+        let responding_voters = responses.iter().filter(|(node, voters)| voters.contains(node)).count();
+        if responding_voters <= voter_count / 2 {
             return false;
         }
 

@@ -182,3 +182,51 @@ async fn a_voter_without_data_stops() {
     assert_eq!(wait_for_stop_reason(&fourth).await, reason);
     create_key(&restarted[0], 1).await.unwrap();
 }
+
+/// Starts three initial members, adds node 4 as a voter, and then stops that node and empties its disk.
+async fn start_with_emptied_voter(cluster: &Cluster) -> Vec<Group> {
+    let groups = cluster.start_all().await;
+    let fourth = cluster.start(4).await;
+    groups[0].add_learner(4, fourth.peer_addr().to_string(), None).await.unwrap();
+    groups[0].promote(4, None).await.unwrap();
+    eventually("node 3 knows the new voter", async || groups[2].status().voters.contains(&4)).await;
+
+    fourth.shutdown().await;
+    cluster.replace_disk(4, SimDisk::new());
+    groups
+}
+
+/// Starts the emptied node 4 and then node 3, and asserts that node 4 has waited for node 3's response.
+async fn assert_emptied_voter_stops(cluster: &Cluster) {
+    let fourth = cluster.start(4).await;
+    let _third = cluster.start(3).await;
+
+    let reason = wait_for_stop_reason(&fourth).await;
+    assert!(reason.contains("node 4 is a voter in its Region but has no data"), "{reason}");
+}
+
+/// Catches a voter without data that takes the error of a stopped peer for the response that it is no voter.
+#[tokio::test(start_paused = true)]
+async fn a_stopped_peer_does_not_admit_a_voter_without_data() {
+    let cluster = Cluster::with_nodes(3);
+    let groups = start_with_emptied_voter(&cluster).await;
+    cluster.inject(1, Fault::SyncFails { after: 0 });
+    let _ = create_key(&groups[1], 0).await;
+    wait_for_stop_reason(&groups[0]).await;
+    stop_together(&groups[1..]).await;
+
+    assert_emptied_voter_stops(&cluster).await;
+}
+
+/// Catches a voter without data that is admitted by a peer which has no data either, and therefore knows no voters.
+#[tokio::test(start_paused = true)]
+async fn a_peer_without_data_does_not_admit_a_voter_without_data() {
+    let cluster = Cluster::with_nodes(3);
+    let groups = start_with_emptied_voter(&cluster).await;
+    stop_together(&groups).await;
+    cluster.replace_disk(2, SimDisk::new());
+    let second = cluster.start(2).await;
+    assert!(second.status().voters.is_empty());
+
+    assert_emptied_voter_stops(&cluster).await;
+}
