@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Records a small data directory of a release, for the test in tests/e2e/cluster/released_data.rs.
 
-    tests/released/record.py VERSION BINARY
+    tests/released/record.py VERSION BINARY [--three-nodes]
 
 Writes the directory to data/VERSION.tar.gz, because Git keeps neither its file modes nor its empty directories.
 data/VERSION.json lists KMS calls, with the response fields that every later version must return too.
+With --three-nodes, the first Region has three nodes, and the files are named VERSION-three-nodes.
 """
 
 import argparse
@@ -24,11 +25,16 @@ from typing import Any
 DATA = Path(__file__).resolve().parent / "data"
 FIRST, SECOND = "us-east-1", "eu-west-1"
 MESSAGE = base64.b64encode(b"written by a release").decode()
-TOPOLOGY = f"""
+
+
+def topology(first_region_nodes: int) -> str:
+    """Return the topology of two Regions, of which the second has one node."""
+    nodes = ", ".join(f"{{ id = {node} }}" for node in range(1, first_region_nodes + 1))
+    return f"""
 port = 0
 credentials = "any"
 snapshot_entries = 5
-region = [{{ name = "{FIRST}", nodes = [{{ id = 1 }}] }}, {{ name = "{SECOND}", nodes = [{{ id = 1 }}] }}]
+region = [{{ name = "{FIRST}", nodes = [{nodes}] }}, {{ name = "{SECOND}", nodes = [{{ id = 1 }}] }}]
 """
 
 
@@ -121,6 +127,12 @@ def write_keys(kms: Recorder, alias: str) -> None:
     kms.record_ciphertext(FIRST, SECOND, KeyId=key)
 
 
+def record_key_lists(kms: Recorder) -> None:
+    """Record the keys of each Region."""
+    for region in (FIRST, SECOND):
+        kms.record("ListKeys", "Keys", region)
+
+
 def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     """Remove the name and ID of the user who recorded a file."""
     member.uid = member.gid = 0
@@ -133,32 +145,38 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Records a small data directory of a release.")
     parser.add_argument("version")
     parser.add_argument("binary", type=Path)
+    parser.add_argument("--three-nodes", action="store_true", help="give the first Region three nodes")
     arguments = parser.parse_args()
-    if (DATA / f"{arguments.version}.json").exists():
-        parser.error(f"{arguments.version} is already recorded, and later versions must open that data")
+    recording = arguments.version + ("-three-nodes" if arguments.three_nodes else "")
+    if (DATA / f"{recording}.json").exists():
+        parser.error(f"{recording} is already recorded, and later versions must open that data")
 
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        (directory / "topology.toml").write_text(TOPOLOGY)
+        (directory / "topology.toml").write_text(topology(3 if arguments.three_nodes else 1))
         kms = Recorder(arguments.binary.resolve(), directory)
 
         # The first keys end up in snapshots, and the others only in the logs of a killed process.
         with kms.running("cluster", "up", "--config", "topology.toml", stop=signal.SIGTERM):
             write_keys(kms, "alias/snapshot")
             wait_for("a snapshot", lambda: list(directory.glob(f"data/{FIRST}/**/*.snap")))
-        with kms.running("dev", "--port", "0", "--nodes", "1", stop=signal.SIGKILL):
-            write_keys(kms, "alias/log")
-            for region in (FIRST, SECOND):
-                kms.record("ListKeys", "Keys", region)
+            if arguments.three_nodes:
+                record_key_lists(kms)
 
-        # This file describes the killed process, with its ID and this machine's paths.
-        (directory / "data/run.json").unlink()
-        with tarfile.open(DATA / f"{arguments.version}.tar.gz", "w:gz", format=tarfile.USTAR_FORMAT) as archive:
+        if not arguments.three_nodes:
+            with kms.running("dev", "--port", "0", "--nodes", "1", stop=signal.SIGKILL):
+                write_keys(kms, "alias/log")
+                record_key_lists(kms)
+
+            # This file describes the killed process, with its ID and this machine's paths.
+            (directory / "data/run.json").unlink()
+
+        with tarfile.open(DATA / f"{recording}.tar.gz", "w:gz", format=tarfile.USTAR_FORMAT) as archive:
             archive.add(directory / "data", "data", filter=without_owner)
 
     lines = ",\n".join(map(json.dumps, kms.calls))
-    (DATA / f"{arguments.version}.json").write_text(f"[\n{lines}\n]\n")
-    print(f"Wrote {arguments.version}.tar.gz and {arguments.version}.json to {DATA}")
+    (DATA / f"{recording}.json").write_text(f"[\n{lines}\n]\n")
+    print(f"Wrote {recording}.tar.gz and {recording}.json to {DATA}")
 
 
 if __name__ == "__main__":

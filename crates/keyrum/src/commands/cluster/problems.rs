@@ -11,6 +11,9 @@ use keyrum_types::{Region, UnixMillis};
 
 use super::readiness;
 
+/// The feature level of a Region until its first leader raises it.
+const NEW_REGION_LEVEL: u32 = 1;
+
 /// Returns a line about the messages that `region` has not yet delivered to another Region. A channel carries the
 /// replication messages from one Region to another.
 fn describe_backlog(region: &Region, channel: &ChannelStatus) -> String {
@@ -76,7 +79,8 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
     text
 }
 
-/// Describes missing links within a Region, undelivered messages between Regions, and Regions in which no node responds.
+/// Describes missing links within a Region, outdated feature levels, undelivered messages between Regions, and Regions in
+/// which no node responds.
 fn describe_region_problems(reports: &[NodeReport]) -> String {
     let (mut text, mut seen_broken_channels) = (String::new(), BTreeSet::new());
     let regions: BTreeSet<Region> = reports.iter().map(|report| report.node.region.clone()).collect();
@@ -87,6 +91,8 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
         if !missing_links.is_empty() {
             text.push_str(&format!("{missing_links}\n"));
         }
+
+        text.extend(describe_feature_level(reports, region));
 
         let leader = best_informed(statuses_in(reports, region));
         let channels = leader.map_or(&[][..], |status| &status.channels);
@@ -104,6 +110,28 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
         }
     }
     text
+}
+
+/// Returns a line about a Region's feature level, if the binary of one of its nodes supports a higher one.
+fn describe_feature_level(reports: &[NodeReport], region: &Region) -> Option<String> {
+    let statuses = statuses_in(reports, region);
+    let level = statuses.iter().filter_map(|status| status.feature_level).max()?;
+    let supported = statuses.iter().filter_map(|status| status.supported_feature_level).max()?;
+    if level >= supported || level == NEW_REGION_LEVEL {
+        return None;
+    }
+
+    let holds_back = |report: &&NodeReport| {
+        report.node.region == *region
+            && report.status.as_ref().is_none_or(|s| s.stopped.is_some() || s.supported_feature_level < Some(supported))
+    };
+    let nodes = Vec::from_iter(reports.iter().filter(holds_back).map(|report| report.node.to_string()));
+    let next_step = if nodes.is_empty() {
+        "its leader raises the level once it reaches every node".to_owned()
+    } else {
+        format!("start or upgrade {} to raise the level", nodes.join(", "))
+    };
+    Some(format!("{region}: runs at feature level {level}, although its binary supports level {supported}; {next_step}\n"))
 }
 
 /// Describes the nodes whose addition or removal is unfinished.
