@@ -226,7 +226,8 @@ async fn a_rotation_waits_for_every_node_and_fails_no_request() {
 
     // The destroyed version is gone from the key file, nothing needs it, and the log entries that used it are purged.
     let current_key_file = read_key_file(&cluster, FIRST_REGION);
-    let secret = original_key_file.lines().find_map(|line| line.strip_prefix("key ")).unwrap();
+    let secret =
+        original_key_file.lines().find_map(|line| line.strip_prefix("version 1 ")?.rsplit(' ').next()).unwrap();
     assert!(
         !current_key_file.contains(secret.trim_end_matches('=')) && !current_key_file.contains("version 1 "),
         "{secret}"

@@ -47,12 +47,12 @@ fn secret_file(cluster: &Cluster, region: &str, name: &str) -> PathBuf {
     cluster.data().join(region).join(name)
 }
 
-/// Returns the secrets in the given key files: the rest of each line that starts with `key `.
+/// Returns the secrets in the given key files: the last word of each line that starts with `key` or `version`.
 fn secrets(files: &[PathBuf]) -> Vec<String> {
     let text = files.iter().map(|file| fs::read_to_string(file).unwrap());
     let text = text.collect::<String>();
-    let lines = text.lines().filter(|line| line.starts_with("key "));
-    lines.map(|line| line["key ".len()..].to_owned()).collect()
+    let lines = text.lines().filter(|line| line.starts_with("key ") || line.starts_with("version "));
+    lines.map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect()
 }
 
 /// Creates a key, and returns a ciphertext that was encrypted under it.

@@ -153,7 +153,7 @@ async fn keys_that_exist_only_in_memory_are_not_discarded() {
     assert_output(&domain_key(&cluster, &args).await, FAILS, &["cannot be used"]);
     let args = [&args[..], &["--running"]].concat();
     assert_output(&domain_key(&cluster, &args).await, SUCCEEDS, &["version 1"]);
-    let secret = intact_text.lines().last().unwrap().strip_prefix("key ").unwrap();
+    let secret = intact_text.lines().find_map(|line| line.strip_prefix("version 1 ")?.rsplit(' ').next()).unwrap();
     assert!(fs::read_to_string(&to).unwrap().contains(secret));
     for node in ["us-east-1/1", "us-east-1/2", "us-east-1/3"] {
         assert!(!cluster.node_output(node).contains(secret));

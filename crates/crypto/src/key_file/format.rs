@@ -1,8 +1,7 @@
 //! Parses and renders the text of domain key files and key backups.
 //!
-//! Format 1 holds a single version, in three lines: `keyrum-domain-key 1`, `fingerprint F`, `key SECRET`. It is written
-//! whenever the file is not locked and has only the first version, so that older Keyrum releases can read it. Format 2
-//! has one line per version:
+//! Format 1 holds a single version, in three lines: `keyrum-domain-key 1`, `fingerprint F`, `key SECRET`. Only releases
+//! before 2.0.0 write it. Format 2 has one line per version:
 //!
 //! ```text
 //! keyrum-domain-key 2
@@ -240,11 +239,6 @@ impl KeyFileContents {
     pub(super) fn render(&self, entropy: &dyn Entropy) -> Zeroizing<Vec<u8>> {
         let mut text = KeyFileWriter::new(SecretKind::DomainKey.header_prefix());
         let fingerprint = self.fingerprint;
-        if let Some(secret) = self.format_1_secret() {
-            text.append(format_args!("1\nfingerprint {fingerprint}\nkey "));
-            text.append_secret(secret.expose());
-            return text.0;
-        }
         text.append(format_args!("2\nfingerprint {fingerprint}\n"));
         if let Some(lock) = &self.lock {
             text.append(format_args!("region {}\nlock {}\n", lock.region, lock.lock));
@@ -273,14 +267,6 @@ impl KeyFileContents {
         match &self.lock {
             None => text.append_secret(secret),
             Some(lock) => text.append_secret(&lock.seal(label, secret, entropy)),
-        }
-    }
-
-    /// Returns the first version if it is the only one and the file is not locked, which is when format 1 applies.
-    fn format_1_secret(&self) -> Option<&DomainSecret> {
-        match self.versions.len() {
-            1 if self.lock.is_none() => self.versions.get(&FIRST_DOMAIN_KEY_VERSION),
-            _ => None,
         }
     }
 

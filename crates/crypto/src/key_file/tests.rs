@@ -1,7 +1,7 @@
 //! Tests of key files on a real file system.
 //!
-//! A domain key file has *format 1* while it holds only version 1 in plaintext. Otherwise it has *format 2*, which has
-//! one line per version and ends with a checksum.
+//! A domain key file has *format 2*, which has one line per version and ends with a checksum. *Format 1* is only read, and
+//! holds version 1 in plaintext.
 
 mod backups;
 mod locks;
@@ -14,6 +14,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 
 use super::disk::{KeyFilePath, OldContents};
 use super::format::KeyFileContents;
@@ -164,12 +167,32 @@ fn key_files_work_without_hard_links() {
     assert_eq!(dir.other_files(), [""; 0]);
 }
 
+/// Creates a domain key file of format 1, and returns its text.
+fn create_format_1(dir: &TestDir) -> String {
+    let created = create_domain_key(&dir.file(), &entropy()).ok().unwrap();
+    let key = STANDARD.encode(all_secrets(&created)[0].1);
+    let text = format!("keyrum-domain-key 1\nfingerprint {}\nkey {key}\n", created.fingerprint());
+    fs::write(dir.file(), &text).unwrap();
+    text
+}
+
+/// Catches a file of format 1 that cannot be read, or that loses its key when a version is added.
+#[test]
+fn format_1_is_read_and_rewritten_as_format_2() {
+    let dir = TestDir::new();
+    create_format_1(&dir);
+    let (file, before) = open(&dir);
+
+    file.get_or_generate(2, &entropy()).ok().unwrap();
+    assert!(fs::read_to_string(dir.file()).unwrap().starts_with("keyrum-domain-key 2\n"));
+    assert_eq!(all_secrets(&open(&dir).1)[..1], all_secrets(&before));
+}
+
 /// Catches a corrupt file that loads as a different key, and an error that reveals the key.
 #[test]
 fn corrupt_files_are_rejected_without_revealing_the_key() {
     let dir = TestDir::new();
-    create_domain_key(&dir.file(), &entropy()).ok().unwrap();
-    let good = fs::read_to_string(dir.file()).unwrap();
+    let good = create_format_1(&dir);
     let key = good.lines().last().unwrap().strip_prefix("key ").unwrap();
     let swapped = [&key[4..8], &key[..4], &key[8..]].concat();
     for (bad, expected) in [
@@ -192,13 +215,13 @@ fn corrupt_files_are_rejected_without_revealing_the_key() {
     assert!(matches!(dir_as_file, Err(KeyFileError::Unusable { .. })));
 }
 
-/// Catches versions that are lost, changed or swapped in the file, a single-version file that older releases cannot
-/// read, and a fingerprint or token key that changes when the first version is removed.
+/// Catches versions that are lost, changed or swapped in the file, and a fingerprint or token key that changes when
+/// the first version is removed.
 #[test]
 fn versions_can_be_added_and_removed() {
     let (dir, entropy) = (TestDir::new(), entropy());
     let created = create_domain_key(&dir.file(), &entropy).ok().unwrap();
-    let format_1 = fs::read(dir.file()).unwrap();
+    let original = fs::read(dir.file()).unwrap();
     let (file, _) = open(&dir);
     // Add versions 2 and 3. Repeating a call changes nothing.
     let second = add_version(&file, 2, &entropy).ok().unwrap();
@@ -237,11 +260,11 @@ fn versions_can_be_added_and_removed() {
     assert!(matches!(error, KeyFileError::LastVersion { version: 3, .. }), "{error}");
     assert_eq!(all_secrets(&open(&dir).1), [secret_of(3, &other)]);
 
-    // With only version 1 in it again, the file returns to format 1.
+    // With only version 1 in it again, the file has its original text.
     let first = DomainSecret::from_bytes(zeroize::Zeroizing::new(first.1));
     file.put(1, &first).unwrap();
     file.remove(3).unwrap();
-    assert_eq!(fs::read(dir.file()).unwrap(), format_1);
+    assert_eq!(fs::read(dir.file()).unwrap(), original);
     assert_eq!(dir.other_files(), [""; 0]);
 }
 
