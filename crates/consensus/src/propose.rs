@@ -313,7 +313,7 @@ impl Group {
         sent: &mut bool,
         span: &Span,
     ) -> Result<(LogIndex, Applied), ProposeError> {
-        let mut traceparent = span.traceparent();
+        let traceparent = span.traceparent();
         let mut leaders = self.inner.leadership.watch_leader();
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
@@ -329,7 +329,7 @@ impl Group {
                 continue;
             };
             // Pinned here, or the future would hold a copy at each level that takes it by value.
-            let attempt = std::pin::pin!(self.submit_to(leader, &proposal, deadline, span, &mut traceparent));
+            let attempt = std::pin::pin!(self.submit_to(leader, &proposal, deadline, span, traceparent.as_ref()));
             let Some((response, refusal_time)) = until_new_leader(&mut leaders, attempt).await else {
                 // A new leader was elected, but the previous one may have appended the proposal.
                 CodeProbe::ProposalOutlivesLeader.hit();
@@ -356,15 +356,15 @@ impl Group {
         }
     }
 
-    /// Submits a proposal to one leader. Clears `traceparent`, the tracing context, if that leader is too old to accept
-    /// it. If another node refuses the proposal, also returns how long that took, and otherwise zero.
+    /// Submits a proposal to one leader. `traceparent` is the tracing context. If another node refuses the proposal,
+    /// also returns how long that took, and otherwise zero.
     async fn submit_to(
         &self,
         leader: NodeId,
         proposal: &EncodedProposal,
         deadline: Instant,
         span: &Span,
-        traceparent: &mut Option<String>,
+        traceparent: Option<&String>,
     ) -> (ProposeResponse, Duration) {
         if leader == self.inner.config.node {
             let local = self.inner.propose_as_leader(proposal, Some(deadline), span);
@@ -376,18 +376,15 @@ impl Group {
         let sent_at = Instant::now();
         let limit = deadline - sent_at;
         self.inner.proposer.record_sent(1);
-        let response = forward(&peer, proposal, traceparent.as_ref(), limit).await;
+        let response = forward(&peer, proposal, traceparent, limit).await;
         self.inner.proposer.record_result(1, &response);
 
         let response = match response {
             Ok(ProposeResponse::NotLeader) => return (ProposeResponse::NotLeader, sent_at.elapsed()),
             Ok(response) => response,
             Err(CallError::NoResponse { .. }) => ProposeResponse::Unknown,
-            Err(CallError::Unreachable { .. }) => ProposeResponse::NotLeader,
-            Err(CallError::Failed { .. }) => {
-                *traceparent = None;
-                ProposeResponse::NotLeader
-            }
+            // A node fails this RPC only before it proposes anything.
+            Err(CallError::Unreachable { .. } | CallError::Failed { .. }) => ProposeResponse::NotLeader,
         };
         (response, Duration::ZERO)
     }

@@ -11,8 +11,7 @@
 //! vote, and the quorum that elects a new leader overlaps every other quorum.
 //!
 //! openraft's own check is a heartbeat, which waits while the leader or the follower saves a vote or truncates its log.
-//! It is the fallback if the leader has not yet applied an entry of its term, or if no quorum confirms Keyrum's check,
-//! for example because the peers run an older version.
+//! It is the fallback if the leader has not yet applied an entry of its term, or if no quorum confirms Keyrum's check.
 //!
 //! Trade-off: unlike a heartbeat, the check neither renews the lease nor sends the commit index to followers.
 //!
@@ -109,8 +108,7 @@ pub enum ReadError {
     },
 }
 
-/// The body of a `ReadIndex` RPC. Older versions expect a `bool`, which has the same encoding as the first two
-/// variants. They reject the other variants, so those RPCs fail.
+/// The body of a `ReadIndex` RPC. Add variants only at the end.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ReadRequest {
     /// Requests a read index from the leader, which confirms its leadership with a quorum.

@@ -104,7 +104,10 @@ pub enum AdminError {
         message: String,
     },
     /// The response cannot be parsed by this version of Keyrum.
-    #[error("the node at {addr} returned an unexpected response: {cause}")]
+    #[error(
+        "the node at {addr} returned an unexpected response: {cause}; if it runs another version of Keyrum, use that \
+         version's command"
+    )]
     UnexpectedResponse {
         /// The node's admin address.
         addr: String,
@@ -151,8 +154,7 @@ impl AdminClient {
         self.get("/status", LOCAL_TIMEOUT).await
     }
 
-    /// Returns the node's status after it has tested its links, its disk and its Raft task. An older version tests
-    /// nothing, and its status lacks `reaches`.
+    /// Returns the node's status after it has tested its links, its disk and its Raft task.
     pub async fn probe(&self) -> Result<NodeStatus, AdminError> {
         self.get("/status?probe", PROBE_TIMEOUT + LOCAL_TIMEOUT).await
     }
@@ -323,12 +325,9 @@ impl AdminClient {
         self.post("/propagation", query, READ_TIMEOUT).await
     }
 
-    /// Returns the Region's next due dates and message counters, or `None` if the node's version cannot report them.
-    pub async fn clock_outlook(&self, query: &ClockOutlookQuery) -> Result<Option<ClockOutlook>, AdminError> {
-        match self.post("/clock/outlook", query, READ_TIMEOUT).await {
-            Err(AdminError::Rejected { message, .. }) if message.contains("/clock/outlook") => Ok(None),
-            outlook => outlook,
-        }
+    /// Returns the Region's next due dates and message counters.
+    pub async fn clock_outlook(&self, query: &ClockOutlookQuery) -> Result<ClockOutlook, AdminError> {
+        self.post("/clock/outlook", query, READ_TIMEOUT).await
     }
 
     /// Advances the Region's clock in one jump.

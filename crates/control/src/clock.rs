@@ -66,7 +66,7 @@ pub async fn align(cluster: &RunningCluster, only: Option<&Region>) -> ClockRepo
 /// uncommitted in the log. A read does not wait for such a step, but an empty write does.
 async fn offset_ms(client: &RegionClient, target_ms: u64) -> Result<u64, RegionError> {
     let status = client.status().await?;
-    if status.clock_offset_ms >= target_ms || status.feature_level < Some(Feature::Reconciliation.level()) {
+    if status.clock_offset_ms >= target_ms || !Feature::Reconciliation.applies_at(status.feature_level) {
         return Ok(status.clock_offset_ms);
     }
 

@@ -13,7 +13,7 @@ use hyper::Method;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, operation_named};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
-use keyrum_state::{Feature, Stacks};
+use keyrum_state::Stacks;
 use keyrum_types::Region;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -199,7 +199,6 @@ pub struct NodeActionResponse {
     /// A message for the user that describes the result.
     pub message: String,
     /// The node that the action affected, as `REGION/ID`.
-    #[serde(default)]
     pub node: Option<String>,
 }
 
@@ -215,11 +214,9 @@ pub struct SnapshotResponse {
 pub struct ClusterReport {
     /// Every node, ordered by Region.
     pub nodes: Vec<NodeReport>,
-    /// The first Region, which receives unsigned requests. Earlier versions do not report it.
-    #[serde(default)]
+    /// The first Region, which receives unsigned requests.
     pub default_region: Option<Region>,
     /// Whether other AWS Regions start on first use.
-    #[serde(default)]
     pub first_use: bool,
     /// Whether the cluster's data need not last.
     #[serde(default)]
@@ -253,23 +250,13 @@ impl Controller {
         }
     }
 
-    /// Compares the Regions with each other. `nodes` is a recent result of [`status`](Self::status). A remote cluster
-    /// whose version lacks this operation reports no problems.
+    /// Compares the Regions with each other. `nodes` is a recent result of [`status`](Self::status).
     pub async fn consistency(&self, nodes: &[NodeReport]) -> Result<ConsistencyReport, ControlError> {
-        // Every binary that supports this feature level also serves the `consistency` route.
-        let has_consistency_route = |node: &NodeReport| {
-            node.status
-                .as_ref()
-                .is_some_and(|status| status.supported_feature_level >= Some(Feature::IdentityMerge.level()))
-        };
         match self {
             Self::Local(local) => {
                 consistency::compare(&local.find().await?, nodes).await.map_err(ControlError::conflict)
             }
-            Self::Remote(url) if nodes.iter().any(has_consistency_route) => {
-                url.call(Method::GET, "consistency", None).await
-            }
-            Self::Remote(_) => Ok(ConsistencyReport { problems: Vec::new() }),
+            Self::Remote(url) => url.call(Method::GET, "consistency", None).await,
         }
     }
 
@@ -277,13 +264,7 @@ impl Controller {
     pub async fn probe(&self) -> Result<ProbeReport, ControlError> {
         match self {
             Self::Local(local) => Ok(fault_tolerance::check_cluster(&local.find().await?).await),
-            Self::Remote(url) => match url.call(Method::POST, "probe", None).await {
-                Err(ControlError::NotFound(_)) => {
-                    let note = format!("{url} runs an earlier version, so no link or disk was probed");
-                    Ok(ProbeReport { problems: Vec::new(), unchecked: vec![note] })
-                }
-                report => report,
-            },
+            Self::Remote(url) => url.call(Method::POST, "probe", None).await,
         }
     }
 

@@ -15,7 +15,7 @@ use keyrum_types::{NodeId, Region};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::admin_client::AdminClient;
+use crate::admin_client::{AdminClient, AdminError};
 use crate::discovery::RunningCluster;
 use crate::membership::{GroupStatus, election_wait};
 use crate::status::best_informed;
@@ -31,8 +31,6 @@ const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub struct ProbeReport {
     /// One message for each Region that does not keep the promise, with the cause and the next step.
     pub problems: Vec<String>,
-    /// One message for each part of the promise that could not be checked.
-    pub unchecked: Vec<String>,
 }
 
 /// Why a Region does not pass.
@@ -46,13 +44,8 @@ enum Problem {
 /// Checks every Region of a cluster.
 pub async fn check_cluster(cluster: &RunningCluster) -> ProbeReport {
     let regions = cluster.order.iter().map(|region| check_cluster_region(cluster, region));
-
-    let mut all = ProbeReport::default();
-    for report in join_all(regions).await {
-        all.problems.extend(report.problems);
-        all.unchecked.extend(report.unchecked);
-    }
-    all
+    let problems = join_all(regions).await.into_iter().flat_map(|report| report.problems);
+    ProbeReport { problems: problems.collect() }
 }
 
 /// Checks one Region of a cluster.
@@ -70,8 +63,8 @@ pub async fn check_region(
     let started = Instant::now();
     loop {
         let group = GroupStatus::query(region, nodes()).await.probe().await;
-        let cut_off = &cut_off_from_clients(&group).await | cut_by_network;
-        let problems = match judge(region, group.statuses(), &cut_off) {
+        let cut_off = cut_off_from_clients(region, &group).await;
+        let problems = match cut_off.and_then(|cut_off| judge(region, group.statuses(), &(&cut_off | cut_by_network))) {
             Ok(()) => Vec::new(),
             Err(Problem::NoCommonLeader(_)) if started.elapsed() < election_wait(group.statuses()) => {
                 sleep(ELECTION_POLL_INTERVAL).await;
@@ -79,44 +72,45 @@ pub async fn check_region(
             }
             Err(Problem::NoCommonLeader(message) | Problem::Lasting(message)) => vec![message],
         };
-
-        let older = group.statuses().iter().filter(|status| status.reaches.is_none());
-        let unchecked = older.map(|status| {
-            format!(
-                "{region}/{} runs an earlier version, so its disk and its links to other such nodes were not probed",
-                status.node
-            )
-        });
-        return ProbeReport { problems, unchecked: unchecked.collect() };
+        return ProbeReport { problems };
     }
 }
 
 /// Returns the nodes whose injected faults keep all requests away.
-async fn cut_off_from_clients(group: &GroupStatus) -> BTreeSet<NodeId> {
+async fn cut_off_from_clients(region: &Region, group: &GroupStatus) -> Result<BTreeSet<NodeId>, Problem> {
     let blocks_clients = |fault: &Fault| match fault {
         Fault::Cut { with: FaultScope::Clients, .. } | Fault::Outage { .. } => true,
         Fault::Lose { with: FaultScope::Clients, share, .. } => *share >= 1.0,
         _ => false,
     };
 
-    // Only the nodes of a test cluster list faults.
-    let faults = join_all(group.admins().iter().map(AdminClient::faults)).await;
-    let nodes = group.statuses().iter().zip(faults);
-    let cut_off = nodes.filter(|(_, faults)| faults.iter().flatten().any(|active| blocks_clients(&active.fault)));
-    cut_off.map(|(status, _)| status.node).collect()
+    let responses = join_all(group.admins().iter().map(AdminClient::faults)).await;
+    let mut cut_off = BTreeSet::new();
+    for (status, response) in group.statuses().iter().zip(responses) {
+        let faults = match response {
+            Ok(faults) => faults,
+            // Only the nodes of a test cluster list faults.
+            Err(AdminError::Rejected { status, .. }) if status.is_client_error() => continue,
+            Err(error) => return Err(Problem::Lasting(format!("{region}/{}: {error}", status.node))),
+        };
+        if faults.iter().any(|active| blocks_clients(&active.fault)) {
+            cut_off.insert(status.node);
+        }
+    }
+    Ok(cut_off)
 }
 
 /// Decides from the statuses after a probe whether a Region keeps the promise. Clients cannot reach `cut_off`.
 fn judge(region: &Region, statuses: &[NodeStatus], cut_off: &BTreeSet<NodeId>) -> Result<(), Problem> {
     let newest = best_informed(statuses).ok_or_else(|| Problem::Lasting(format!("{region}: no node responds")))?;
-    let voters = newest.voter_sets();
+    let voters = &newest.voter_sets;
 
     // Every voter must be ready.
     let mut voter_statuses = Vec::new();
     for node in voters.all() {
         let status = statuses.iter().find(|status| status.node == node);
         let status = status.ok_or_else(|| Problem::Lasting(format!("{region}/{node}: does not respond")))?;
-        if let Some(why) = status.why_not_ready() {
+        if let Some(why) = &status.not_ready {
             return Err(Problem::Lasting(format!("{region}/{node}: not ready: {}", why.reason)));
         }
         voter_statuses.push(status);
@@ -132,7 +126,7 @@ fn judge(region: &Region, statuses: &[NodeStatus], cut_off: &BTreeSet<NodeId>) -
     }
     let connectivity = Connectivity::of(statuses);
     let links = || describe_missing_links(region, statuses);
-    if !connectivity.commits(&voters, newest.node) {
+    if !connectivity.commits(voters, newest.node) {
         return Err(Problem::Lasting(format!("{region}: its leader does not reach a quorum, because {}", links())));
     }
 
@@ -147,7 +141,7 @@ fn judge(region: &Region, statuses: &[NodeStatus], cut_off: &BTreeSet<NodeId>) -
 
     // Without each voter, a quorum must remain, and a node that passes requests to whichever of its members leads.
     let is_fatal = |lost: &NodeId| {
-        connectivity.quorum_without(&voters, Some(*lost)).is_none_or(|quorum| {
+        connectivity.quorum_without(voters, Some(*lost)).is_none_or(|quorum| {
             let reaches_quorum = |node: NodeId| quorum.iter().all(|member| connectivity.reaches(node, *member));
             !open_to_clients.iter().any(|node| node != lost && reaches_quorum(*node))
         })

@@ -46,7 +46,7 @@ const RECHECKS_MAX: usize = 3;
 
 /// Returns how long to wait for a leader: four election timeouts, so that an election can fail and be repeated.
 pub(crate) fn election_wait(statuses: &[NodeStatus]) -> Duration {
-    let timeout = statuses.iter().filter_map(|status| status.election_timeout_ms).max();
+    let timeout = statuses.iter().map(|status| status.election_timeout_ms).max();
     Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT)
 }
 
@@ -137,7 +137,7 @@ impl GroupStatus {
     /// Returns whether the voters have changed since these statuses. A node that is removed during a slow probe exits,
     /// and would seem to be a voter that has failed.
     async fn is_outdated(&self) -> bool {
-        let voters = |group: &Self| best_informed(&group.statuses).map(NodeStatus::voter_sets);
+        let voters = |group: &Self| best_informed(&group.statuses).map(|status| status.voter_sets.clone());
         voters(&Self::query(&self.region, self.admins.clone()).await) != voters(self)
     }
 

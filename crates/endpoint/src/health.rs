@@ -69,7 +69,7 @@ where
             while let Some(response) = responses.next().await {
                 last = response.or(last);
                 // One ready node is enough, so do not wait for nodes that are down.
-                if last.as_ref().is_some_and(|(status, _)| is_ready(*status)) {
+                if last.as_ref().is_some_and(|(status, _)| *status == 200) {
                     break;
                 }
             }
@@ -82,7 +82,7 @@ where
     for (region, response) in join_all(queries).await {
         // Status 0 means that no node responded.
         let (status, body) = response.unwrap_or_default();
-        all_ready &= is_ready(status);
+        all_ready &= status == 200;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let mut report = body["regions"][region.as_str()].clone();
         if status == 0 {
@@ -91,11 +91,6 @@ where
         reports.insert(region.to_string(), report);
     }
     readiness_response(all_ready, &Value::Object(reports))
-}
-
-/// Returns whether a status code means ready. A node of an earlier version has no health endpoint, but serves requests.
-fn is_ready(status: u16) -> bool {
-    matches!(status, 200 | 404)
 }
 
 fn readiness_response(all_ready: bool, regions: &Value) -> HookResponse {
@@ -110,7 +105,8 @@ fn readiness_response(all_ready: bool, regions: &Value) -> HookResponse {
 mod tests {
     use super::*;
 
-    /// Catches an endpoint that reports ready while a Region has no ready node, or that waits for nodes that are down.
+    /// Catches an endpoint that reports ready while a Region has no ready node, as when another server has a node's port,
+    /// or that waits for nodes that are down.
     #[tokio::test(start_paused = true)]
     async fn a_region_needs_one_ready_node() {
         let [first_region, second_region] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
@@ -126,10 +122,11 @@ mod tests {
             });
             readiness.await
         };
-        let readiness = check([[503, 200], [404, 0]]).await;
+        let readiness = check([[503, 200], [200, 0]]).await;
         assert_eq!(readiness.status, 200, "{}", readiness.json);
         // A Region's entry is copied from the node's response.
         assert!(readiness.json.contains("as it says"), "{}", readiness.json);
         assert_eq!(check([[200, 0], [503, 503]]).await.status, 503);
+        assert_eq!(check([[200, 0], [404, 404]]).await.status, 503);
     }
 }

@@ -105,10 +105,10 @@ enum CertsError {
     )]
     Expired { nodes: Vec<NodeName>, steps: String },
     #[error(
-        "{node} runs an older version of Keyrum that does not support this request. Upgrade that node first. The \
-         cluster keeps using its current certificates"
+        "{node} did not return a public key to sign. The cluster keeps using its current certificates; check that node's \
+         output, and run the same command again"
     )]
-    NodeTooOld { node: NodeName },
+    NoPublicKey { node: NodeName },
     #[error(
         "{node} has not fully switched to its new certificate after {} s: {reason}. Finished nodes: {}. Remaining \
          nodes: {}. The cluster keeps using its current certificates; run the same command again to finish",

@@ -160,7 +160,7 @@ impl DomainKeyClient<'_> {
         for node in &self.addresses.nodes {
             let status = self.node_status(node).await;
             let version_status = status.as_ref().and_then(|status| status.version(version));
-            if version_status.is_some_and(|version_status| version_status.in_memory || version_status.is_in_file()) {
+            if version_status.is_some_and(|version_status| version_status.in_memory || version_status.in_file) {
                 output::print_stderr(&format!(
                     "{region}: resuming the unfinished rotation to version {version} of the domain key"
                 ));
@@ -191,7 +191,7 @@ impl DomainKeyClient<'_> {
         let mut text = String::new();
         for node in &self.addresses.nodes {
             let problem = match AdminClient::for_node(&self.world, node).status().await {
-                Ok(status) if status.why_not_ready().is_none() => continue,
+                Ok(status) if status.ready => continue,
                 Ok(_) => "is not ready",
                 Err(_) => "does not respond",
             };
@@ -578,7 +578,7 @@ fn table(region: &Region, status: &DomainKeyReport) -> String {
         }
 
         // Warn if the domain key file lacks a version that has not been destroyed.
-        line += match (&version_status.stage, version_status.in_memory, version_status.is_in_file()) {
+        line += match (&version_status.stage, version_status.in_memory, version_status.in_file) {
             (ReportedStage::Destroyed, ..) | (_, _, true) => "",
             (_, true, false) => {
                 "  this version is in the memory of running nodes but NOT in the domain key file; a node that \

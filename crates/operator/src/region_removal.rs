@@ -365,7 +365,7 @@ impl Removal {
             let client = client.map_err(|cause| nothing_changed_error(format_args!("{cause}. {advice}")))?;
             // The feature level selects a Region's state machine rules. Identities can be merged only from this level
             // on.
-            if client.status().await?.feature_level < Some(Feature::IdentityMerge.level()) {
+            if !Feature::IdentityMerge.applies_at(client.status().await?.feature_level) {
                 return Err(nothing_changed_error(format_args!(
                     "{region} is below feature level {}; upgrade its nodes, and remove those that are lost",
                     Feature::IdentityMerge.level()

@@ -2,8 +2,7 @@
 //!
 //! The `keyrum` crate sets up the exporter. Without one, a span costs only one flag check. The KMS endpoint sets a
 //! context for each request, which links spans to that request. A follower includes its span context when it forwards a
-//! write, and the leader records the time spent on replicating and applying the entry. An older leader rejects such a
-//! write, and the follower then resends it without the context.
+//! write, and the leader records the time spent on replicating and applying the entry.
 //!
 //! The names and attributes of spans never contain client input. From a client's `traceparent`, only the IDs and flags
 //! are used.

@@ -4,7 +4,7 @@
 //! | Request | Effect |
 //! |---|---|
 //! | `GET /status` | Returns the node's own view of its status |
-//! | `GET /status?probe` | First tests the node's links, disk, Raft task and required audit file. An older node ignores the query. |
+//! | `GET /status?probe` | First tests the node's links, disk, Raft task and required audit file. |
 //! | `GET /log?from=INDEX&key_id=ID` | Returns one page of the event history, oldest first |
 //! | `POST /log` | Runs one step of a history search; the body is a [`history::LogRequest`] |
 //! | `POST /log/rows` `INDEX` | Returns the history's stored rows from that index on, with their secrets sealed |

@@ -141,10 +141,8 @@ pub struct ClockOutlook {
     /// The number of automatic rotations that started after the query's time, and are waiting for other Regions.
     pub rotations_waiting: u64,
     /// The `hold_transient` setting, in milliseconds.
-    #[serde(default)]
     pub hold_transient_ms: u64,
     /// How many custom key stores are connecting or disconnecting.
-    #[serde(default)]
     pub stores_in_transition: usize,
 }
 

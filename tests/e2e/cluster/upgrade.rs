@@ -1,4 +1,4 @@
-//! Tests a rolling upgrade under load from an earlier release, whose binary `KEYRUM_FORMER_BIN` names.
+//! Tests a rolling upgrade under load from the previous release, whose binary `KEYRUM_FORMER_BIN` names.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -194,14 +194,13 @@ async fn identities_reach_a_region_that_is_not_upgraded() {
     let _first = start(keyrum(), FIRST_REGION);
     let second = start(&previous_binary, SECOND_REGION);
     level(FIRST_REGION).await;
-    let has_groups = level(SECOND_REGION).await >= 15;
+    level(SECOND_REGION).await;
     let (_endpoint, url) = start_endpoint(dir).await;
     let iam = async |form: &str| call_iam(&url, form).await;
     let is_delivered = async || status(dir, "us-east-1/1").is_some_and(|status| status["channels"][0]["waiting"] == 0);
 
     let group = iam("CreateGroup&GroupName=early").await;
-    assert_eq!(group.status == 200, has_groups, "{}", group.text());
-    assert!(has_groups || group.text().contains(SECOND_REGION));
+    assert_eq!(group.status, 200, "{}", group.text());
     assert_eq!(iam("CreateUser&UserName=ada").await.status, 200);
     wait::until_true("the user's delivery", wait::LONG, is_delivered).await;
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_peers::{CallError, RpcKind};
+use keyrum_peers::RpcKind;
 use keyrum_types::Mechanism;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -140,7 +140,7 @@ impl Inner {
         lacks_quorum
     }
 
-    /// Returns whether a voter responds without confirming that it follows this node.
+    /// Returns whether a voter responds that it does not follow this node.
     pub(super) async fn is_rejected_by_a_voter(&self) -> bool {
         let term = self.metrics.borrow_watched().current_term;
         let me = self.config.node;
@@ -149,10 +149,7 @@ impl Inner {
             let peer = self.directory.request_client(node);
             let request = ReadRequest::Follows(term, me);
             let limit = self.config.timing.response_timeout();
-            match peer.call::<_, ReadResponse>(RpcKind::ReadIndex, &request, limit).await {
-                Ok(response) => response != ReadResponse::Follows(true),
-                Err(error) => matches!(error, CallError::Failed { .. }),
-            }
+            matches!(peer.call(RpcKind::ReadIndex, &request, limit).await, Ok(ReadResponse::Follows(false)))
         });
         join_all(rejects).await.contains(&true)
     }

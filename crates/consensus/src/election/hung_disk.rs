@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use keyrum_peers::{CallError, RpcKind};
+use keyrum_peers::RpcKind;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, NodeId};
 use openraft::Instant as _;
@@ -87,22 +87,16 @@ pub(super) async fn ask_for_quorum(inner: &Inner, followers: &BTreeSet<NodeId>) 
     let request = ReadRequest::QuorumWithout(inner.config.node);
     let ask = |follower: NodeId| {
         let (peer, request) = (inner.directory.request_client(follower), &request);
-        async move { (follower, peer.call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT + INTERVAL).await) }
+        async move { peer.call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT + INTERVAL).await }
     };
     let mut responses: FuturesUnordered<_> = followers.iter().copied().map(ask).collect();
 
-    let mut older_followers = BTreeSet::new();
-    while let Some((follower, response)) = responses.next().await {
-        match response {
-            Ok(ReadResponse::Quorum(Some(quorum))) => return Some(quorum),
-            Err(CallError::Failed { .. }) => older_followers.extend([follower]),
-            Ok(_) | Err(_) => {}
+    while let Some(response) = responses.next().await {
+        if let Ok(ReadResponse::Quorum(Some(quorum))) = response {
+            return Some(quorum);
         }
     }
-
-    // An older version cannot probe, so the links between such followers have to be assumed.
-    let unprobed = older_followers.into_iter().map(|node| (node, ProbedNode::UNPROBED));
-    Connectivity::from_iter(unprobed).quorum_without(&inner.voter_sets(), None)
+    None
 }
 
 /// Returns the other voters that respond to heartbeats, and have synced the log through `index`.
@@ -121,7 +115,7 @@ fn followers_that_keep_up(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<No
 
 impl Inner {
     /// Has every voter except `leader` probe itself, and returns those that can elect a leader and commit without it.
-    /// Only this node and the voters that it reaches are considered.
+    /// Only this node and the voters that respond to it are considered.
     pub(crate) async fn probe_quorum_without(&self, leader: NodeId) -> Option<BTreeSet<NodeId>> {
         let voters = self.voter_sets();
         let peers = voters.all().into_iter().filter(|node| ![leader, self.config.node].contains(node));
@@ -129,16 +123,12 @@ impl Inner {
             let peer = self.directory.request_client(node);
             match peer.call(RpcKind::ReadIndex, &ReadRequest::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
                 Ok(ReadResponse::Probed(member)) => Some((node, member)),
-                Err(CallError::Failed { .. }) => Some((node, ProbedNode::UNPROBED)),
                 Ok(_) | Err(_) => None,
             }
         };
         let (own, peers) = tokio::join!(self.probe_without(leader), join_all(peers.map(probe_peer)));
 
-        // A node that has stopped itself rejects the request as an older version does, but is not reached.
-        let is_reached =
-            |(node, _): &(NodeId, ProbedNode)| own.reaches.as_ref().is_some_and(|nodes| nodes.contains(node));
-        let mut members = Vec::from_iter(peers.into_iter().flatten().filter(is_reached));
+        let mut members = Vec::from_iter(peers.into_iter().flatten());
         members.push((self.config.node, own));
         Connectivity::from_iter(members).quorum_without(&voters, Some(leader))
     }

@@ -71,7 +71,7 @@ impl Inner {
         times.values().copied().filter(reaches_quorum).min()
     }
 
-    /// Returns that time for each of `nodes` that reports one. Older versions report none.
+    /// Returns that time for each of `nodes` that reports one.
     pub(super) async fn ask_for_transmit_times(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Duration> {
         let request = &ReadRequest::TransmitTime(nodes.clone());
         let ask = |node| async move {
@@ -87,7 +87,7 @@ impl Inner {
 /// Sends a request of this size, and returns how long its response took.
 async fn time_call(peer: &PeerClient, bytes: usize, timeout: Duration) -> Option<Duration> {
     let started = Instant::now();
-    // Every version ignores the body of this request.
+    // The peer ignores the body of this request.
     peer.call::<_, UnixMillis>(RpcKind::Clock, &vec![0_u8; bytes], timeout).await.ok()?;
     Some(started.elapsed())
 }

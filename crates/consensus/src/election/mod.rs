@@ -13,6 +13,8 @@ mod link_width;
 #[cfg(test)]
 mod restart_tests;
 pub(crate) mod stalled_commits;
+#[cfg(test)]
+mod stopped_peer_tests;
 pub(crate) mod timer;
 pub(crate) mod timing;
 mod transfer;

@@ -180,7 +180,7 @@ async fn give_head_start(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64
     let request = &ReadRequest::Abstain(term, length);
     let ask = |follower| async move {
         let peer = inner.directory.request_client(follower);
-        // If an older or unreachable follower wins, it gives way in turn.
+        // If an unreachable follower wins, it gives way in turn.
         let _ = peer.call::<_, ReadResponse>(RpcKind::ReadIndex, request, length).await;
     };
     join_all(followers(inner).difference(successors).copied().map(ask)).await;
@@ -203,8 +203,8 @@ async fn stop_entries(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64) {
 async fn fall_silent(inner: &Inner, term: u64, limit: Duration) {
     inner.directory.term_without_heartbeats.store(term, Ordering::Relaxed);
 
-    // The successor may not reach this node, which then learns of it only from a voter's rejection. A voter that has
-    // stopped rejects everything, so that counts only once the others have had time for an election.
+    // The successor may not reach this node, which then learns of it only from a voter's rejection. A voter also
+    // rejects it during an election that may still fail, so that counts only once the others have had time for an election.
     let elected_by = Instant::now() + limit / 2;
     let superseded = async {
         while inner.leads() && !(Instant::now() >= elected_by && inner.is_rejected_by_a_voter().await) {

@@ -49,7 +49,6 @@ pub struct NodeStatus {
     /// The index of the node's last log entry.
     pub last_log: Option<LogIndex>,
     /// The term and node of the leader that wrote its last entry.
-    #[serde(default)]
     pub last_log_leader: Option<(u64, NodeId)>,
     /// The last entry it knows to be committed.
     pub committed: Option<LogIndex>,
@@ -65,102 +64,71 @@ pub struct NodeStatus {
     pub purged: Option<LogIndex>,
     /// The members that vote.
     pub voters: Vec<NodeId>,
-    /// The same members as one set, or as two in a joint configuration. [`Self::voter_sets`] also covers older
-    /// versions.
-    #[serde(default)]
-    pub voter_sets: Option<Voters>,
+    /// The same members as one set, or as two in a joint configuration.
+    pub voter_sets: Voters,
     /// The members that do not vote.
     pub learners: Vec<NodeId>,
-    /// The log entry that set these members; `None` before the node has joined, and from an older version.
-    #[serde(default)]
+    /// The log entry that set these members; `None` before the node has joined.
     pub membership_id: Option<MembershipId>,
     /// The number of KMS keys in its state.
     pub keys: u64,
     /// The number of keys in each key state, by the API's names. States without keys are omitted.
-    #[serde(default)]
     pub keys_by_state: BTreeMap<String, u64>,
     /// How many of this node's proposals are waiting for their outcome.
-    #[serde(default)]
     pub proposing: u64,
     /// How many times the node has learned of a new leader since it started.
-    #[serde(default)]
     pub leader_changes: u64,
     /// The Region's clock as of the last command it applied.
     pub region_clock: UnixMillis,
     /// How far the Region's clock was manually advanced, in milliseconds.
-    #[serde(default)]
     pub clock_offset_ms: u64,
     /// The status of the messages to each other Region.
-    #[serde(default)]
     pub channels: Vec<ChannelStatus>,
     /// The status of its TLS certificate, or `None` if it does not use TLS.
-    #[serde(default)]
     pub tls: Option<TlsStatus>,
     /// The problem with the Region's domain key on this node, if there is one.
-    #[serde(default)]
     pub keys_trouble: Option<DomainKeyProblem>,
     /// Why the node cannot write audit records, and how that affects requests.
-    #[serde(default)]
     pub audit_trouble: Option<String>,
     /// The ID of the node's process, if it is reported.
-    #[serde(default)]
     pub process: Option<u32>,
     /// The time on its host's clock when the status was requested.
-    #[serde(default)]
     pub machine_clock: Option<UnixMillis>,
     /// Why it has stopped.
     pub stopped: Option<String>,
     /// Why it rejects writes, if it does.
     pub mutations_stopped: Option<String>,
-    /// Whether it can serve requests now; `None` from a version that does not report readiness.
-    #[serde(default)]
-    pub ready: Option<bool>,
-    /// Why it cannot serve requests. [`Self::why_not_ready`] also covers older versions.
-    #[serde(default)]
+    /// Whether it can serve requests now.
+    pub ready: bool,
+    /// Why it cannot serve requests.
     pub not_ready: Option<NotReady>,
     /// The other voters, except those that have stopped responding to it in time for an election. After a probe, exactly
-    /// the members that responded to the probe. `None` from a version that does not report them.
-    #[serde(default)]
-    pub reaches: Option<BTreeSet<NodeId>>,
+    /// the members that responded to the probe.
+    pub reaches: BTreeSet<NodeId>,
     /// How far its host's clock is ahead of the majority's, in milliseconds; negative if it is behind.
-    #[serde(default)]
     pub clock_skew_ms: i64,
     /// How long its oldest unsynced log entry or vote has been waiting for the disk, in milliseconds.
-    #[serde(default)]
     pub oldest_unsynced_ms: u64,
     /// Whether the probe could not read its disk, so that the next election would stop it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_unreadable: bool,
     /// The jump of its clock, in milliseconds, that suspends deletion and expiry until an operator accepts it.
-    #[serde(default)]
     pub unconfirmed_clock_jump_ms: Option<u64>,
-    /// The version of its binary; `None` from a version that does not report it.
-    #[serde(default)]
-    pub version: Option<String>,
+    /// The version of its binary.
+    pub version: String,
     /// The highest feature level that its binary supports.
-    #[serde(default)]
-    pub supported_feature_level: Option<u32>,
+    pub supported_feature_level: u32,
     /// Its election timeout, in milliseconds.
-    #[serde(default)]
-    pub election_timeout_ms: Option<u64>,
+    pub election_timeout_ms: u64,
     /// Whether it leads under a lease, so that it serves `lease` reads without contacting a quorum.
-    #[serde(default)]
     pub holds_lease: bool,
     /// The Region's feature level.
-    #[serde(default)]
-    pub feature_level: Option<u32>,
-    /// The parts of the event history that it has; `None` from a version that does not report them.
-    #[serde(default)]
-    pub history: Option<HistoryStatus>,
+    pub feature_level: u32,
+    /// The parts of the event history that it has.
+    pub history: HistoryStatus,
 }
 
 impl NodeStatus {
-    /// Returns the voters that a quorum is counted from. An older version reports a joint configuration as one set.
-    pub fn voter_sets(&self) -> Voters {
-        let as_one_set = || self.voters.iter().copied().collect();
-        self.voter_sets.clone().unwrap_or_else(as_one_set)
-    }
-
     /// Returns the voters and the learners.
     pub fn members(&self) -> BTreeSet<NodeId> {
         self.voters.iter().chain(&self.learners).copied().collect()
@@ -175,29 +143,17 @@ impl NodeStatus {
 
     /// Returns the other voters that the node is known not to reach.
     pub fn unreachable_voters(&self) -> impl Iterator<Item = NodeId> {
-        let is_missing = |voter: &NodeId| self.reaches.as_ref().is_some_and(|reached| !reached.contains(voter));
-        self.voters.iter().copied().filter(|voter| *voter != self.node).filter(is_missing)
+        self.voters.iter().copied().filter(|voter| *voter != self.node && !self.reaches.contains(voter))
     }
 
     /// Adds the audit trail's error, if any. A node that cannot write audit records is not ready.
     pub fn with_audit_error(mut self, error: Option<String>) -> Self {
         if let Some(error) = &error {
-            self.ready = Some(false);
+            self.ready = false;
             self.not_ready.get_or_insert_with(|| Cause::Audit.because(error));
         }
         self.audit_trouble = error;
         self
-    }
-
-    /// Returns why the node is not ready. An older version that does not report readiness counts as ready unless it has
-    /// stopped, cannot write audit records or knows no leader.
-    pub fn why_not_ready(&self) -> Option<NotReady> {
-        match (self.ready, &self.stopped, &self.audit_trouble) {
-            (Some(_), ..) => self.not_ready.clone(),
-            (None, Some(reason), _) => Some(Cause::Stopped.because(reason)),
-            (None, None, Some(error)) => Some(Cause::Audit.because(error)),
-            (None, None, None) => self.leader.is_none().then(NotReady::no_leader),
-        }
     }
 
     /// Returns the leader that the node knows of, unless the node has stopped, stalled or lost quorum contact.
@@ -248,7 +204,6 @@ pub struct ChannelStatus {
     /// Why the last delivery attempt failed, if messages wait. Only the leader reports it.
     pub last_error: Option<String>,
     /// Why the two Regions reject each other's messages until an operator intervenes. Only the leader reports it.
-    #[serde(default)]
     pub broken: Option<String>,
 }
 
@@ -272,18 +227,18 @@ impl Group {
         let is_reached = |node: &NodeId| *node != inner.config.node && !inner.readiness.is_unreachable(*node);
 
         NodeStatus {
-            ready: Some(not_ready.is_none()),
+            ready: not_ready.is_none(),
             not_ready,
-            reaches: Some(membership.voter_ids().filter(is_reached).collect()),
+            reaches: membership.voter_ids().filter(is_reached).collect(),
             clock_skew_ms: inner.readiness.clock_skew_ms(),
             oldest_unsynced_ms: inner.pending_writes.oldest_age().as_millis() as u64,
             unconfirmed_clock_jump_ms: self.unconfirmed_clock_jump().map(|jump| jump.as_millis() as u64),
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            supported_feature_level: Some(inner.supported_feature_level()),
-            election_timeout_ms: Some(inner.config.timing.election_timeout().as_millis() as u64),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            supported_feature_level: inner.supported_feature_level(),
+            election_timeout_ms: inner.config.timing.election_timeout().as_millis() as u64,
             holds_lease: inner.holds_lease(),
-            feature_level: Some(view.state.feature_level()),
-            history: Some(self.history_status()),
+            feature_level: view.state.feature_level(),
+            history: self.history_status(),
             region: inner.config.region.to_string(),
             node: inner.config.node,
             role,
@@ -301,7 +256,7 @@ impl Group {
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: inner.store.log_range().purged,
             voters: membership.voter_ids().collect(),
-            voter_sets: Some(Voters::of(membership)),
+            voter_sets: Voters::of(membership),
             learners: membership.non_write_voter_ids().collect(),
             membership_id: MembershipId::of(&metrics.membership_config),
             keys: view.state.total_keys(),

@@ -4,7 +4,7 @@
 //! The task queries each member in turn, and retries while a member that may have the entries does not respond. Once
 //! every member has reported that it lacks a range, the task gives up on that range until the next start. It fetches 64
 //! KiB at a time and keeps the link idle for three quarters of the time. It uses the RPC with which audit trails fetch
-//! missed entries, so peers of older versions can serve it.
+//! missed entries.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,7 +32,10 @@ impl Connectivity {
     /// Returns the connectivity that these nodes report.
     pub fn of<'s>(statuses: impl IntoIterator<Item = &'s NodeStatus>) -> Self {
         let member = |status: &NodeStatus| {
-            (status.node, ProbedNode { can_acknowledge: status.can_acknowledge(), reaches: status.reaches.clone() })
+            (
+                status.node,
+                ProbedNode { can_acknowledge: status.can_acknowledge(), reaches: Some(status.reaches.clone()) },
+            )
         };
         statuses.into_iter().filter(|status| status.stopped.is_none()).map(member).collect()
     }
@@ -59,18 +62,12 @@ impl Connectivity {
         self.0.get(&node).is_some_and(|member| member.can_acknowledge)
     }
 
-    /// Returns whether `to` responds to the calls of `from`. If `from` does not report its links, the opposite direction
-    /// stands in. Two nodes that both report nothing, as up to version 1.5.0, are assumed to reach each other.
+    /// Returns whether `to` responds to the calls of `from`.
     pub fn reaches(&self, from: NodeId, to: NodeId) -> bool {
-        let (Some(caller), Some(callee)) = (self.0.get(&from), self.0.get(&to)) else {
+        let Some(caller) = self.0.get(&from) else {
             return false;
         };
-        match (&caller.reaches, &callee.reaches) {
-            _ if from == to => true,
-            (Some(reached), _) => reached.contains(&to),
-            (None, Some(reached)) => reached.contains(&from),
-            (None, None) => true,
-        }
+        self.0.contains_key(&to) && (from == to || caller.reaches.as_ref().is_none_or(|nodes| nodes.contains(&to)))
     }
 
     /// Returns whether `leader` can commit an entry among these voters. Its own disk is needed only if it is part of the
@@ -151,18 +148,5 @@ mod tests {
         assert!(connectivity.commits(&voters, 1));
         assert!(!connectivity.commits(&voters.without(3).unwrap(), 1));
         assert_eq!(connectivity.quorum_without(&voters, None), None);
-    }
-
-    /// Catches a node of an earlier version that counts as cut off, or hides a missing link that a newer node reports.
-    #[test]
-    fn the_links_of_an_earlier_version_follow_from_its_peers() {
-        let (voters, mut connectivity) = region(3, &[(2, 3)]);
-        for older in [1, 3] {
-            connectivity.0.get_mut(&older).unwrap().reaches = None;
-        }
-
-        assert!(!connectivity.reaches(3, 2));
-        assert_eq!(connectivity.quorum_without(&voters, Some(2)), Some([1, 3].into()));
-        assert_eq!(connectivity.quorum_without(&voters, Some(1)), None);
     }
 }

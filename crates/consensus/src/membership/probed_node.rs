@@ -10,11 +10,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct ProbedNode {
     /// Whether the node can store log entries and votes.
     pub(crate) can_acknowledge: bool,
-    /// The nodes that respond to its calls, or `None` if it does not report them.
+    /// The nodes that respond to its calls, or `None` if all links are assumed to work.
     pub(crate) reaches: Option<BTreeSet<NodeId>>,
-}
-
-impl ProbedNode {
-    /// A node that responds, but whose version cannot probe.
-    pub(crate) const UNPROBED: Self = Self { can_acknowledge: true, reaches: None };
 }

@@ -90,13 +90,13 @@ async fn a_new_leader_finishes_an_interrupted_removal() {
     let joint = Membership::new(sets, BTreeMap::from_iter(nodes)).unwrap();
     let raft = &leader.inner.raft;
     raft.append_membership(joint.clone(), EntryPayload::Blank, []).await.unwrap();
-    assert_eq!(leader.status().voter_sets(), Voters::of(&joint));
+    assert_eq!(leader.status().voter_sets, Voters::of(&joint));
     leader.crash().await;
 
     for group in followers {
         let wait = group.inner.raft.wait(Some(TIMEOUT));
         wait.voter_ids([2, 3], "the removal finishes").await.unwrap();
-        assert_eq!(group.status().voter_sets(), Voters::from_iter([2, 3]));
+        assert_eq!(group.status().voter_sets, Voters::from_iter([2, 3]));
         assert_eq!(group.members(), [2, 3].into());
     }
 }

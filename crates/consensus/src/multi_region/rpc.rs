@@ -83,11 +83,7 @@ impl Group {
 
         if let Some(backlog) = delivery.backlog {
             let request = (delivery, Extension::Backlog(backlog));
-            match self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await {
-                // The Region has an older node, so it cannot stage identities yet.
-                Err(error) if error.is_undecodable() => {}
-                result => return result,
-            }
+            return self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await;
         }
 
         self.call_region(region, node, RpcKind::Deliver, delivery, writes, timeout).await

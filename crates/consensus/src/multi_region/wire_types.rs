@@ -31,8 +31,7 @@ pub struct Delivery {
     pub backlog: Option<IdentityBacklog>,
 }
 
-/// An addition that follows a [`Delivery`] in a request. A node that supports only feature level 15 or lower rejects
-/// the whole request as undecodable. Add variants only at the end.
+/// An addition that follows a [`Delivery`] in a request. Add variants only at the end.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Extension {
     Backlog(IdentityBacklog),
@@ -146,9 +145,9 @@ pub struct Undelivered {
 }
 
 impl Undelivered {
-    /// Returns whether the node could not decode the request, because it runs an older release. Released nodes report
-    /// that only as text, in one of two wordings.
+    /// Returns whether the node could not decode the request, as when it runs the previous release. A node reports that
+    /// only as text, so use the result only to word an error.
     pub fn is_undecodable(&self) -> bool {
-        ["failed: corrupt record: ", "failed: a damaged record: "].iter().any(|wording| self.reason.contains(wording))
+        self.reason.contains("failed: corrupt record: ")
     }
 }

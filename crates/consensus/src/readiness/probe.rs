@@ -161,10 +161,10 @@ impl NodeStatus {
     /// Replaces the evidence of the periodic checks with that of a probe.
     #[must_use]
     pub fn with_probe(mut self, probe: Probe) -> Self {
-        self.reaches = Some(probe.reaches);
+        self.reaches = probe.reaches;
         self.disk_unreadable = probe.is_disk_unreadable;
         if let Some(failure) = probe.failure {
-            self.ready = Some(false);
+            self.ready = false;
             self.not_ready = Some(failure);
         }
         self

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
-use keyrum_peers::{CallError, RpcKind};
+use keyrum_peers::RpcKind;
 use keyrum_runtime::{InlineOrSpawned, lock};
 use keyrum_types::{CodeProbe, NodeId};
 use openraft::ServerState;
@@ -141,12 +141,9 @@ impl Inner {
                 let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, limit).await;
                 end_check();
 
-                let follows = match response {
-                    Ok(response) => response == ReadResponse::Follows(true),
-                    // An older version does not support this request.
-                    Err(CallError::Failed { .. }) => false,
-                    Err(CallError::Unreachable { .. } | CallError::NoResponse { .. }) => return,
-                };
+                // The error of a follower that has stopped itself is no denial.
+                let Ok(response) = response else { return };
+                let follows = response == ReadResponse::Follows(true);
                 CodeProbe::LeadershipCheckDenied.hit_if(|| !follows);
                 let _ = confirmations.send((node, follows));
             });

@@ -146,20 +146,6 @@ async fn reads_do_not_wait_for_disks() {
     }
 }
 
-/// Catches a read request that an older version misreads as another request, or that makes it close the connection.
-/// Reads must keep working during a rolling upgrade.
-#[test]
-fn older_versions_reject_unknown_read_requests() {
-    use keyrum_peers::codec::{decode, encode};
-    // Older versions decode the request as a `bool`.
-    assert_eq!(encode(&ReadRequest::Index), encode(&false));
-    assert_eq!(encode(&ReadRequest::LeaseIndex), encode(&true));
-    for term in [0, 1, 1 << 40] {
-        let request = encode(&ReadRequest::Follows(term, 1));
-        assert!(decode::<bool>(&request).is_err());
-    }
-}
-
 /// Catches a read that blocks its thread while entries are being applied, a read that is never woken afterwards, and a
 /// read index below the index of the current view.
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@
 //! and a round trip, and a connection that breaks meanwhile is soon noticed.
 //!
 //! The time of a sync varies, which would look like a narrow link. While appends are slow, the leader therefore sends
-//! *timed* ones: `true` follows the request, and the follower's time follows its response. Older versions reject those.
+//! *timed* ones: `true` follows the request, and the follower's time follows its response.
 //!
 //! Trade-off: only one batch is in flight per follower, which limits replication to 512 KiB per round trip.
 
@@ -30,13 +30,6 @@ const TRANSMIT_TARGET: Duration = Duration::from_millis(100);
 /// The lowest bandwidth at which a batch arrives within its first timeout: 0.4 Mbit/s.
 const BYTES_PER_MS_MIN: usize = 50;
 
-/// For how long a slow call keeps the timeout raised. An older version with a slow disk is silent while it stores
-/// entries, but responds at once to those that it already has.
-const SLOW_CALL_MEMORY: Duration = Duration::from_secs(10);
-
-/// The greatest factor that such a fast response leaves. It allows for two of the slowest supported syncs.
-const REMEMBERED_FACTOR_MAX: u32 = 4;
-
 /// Returns the time to allow for sending `bytes` over a narrow link.
 pub(crate) fn transmit_allowance(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS_MIN) as u64)
@@ -49,13 +42,10 @@ pub(crate) struct Pacer {
     /// `Duration::MAX` before the first call.
     latency: Duration,
     timeout_factor: u32,
-    /// When a call last exceeded the timeout of an empty batch.
-    slow_call_at: Option<Instant>,
     /// Whether the last batch took long enough to affect the batch size.
     was_batch_slow: bool,
     /// Whether the link had time to spare for the last batch.
     was_link_fast: bool,
-    rejects_timed_appends: bool,
 }
 
 impl Pacer {
@@ -64,10 +54,8 @@ impl Pacer {
             batch_bytes: BATCH_BYTES_MIN,
             latency: Duration::MAX,
             timeout_factor: 1,
-            slow_call_at: None,
             was_batch_slow: false,
             was_link_fast: true,
-            rejects_timed_appends: false,
         }
     }
 
@@ -103,21 +91,12 @@ impl Pacer {
         bytes: usize,
         timeout: Duration,
     ) -> Result<A, CallError> {
-        let is_timed = bytes > 0 && self.was_batch_slow && !self.rejects_timed_appends;
-        if is_timed {
-            match self.send::<_, (A, Duration)>(peer, RpcKind::Append, &(batch, true), bytes, timeout).await {
-                Ok(((response, storing), elapsed)) => {
-                    self.adapt(bytes, elapsed.saturating_sub(storing));
-                    return Ok(response);
-                }
-                Err(CallError::Failed { .. }) => {}
-                Err(error) => return Err(error),
-            }
+        if bytes == 0 || !self.was_batch_slow {
+            return self.call(peer, RpcKind::Append, batch, bytes, timeout).await;
         }
 
-        // A node that rejects both forms has another reason than its version.
-        let response = self.call(peer, RpcKind::Append, batch, bytes, timeout).await?;
-        self.rejects_timed_appends |= is_timed;
+        let ((response, storing), elapsed) = self.send(peer, RpcKind::Append, &(batch, true), bytes, timeout).await?;
+        self.adapt(bytes, elapsed.saturating_sub(storing));
         Ok(response)
     }
 
@@ -142,11 +121,7 @@ impl Pacer {
         if response.as_ref().is_err_and(|error| error.timed_out_after().is_some()) {
             self.timeout_factor = self.timeout_factor.saturating_mul(2);
         }
-        if elapsed >= timeout {
-            self.slow_call_at = Some(Instant::now());
-        } else if self.slow_call_at.is_some_and(|at| at.elapsed() < SLOW_CALL_MEMORY) {
-            self.timeout_factor = self.timeout_factor.min(REMEMBERED_FACTOR_MAX);
-        } else {
+        if elapsed < timeout {
             self.timeout_factor = 1;
         }
 

@@ -2,13 +2,12 @@
 //!
 //! A snapshot file consists of *chunks*, each of which encodes a part of the state. The leader streams them from its
 //! file, and the follower decodes them as they arrive. Each chunk travels in *pieces* that are sized for the link.
-//! Older versions reject pieces, and receive whole chunks instead.
 
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_peers::{CallError, PeerClient, RpcKind, codec};
+use keyrum_peers::{PeerClient, RpcKind, codec};
 use keyrum_state::Digest;
 use keyrum_state::codec::StateDecoder;
 use keyrum_types::planted::{self, Bug};
@@ -29,12 +28,9 @@ use crate::snapshot::{Snapshot, SnapshotHeader, SnapshotSource};
 /// silently delays the follower by this much.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The shortest timeout for a whole chunk.
-const CHUNK_TIMEOUT_MIN: Duration = Duration::from_secs(20);
-
 type TransferError = Box<dyn Error + Send + Sync>;
 
-/// The first message of a transfer. If the value `true` follows it, chunks travel as [`Piece`]s.
+/// The first message of a transfer. On the wire, the constant `true` follows it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TransferHeader {
     #[serde(with = "format")]
@@ -100,26 +96,13 @@ async fn send_steps(
     }
     let header = TransferHeader { vote, meta, digest };
 
-    // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
-    let in_pieces = match peer.call(RpcKind::SnapshotBegin, &(&header, true), step_timeout).await {
-        Ok(()) => true,
-        Err(CallError::Failed { .. }) => {
-            () = peer.call(RpcKind::SnapshotBegin, &header, step_timeout).await?;
-            false
-        }
-        Err(error) => return Err(error.into()),
-    };
+    () = peer.call(RpcKind::SnapshotBegin, &(&header, true), step_timeout).await?;
 
     let mut pacer = Pacer::new();
     loop {
         let chunk;
         (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
         let Some(chunk) = chunk.map_err(|error| stored.report_damage(error))? else { break };
-        if !in_pieces {
-            let timeout = step_timeout.max(CHUNK_TIMEOUT_MIN);
-            () = pacer.call(peer, RpcKind::SnapshotChunk, &chunk, chunk.len(), timeout).await?;
-            continue;
-        }
 
         let mut rest = &chunk[..];
         while !rest.is_empty() {
@@ -130,8 +113,6 @@ async fn send_steps(
         }
     }
 
-    // An older version is silent until it has installed the snapshot. If that takes longer than a step may, the
-    // transfer is repeated with a longer timeout.
     let response = peer.call_with_keepalive(RpcKind::SnapshotEnd, &(), step_timeout).await?;
     transfer.finish();
     Ok(Format::from_layout(response)?)
@@ -140,7 +121,6 @@ async fn send_steps(
 /// A snapshot that is being received.
 pub(crate) struct IncomingSnapshot {
     header: TransferHeader,
-    in_pieces: bool,
     chunk: Vec<u8>,
     decoder: StateDecoder,
 }
@@ -148,26 +128,20 @@ pub(crate) struct IncomingSnapshot {
 impl IncomingSnapshot {
     /// Starts receiving the snapshot that `body` announces.
     pub(crate) async fn begin(inner: &Inner, body: &[u8]) -> Result<Self, TransferError> {
-        // An older version sends the header alone.
-        let (header, in_pieces): (TransferHeader, bool) =
-            codec::decode(body).or_else(|_| codec::decode(body).map(|header| (header, false)))?;
+        let (header, _): (TransferHeader, bool) = codec::decode(body)?;
 
         let last = header.meta.last_log_id.into_iter();
         inner.check_log_not_diverged(&header.vote, last).await?;
         inner.snapshots.begin_transfer();
-        Ok(Self { header, in_pieces, chunk: Vec::new(), decoder: StateDecoder::new() })
+        Ok(Self { header, chunk: Vec::new(), decoder: StateDecoder::new() })
     }
 
-    /// Adds the next piece or chunk.
+    /// Adds the next piece.
     pub(crate) fn push(&mut self, body: &[u8], entropy: &dyn Entropy) -> Result<(), TransferError> {
-        if self.in_pieces {
-            let piece: Piece = codec::decode(body)?;
-            self.chunk.extend_from_slice(&piece.bytes);
-            if !piece.ends_chunk {
-                return Ok(());
-            }
-        } else {
-            self.chunk = codec::decode(body)?;
+        let piece: Piece = codec::decode(body)?;
+        self.chunk.extend_from_slice(&piece.bytes);
+        if !piece.ends_chunk {
+            return Ok(());
         }
 
         if planted::is(Bug::DamagedSnapshots) {

@@ -383,8 +383,8 @@ impl RegionClock {
         };
         match self.plan.client.read(|node| async move { node.clock_outlook(query).await }).await {
             Ok(outlook) => {
-                let clock_ms = outlook.as_ref().map(|outlook| outlook.clock_ms);
-                (self.start_ms, self.outlook) = (self.start_ms.or(clock_ms), outlook);
+                self.start_ms.get_or_insert(outlook.clock_ms);
+                self.outlook = Some(outlook);
             }
             Err(error) => self.fail(error),
         }

@@ -3,19 +3,14 @@
 //! An address does not identify a cluster. Jobs in different network namespaces can share a directory, and each have
 //! their own `127.0.0.1:4599`. Nor does the ID in a data directory, which all copies of the directory share.
 
-use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use hyper::Method;
 use hyper::body::Bytes;
 use keyrum_endpoint::RUN_ID_HEADER;
-use keyrum_runtime::World;
 use keyrum_server::paths::LIVENESS_PATH;
-use serde_json::Value;
 
 use super::run_file::RunFile;
-use crate::admin_client::AdminClient;
 use crate::api_client::EndpointUrl;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,22 +41,6 @@ pub async fn listener(run: &RunFile) -> Listener {
     };
     match response.headers().get(RUN_ID_HEADER) {
         Some(reported) if run.run_id.as_ref().is_some_and(|own| reported == own) => Listener::Same,
-        Some(_) => Listener::Other,
-        None => listener_without_id(&url, run).await,
-    }
-}
-
-/// Identifies a server before version 1.5, which reports no ID: by a node that accepts this cluster's admin token, or
-/// else by the nodes' directories.
-async fn listener_without_id(url: &EndpointUrl, run: &RunFile) -> Listener {
-    let (world, nodes) = (World::real(), || run.regions.iter().flat_map(|(_, region)| &region.nodes));
-    let admins = Vec::from_iter(nodes().map(|node| AdminClient::for_node(&world, node)));
-    if join_all(admins.iter().map(AdminClient::status)).await.iter().any(Result::is_ok) {
-        return Listener::Same;
-    }
-    let report: Value = url.query("nodes").await.unwrap_or_default();
-    match report["nodes"][0]["data"].as_str() {
-        Some(data) if nodes().any(|node| node.data == Path::new(data)) => Listener::Same,
         Some(_) => Listener::Other,
         None => Listener::Unknown,
     }

@@ -317,7 +317,7 @@ impl Injection<'_> {
             ..InjectionResult::default()
         };
 
-        // Standalone nodes have no supervisor, and an older supervisor has no ledger.
+        // Standalone nodes have no supervisor.
         let _ = self.injector.cluster.request(Request::Ledger { request: LedgerRequest::Add(fault) }).await;
         result
     }

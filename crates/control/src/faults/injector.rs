@@ -151,24 +151,10 @@ impl FaultInjector {
     pub async fn inject_rule(&self, rule: &FaultRule, parts: &[(NodeName, Fault)]) -> Result<(), FaultError> {
         let admins = || parts.iter().map(|(node, _)| &self.nodes[node]);
 
-        // A node of an older version rejects this request. It knows no rules, and would ignore the key of a hold.
-        let probes = join_all(admins().map(AdminClient::apply_fault_rules)).await;
-        let outdated = parts.iter().zip(&probes).find(|(_, probe)| rejection(probe).is_some());
-        if let Some(((node, Fault::Hold { key, pending_rotations }), _)) = outdated
-            && (key.is_some() || *pending_rotations)
-        {
-            return Err(FaultError::Invalid(format!(
-                "{node} runs an older version of Keyrum, which cannot hold a single key or keep rotations pending; \
-                 upgrade it, or hold all keys without options"
-            )));
-        }
-
-        let has_older_node = outdated.is_some();
         self.inject_parts(rule.number, parts, rule.for_ms).await?;
 
-        // Store no rule that might never be cleared: hosts do not share a data directory, and an older cluster's heal
-        // and reset leave rules in place.
-        if self.cluster.is_multi_host() || has_older_node {
+        // Store no rule that might never be cleared: hosts do not share a data directory.
+        if self.cluster.is_multi_host() {
             return Ok(());
         }
         if let Err(error) = self.rules.add(rule) {

@@ -80,15 +80,8 @@ impl RegionNodes {
                     continue;
                 }
             };
-            let available = status.history.as_ref().map(|history| history.covered_ranges());
-            match available {
-                Some(available) => sources.push(HistorySource { name, admin, available, status }),
-                None => {
-                    cause = Some(format!(
-                        "node {name} runs an older version of Keyrum; upgrade it, or use that version's command"
-                    ))
-                }
-            }
+            let available = status.history.covered_ranges();
+            sources.push(HistorySource { name, admin, available, status });
         }
         if sources.is_empty() {
             let message = cause.unwrap_or_else(|| {
@@ -108,7 +101,7 @@ impl RegionNodes {
     /// Returns the log index of the last entry to search. This is the leader's last entry, because a leader has applied
     /// every write that it acknowledged in its term. Without a leader, it is the last entry of any node.
     pub(super) fn last_index(&self) -> LogIndex {
-        let applied = |source: &HistorySource| source.status.history.as_ref().map_or(0, |history| history.through);
+        let applied = |source: &HistorySource| source.status.history.through;
         let first = &self.sources[0];
         if first.status.leads_quorum() { applied(first) } else { self.sources.iter().map(applied).max().unwrap_or(0) }
     }

@@ -85,7 +85,7 @@ pub async fn verify(
         let checkpoint = source.admin.log_checkpoint().await?;
         // Read the status after the checkpoint, so that the reported history reaches the checkpoint.
         let history = source.admin.status().await?.history;
-        source.available = history.map_or_default(|history| history.covered_ranges().within(0, checkpoint.index));
+        source.available = history.covered_ranges().within(0, checkpoint.index);
         checkpoints.push((source.name.clone(), checkpoint));
     }
     checkpoints.sort_by_key(|(_, checkpoint)| std::cmp::Reverse(checkpoint.index));

@@ -26,10 +26,14 @@ pub(crate) fn check_majority<'s>(
 
     let connectivity = Connectivity::assuming_links(statuses);
     let has_quorum = |voters: &Voters| connectivity.quorum_without(voters, None).is_some();
-    let voters = best_informed.voter_sets();
+    let voters = &best_informed.voter_sets;
     let down: Vec<NodeId> = voters.all().into_iter().filter(|id| !connectivity.can_acknowledge(*id)).collect();
-    if !has_quorum(&voters) {
-        return Err(SupervisorError::Leaderless(Leaderless::NoQuorum { region: region.clone(), voters, down }));
+    if !has_quorum(voters) {
+        return Err(SupervisorError::Leaderless(Leaderless::NoQuorum {
+            region: region.clone(),
+            voters: voters.clone(),
+            down,
+        }));
     }
     if best_informed.role != Role::Leader {
         return Err(SupervisorError::Leaderless(Leaderless::NoLeader { region: region.clone() }));
@@ -52,11 +56,11 @@ pub(super) fn check_links(
     leaving: Option<&NodeName>,
 ) -> Result<(), SupervisorError> {
     let leader = check_majority(region, probed, leaving)?;
-    let voters = leader.voter_sets();
+    let voters = &leader.voter_sets;
     let connectivity = Connectivity::of(probed);
-    if !connectivity.commits(&voters, leader.node) {
+    if !connectivity.commits(voters, leader.node) {
         // A leader that is cut off may soon be replaced.
-        return Err(match connectivity.quorum_without(&voters, None) {
+        return Err(match connectivity.quorum_without(voters, None) {
             Some(_) => SupervisorError::Leaderless(Leaderless::NoLeader { region: region.clone() }),
             None => SupervisorError::Partitioned { region: region.clone(), causes: describe_causes(region, probed) },
         });
@@ -71,7 +75,7 @@ pub(super) fn check_links(
     // probe may still carry the log.
     let behind = || probed.iter().filter(|status| is_behind(status)).map(|status| status.node);
     let best_case = Connectivity::assuming_links(probed).without_acknowledgments(behind());
-    let is_waiting = !best_case.commits(&voters, leader.node);
+    let is_waiting = !best_case.commits(voters, leader.node);
     let up_to_date = connectivity.without_acknowledgments(behind());
     let is_helping = up_to_date.can_acknowledge(node.id) && up_to_date.reaches(leader.node, node.id);
     let committers = if is_waiting && !is_helping { &connectivity } else { &up_to_date };
@@ -85,7 +89,7 @@ pub(super) fn check_links(
     }
 
     // A quorum serves no client if none of its nodes can, for example because they cannot write audit records.
-    let is_ready = |status: &&NodeStatus| voters.all().contains(&status.node) && status.why_not_ready().is_none();
+    let is_ready = |status: &&NodeStatus| voters.all().contains(&status.node) && status.not_ready.is_none();
     if probed.iter().filter(is_ready).map(|status| status.node).eq([node.id]) {
         return Err(SupervisorError::LastReadyNode { node: node.clone() });
     }
@@ -100,7 +104,7 @@ pub(super) fn check_promotion<'s>(
 ) -> Result<&'s NodeStatus, SupervisorError> {
     let connectivity = Connectivity::of(probed);
     let leader = check_majority(&joining.region, probed, None).ok();
-    let leader = leader.filter(|leader| connectivity.commits(&leader.voter_sets(), leader.node));
+    let leader = leader.filter(|leader| connectivity.commits(&leader.voter_sets, leader.node));
     let leader = leader.ok_or_else(|| SupervisorError::QuorumLostWhileJoining { node: joining.clone() })?;
 
     let voters = Voters::from_iter(leader.voters.iter().copied().chain([joining.id]));
@@ -124,7 +128,7 @@ fn describe_causes(region: &Region, probed: &[NodeStatus]) -> String {
     }
 
     let describe = |status: &NodeStatus| {
-        Some(format!("{region}/{} is not ready: {}", status.node, status.why_not_ready()?.reason))
+        Some(format!("{region}/{} is not ready: {}", status.node, status.not_ready.as_ref()?.reason))
     };
     match probed.iter().find_map(describe) {
         Some(cause) => cause,
@@ -141,10 +145,12 @@ pub(crate) mod tests {
 
     pub(crate) fn status(node: NodeId, role: &str, voters: &[NodeId]) -> NodeStatus {
         let status = json!({
-            "region": "us-east-1", "node": node, "role": role, "term": 1, "leader": null,
-            "last_log": null, "committed": null, "applied": null, "digest": "", "digest_index": 0,
-            "snapshot": null, "purged": null, "voters": voters, "learners": [], "keys": 0,
-            "region_clock": 0, "stopped": null, "mutations_stopped": null,
+            "region": "us-east-1", "node": node, "role": role, "term": 1, "digest": "", "digest_index": 0,
+            "voters": voters, "learners": [], "keys": 0, "region_clock": 0,
+            "keys_by_state": {}, "proposing": 0, "leader_changes": 0, "clock_offset_ms": 0, "channels": [],
+            "ready": true, "reaches": voters, "clock_skew_ms": 0, "oldest_unsynced_ms": 0, "version": "",
+            "supported_feature_level": 0, "feature_level": 0, "election_timeout_ms": 0, "holds_lease": false,
+            "voter_sets": [voters], "history": {"ranges": [], "through": 0, "index_bytes": 0},
         });
         serde_json::from_value(status).unwrap()
     }
@@ -155,8 +161,7 @@ pub(crate) mod tests {
         let voters = Vec::from_iter(1..=size);
         let probed = |from| NodeStatus {
             leader: Some(1),
-            ready: Some(true),
-            reaches: Some((1..=size).filter(|to| *to != from && !blocked.contains(&(from, *to))).collect()),
+            reaches: (1..=size).filter(|to| *to != from && !blocked.contains(&(from, *to))).collect(),
             ..status(from, if from == 1 { "leader" } else { "follower" }, &voters)
         };
         (1..=size).map(probed).collect()

@@ -268,10 +268,11 @@ async fn key_files(
     for source in sources.into_iter().map(Some).chain([None]) {
         let mut node_problem = None;
         // This request makes the node rewrite key files that are missing or out of date.
-        if let Some((node, admin)) = source
-            && let Ok(Some(key_problem)) = admin.ensure_key_files().await
-        {
-            node_problem = Some(format!("{node}: {}", key_problem.reason));
+        if let Some((node, admin)) = source {
+            node_problem = match admin.ensure_key_files().await {
+                Ok(problem) => problem.map(|problem| format!("{node}: {}", problem.reason)),
+                Err(error) => Some(format!("{node} cannot check its key files: {error}")),
+            };
         }
         let files = match source {
             Some((node, admin)) if data_dir.record().is_multi_host() => {

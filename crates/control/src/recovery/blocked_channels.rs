@@ -51,7 +51,7 @@ fn describe(sender: &NodeStatus, receiver: Option<&NodeStatus>, channel: &Channe
     let (from, to) = (&sender.region, &channel.to);
     let remedy = match (sender.feature_level, receiver.map(|status| status.feature_level)) {
         (_, None) => format!("Start the nodes of {to}, or remove that Region if it is lost"),
-        (Some(own), Some(Some(level))) if level < own => format!(
+        (own, Some(level)) if level < own => format!(
             "{to} is at feature level {level} and {from} at {own}, so upgrade all nodes of {to}, and check the network"
         ),
         _ => "Check the network between them, and `keyrum fault status` on a test cluster".to_owned(),

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use keyrum_node::data::DataDir;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
-use keyrum_state::Feature;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -35,15 +34,13 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
     let mut leaders = BTreeMap::new();
     let mut reconciler = Reconciler::default();
     let mut has_broken_channel = false;
-    let mut has_identity_versions = true;
     for region in &cluster.order {
         let client = RegionClient::of(cluster, region);
         let statuses = statuses_in(nodes, region);
         let leader = match leader_with_quorum(statuses.iter().copied()) {
-            // Skip the leaders of old binaries, which report no version.
-            Some(leader) if leader.version.is_some() => leader.clone(),
+            Some(leader) => leader.clone(),
             // A Region's nodes stay ready during a short election.
-            None if statuses.iter().any(|status| status.ready == Some(true)) => match client.status().await {
+            None if statuses.iter().any(|status| status.ready) => match client.status().await {
                 Ok(status) => status,
                 Err(cause) => {
                     problems.push(format!("{region} was not compared with the other Regions: {cause}"));
@@ -58,18 +55,13 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
         reconciler.regions.insert(region.clone(), client);
         // A channel, which carries the messages between two Regions, breaks when those Regions have diverged.
         has_broken_channel |= leader.channels.iter().any(|channel| channel.broken.is_some());
-        // Identities can be compared only if every leader's binary supports the feature level that added their
-        // versions.
-        has_identity_versions &= leader.supported_feature_level >= Some(Feature::IdentityMerge.level());
     }
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
 
-    let (blocked, differences) = tokio::join!(
-        blocked_channels::find(&leaders),
-        differences(cluster, &reconciler, has_broken_channel, has_identity_versions)
-    );
+    let (blocked, differences) =
+        tokio::join!(blocked_channels::find(&leaders), differences(cluster, &reconciler, has_broken_channel));
     problems.extend(blocked.into_iter().chain(differences?));
     Ok(ConsistencyReport { problems })
 }
@@ -79,14 +71,11 @@ async fn differences(
     cluster: &RunningCluster,
     reconciler: &Reconciler,
     has_broken_channel: bool,
-    has_identity_versions: bool,
 ) -> Result<Vec<String>, Failure> {
     let mut problems = Vec::new();
-    if has_identity_versions {
-        problems.extend(reconciler.regions_awaiting_reconciliation().await?.iter().map(|region| {
-            format!("{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}`")
-        }));
-    }
+    problems.extend(reconciler.regions_awaiting_reconciliation().await?.iter().map(|region| {
+        format!("{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}`")
+    }));
     // Report a broken channel in general terms if no Region was named above.
     if has_broken_channel && problems.is_empty() {
         problems.push(
@@ -96,16 +85,14 @@ async fn differences(
     }
     let is_diverged = !problems.is_empty();
 
-    if has_identity_versions && let Some(first) = cluster.order.first() {
+    if let Some(first) = cluster.order.first() {
         problems.extend(reconciler.frozen_iam_writes(first).await?);
     }
     if let Some(problem) = unfinished_removal(cluster, reconciler).await? {
         problems.push(problem);
         return Ok(problems);
     }
-    if has_identity_versions {
-        problems.extend(reconciler.identity_differences().await?);
-    }
+    problems.extend(reconciler.identity_differences().await?);
     problems.extend(key_problems(reconciler, is_diverged).await?);
     Ok(problems)
 }

@@ -95,7 +95,7 @@ impl Reconciler {
         Ok(response.map_err(|error| format!("{region}: {error}"))?)
     }
 
-    /// Returns those of `keys` that lack some of their material in `region`. Fails on a node that is older than 1.10.0.
+    /// Returns those of `keys` that lack some of their material in `region`.
     pub async fn keys_lacking_material(&self, region: &Region, keys: &[KeyRef]) -> Result<Vec<KeyRef>, Failure> {
         self.request(region, &RecoveryRequest::KeysLackingMaterial(keys.to_vec())).await
     }

@@ -127,8 +127,8 @@ impl Request {
         }
     }
 
-    /// Returns whether a fault may take effect next. Every command, also one of an older version, queries the reserved
-    /// fault numbers just before it injects a fault into a node.
+    /// Returns whether a fault may take effect next. Every command queries the reserved fault numbers just before it
+    /// injects a fault into a node.
     pub(super) fn precedes_fault(&self) -> bool {
         matches!(
             self,
@@ -311,10 +311,8 @@ pub struct ProcessInfo {
     #[serde(rename = "said")]
     pub last_error: Option<String>,
     /// How often the node was killed since the cluster's start or last reset.
-    #[serde(default)]
     pub kills: u64,
     /// How often the node was paused since the cluster's start or last reset.
-    #[serde(default)]
     pub pauses: u64,
     /// The node's status, if it is known without a request to the node.
     #[serde(skip)]

@@ -291,7 +291,7 @@ impl Supervisor {
     /// Executes a request on the API faults of the endpoint that clients use. While `keyrum lab run` is attached, that
     /// is the lab's own endpoint, so the request is forwarded to the lab.
     pub(super) async fn api_faults(&self, fault_request: ApiFaultRequest) -> Result<Reply, SupervisorError> {
-        // Every heal sends this request, also that of an older CLI, which does not know about rules.
+        // Every heal sends this request.
         if let ApiFaultRequest::Clear(number) = fault_request {
             self.fault_rules().clear(number)?;
         }

@@ -125,9 +125,8 @@ impl Node {
         self.polled.leader.store(leader.unwrap_or(0), Ordering::Relaxed);
         self.set_state(match response {
             None => NodeState::Down,
-            Some((503, _)) => NodeState::NotReady,
-            // This includes older versions that have no health endpoint.
-            Some(_) => NodeState::Ready,
+            Some((200, _)) => NodeState::Ready,
+            Some(_) => NodeState::NotReady,
         });
         response
     }

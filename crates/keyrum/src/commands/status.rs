@@ -118,7 +118,7 @@ fn has_quorum(nodes: &[NodeReport]) -> bool {
     let statuses = || nodes.iter().filter_map(|node| node.status.as_ref());
     let connectivity = Connectivity::assuming_links(statuses());
     let newest = statuses().max_by_key(|status| status.applied);
-    newest.is_some_and(|newest| connectivity.quorum_without(&newest.voter_sets(), None).is_some())
+    newest.is_some_and(|newest| connectivity.quorum_without(&newest.voter_sets, None).is_some())
 }
 
 /// Returns whether the Region of `nodes` has an outage, in which its nodes are ready but receive no requests.

@@ -48,7 +48,7 @@ impl ClusterCerts {
                 Vec::from_iter(all.iter().filter(|other| other.region == node.region).map(|other| other.id))
             };
             let reported = self.admin(node).status().await.ok().filter(|status| !status.voters.is_empty());
-            let voters = reported.map_or_else(|| Voters::from_iter(ids(&nodes)), |status| status.voter_sets());
+            let voters = reported.map_or_else(|| Voters::from_iter(ids(&nodes)), |status| status.voter_sets);
             if depends_on_expired(&voters, &ids(&valid), &ids(&expired)) {
                 return self.replace_expired(rotation, expired, days).await;
             }

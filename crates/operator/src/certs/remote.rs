@@ -8,7 +8,6 @@
 //! accepts a new certificate only if a CA that it trusts has issued it, and a new CA only if a trusted CA has signed
 //! it.
 
-use keyrum_control::admin_client::AdminError;
 use keyrum_node::data::DataError;
 use keyrum_peers::NodeName;
 use keyrum_peers::certs::{self, CertOwner, CertRequest, CertResponse, CertRotation, Certificate};
@@ -63,7 +62,7 @@ impl ClusterCerts {
     pub(super) async fn distribute_trust(&self, rotation: &CertRotation) -> Result<(), Failure> {
         let request = rotation.trust_request()?;
         for node in self.remote_nodes() {
-            self.send(&node, &request).await?;
+            self.admin(&node).send_cert_request(&request).await?;
         }
         Ok(())
     }
@@ -83,24 +82,15 @@ impl ClusterCerts {
         owner: CertOwner,
         days: Option<u64>,
     ) -> Result<Certificate, Failure> {
-        let CertResponse::Key(key) = self.send(node, &CertRequest::Key { whose: owner }).await? else {
-            return Err(CertsError::NodeTooOld { node: node.clone() }.into());
+        let CertResponse::Key(key) = self.admin(node).send_cert_request(&CertRequest::Key { whose: owner }).await?
+        else {
+            return Err(CertsError::NoPublicKey { node: node.clone() }.into());
         };
         // An operator certificate names all nodes of its host, so query the node for that list.
         let nodes_on_host = self.admin(node).exchange_gossip(&self.data_dir.gossip()).await?.own_nodes();
         let (issued, certificate) = rotation.sign(node, &nodes_on_host, owner, key, self.validity(days))?;
         let install = CertRequest::Take { whose: owner, certificate };
-        self.send(node, &install).await?;
+        self.admin(node).send_cert_request(&install).await?;
         Ok(issued)
-    }
-
-    /// Sends a certificate request to a node. An unexpected response means that the node's version does not support the
-    /// request.
-    async fn send(&self, node: &NodeName, request: &CertRequest) -> Result<CertResponse, Failure> {
-        let response = self.admin(node).send_cert_request(request).await;
-        response.map_err(|error| match error {
-            AdminError::UnexpectedResponse { .. } => CertsError::NodeTooOld { node: node.clone() }.into(),
-            error => error.into(),
-        })
     }
 }

@@ -278,7 +278,7 @@ async fn fetch_logs(
     for (node, status) in nodes.iter().zip(statuses) {
         if let Some(status) = status {
             let end = LogEnd { leader: status.last_log_leader, index: status.last_log };
-            logs.insert(node.clone(), NodeLog { end, voters: status.voter_sets().all() });
+            logs.insert(node.clone(), NodeLog { end, voters: status.voter_sets.all() });
         } else if has_data(data_dir, node) {
             match open_store(data_dir, node).and_then(|store| Ok(read_group_info(&store)?)) {
                 Ok(group) => {
@@ -303,7 +303,7 @@ struct NodeLog {
 
 /// The last entry of a node's log.
 struct LogEnd {
-    /// The term and node ID of the leader that wrote the entry. Running nodes of older versions do not report this.
+    /// The term and node ID of the leader that wrote the entry.
     leader: Option<(u64, NodeId)>,
     index: Option<LogIndex>,
 }
@@ -316,9 +316,9 @@ impl From<&StoredGroupInfo> for LogEnd {
 
 impl LogEnd {
     /// Returns whether this log is more up to date than `other`, by Raft's election rule. A deposed leader's log can be
-    /// longer and still lack committed entries. If this log's leader is unknown, only the indexes are compared.
+    /// longer and still lack committed entries.
     fn is_newer_than(&self, other: &Self) -> bool {
-        (self.leader.or(other.leader), self.index) > (other.leader, other.index)
+        (self.leader, self.index) > (other.leader, other.index)
     }
 }
 
@@ -335,7 +335,5 @@ mod tests {
         for deposed in [end(Some((3, 3)), 50), end(Some((4, 1)), 50)] {
             assert!(current.is_newer_than(&deposed) && !deposed.is_newer_than(&current));
         }
-        assert!(end(None, 11).is_newer_than(&current));
-        assert!(!end(None, 10).is_newer_than(&current));
     }
 }

@@ -64,7 +64,7 @@ pub async fn reconcile(
     // can run.
     let mut lowest_feature_level = u32::MAX;
     for client in reconciler.regions.values() {
-        lowest_feature_level = lowest_feature_level.min(client.status().await?.feature_level.unwrap_or(0));
+        lowest_feature_level = lowest_feature_level.min(client.status().await?.feature_level);
     }
 
     // The planted bug, which only tests enable, skips the reconciliation.

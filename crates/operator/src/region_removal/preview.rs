@@ -130,7 +130,7 @@ async fn anticipate_pending_import(
         members.filter(|(_, member)| matches!(member.state, KeyState::Creating | KeyState::Updating)).collect();
 
     for batch in Vec::from_iter(transient.keys().copied()).chunks(KEY_VIEWS_MAX) {
-        // An older node cannot tell. A needless warning is better than a missing one.
+        // If the query fails, a needless warning is better than a missing one.
         let lacking = reconciler.keys_lacking_material(region, batch).await.unwrap_or_else(|_| batch.to_vec());
         for member in lacking.iter().filter_map(|key| transient.remove(key)) {
             member.state = KeyState::PendingImport;

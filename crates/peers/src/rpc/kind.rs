@@ -1,8 +1,7 @@
 //! The kinds of RPCs between nodes.
 //!
-//! To extend the protocol, add a new request body to an existing kind, and fall back to the old body if the peer
-//! rejects the new one. Do not add a new kind: an older version closes the connection on an unknown kind, whereas it
-//! only returns an error for an unknown body.
+//! To extend the protocol, add a new request body to an existing kind. Do not add a new kind: the previous release closes
+//! the connection on an unknown kind, whereas it only returns an error for an unknown body.
 
 /// The kind of an RPC. Its value is sent in each request frame and must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The small request and response bodies of the admin API. The node and its clients share these types.
 //!
-//! A client must be able to read the responses of every released node, so a field that is added later needs a default.
+//! A client must be able to read the responses of the previous release, so a new field needs a default for one release.
 
 use keyrum_consensus::MembershipId;
 use keyrum_peers::faults::ActiveNodeFault;
@@ -34,8 +34,7 @@ pub struct ClockAdvanceResult {
     pub keys_deleted: u64,
     /// How many keys were rotated because they were due.
     pub keys_rotated: u64,
-    /// How many key rotations are waiting for other Regions. Older versions of Keyrum omit this field.
-    #[serde(default)]
+    /// How many key rotations are waiting for other Regions.
     pub rotations_waiting: u64,
 }
 

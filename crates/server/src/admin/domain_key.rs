@@ -98,9 +98,8 @@ pub struct VersionReport {
     /// Whether the node has this version in memory.
     #[serde(rename = "here")]
     pub in_memory: bool,
-    /// Whether the version is in the node's key file. Older versions of Keyrum omit this field.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    in_file: Option<bool>,
+    /// Whether the version is in the node's key file.
+    pub in_file: bool,
     /// When a retired version can be destroyed, by the Region's clock.
     pub destroyable_at_ms: Option<u64>,
 }
@@ -158,14 +157,6 @@ impl DomainKeyReport {
     }
 }
 
-impl VersionReport {
-    /// Returns whether the version is in the node's key file. For a node that does not report this, the file is assumed
-    /// to match its memory.
-    pub fn is_in_file(&self) -> bool {
-        self.in_file.unwrap_or(self.in_memory)
-    }
-}
-
 /// Returns the versions of the domain key, and what each version is waiting for.
 pub(super) async fn status(service: &Service) -> Result<Value, AdminError> {
     let status = service.domain_key().domain_key_status().await?;
@@ -176,7 +167,7 @@ pub(super) async fn status(service: &Service) -> Result<Value, AdminError> {
         waits_for: version.waits_for,
         secret_count: version.sealed_secrets,
         in_memory: version.in_memory,
-        in_file: Some(version.in_file),
+        in_file: version.in_file,
         destroyable_at_ms: match version.stage {
             DomainKeyStage::Retired { since: retired_at } => Some(retired_at.plus_ms(IMPORT_TOKEN_GRACE_MS).0),
             _ => None,

@@ -20,7 +20,7 @@ use crate::protocol::error::ApiError;
 /// The header that marks the notice, and any other response to a proxy whose request was not executed.
 pub const CLOSING_HEADER: HeaderName = HeaderName::from_static("x-keyrum-closing");
 
-/// The bytes of the notice. It is also a valid API error, because a proxy of an older version passes it to its client.
+/// The bytes of the notice. It is also a valid API error.
 static NOTICE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let error = ApiError::dependency_timeout("The node is stopping. Nothing was changed.".to_owned());
     let (status, body) = (error.status, error.body());

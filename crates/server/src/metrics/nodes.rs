@@ -189,21 +189,21 @@ fn add_storage(families: &mut Families, node: &NodeMetrics, node_labels: [(&str,
         "Size of the node's event history files, which record the results of applied log entries.",
         disk.history_bytes,
     );
-    let history = status.history.as_ref();
+    let history = &status.history;
     gauge(
         "keyrum_history_index_size_bytes",
         "Size of the node's index of the event history, which the first filtered query creates.",
-        history.map_or(0, |history| history.index_bytes),
+        history.index_bytes,
     );
     gauge(
         "keyrum_history_first_index",
         "Index of the first log entry in the node's event history. It rises when the history is trimmed.",
-        history.and_then(|history| Some(history.ranges.first()?.0)).unwrap_or(0),
+        history.ranges.first().map_or(0, |(first, _)| *first),
     );
     gauge(
         "keyrum_history_gap_entries",
         "Number of log entries in the gaps of the node's event history. It falls to 0 as the node fetches them from its peers, unless no peer has them.",
-        history.map_or(0, |history| history.covered_ranges().gaps().count()),
+        history.covered_ranges().gaps().count(),
     );
 
     gauge("keyrum_snapshots_size_bytes", "Size of the node's snapshot files.", disk.snapshots_bytes);

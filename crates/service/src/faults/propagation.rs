@@ -37,10 +37,8 @@ pub struct Propagation {
     /// How many custom key stores are connecting or disconnecting.
     pub stores_in_transition: usize,
     /// How many HSM keys of deleted KMS keys are about to be destroyed.
-    #[serde(default)]
     pub hsm_keys_to_destroy: usize,
     /// How many rotations are about to complete, because their hold has ended.
-    #[serde(default)]
     pub rotations_released: usize,
 }
 

@@ -12,11 +12,10 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
-use keyrum_consensus::Delivery;
 use keyrum_runtime::lock;
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Event, FEATURE_LEVEL_SUPPORTED, Feature, Message};
-use keyrum_types::{NodeId, Region};
+use keyrum_state::{Event, FEATURE_LEVEL_SUPPORTED};
+use keyrum_types::Region;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::ServiceError;
@@ -99,39 +98,15 @@ impl Replication {
     /// Returns and remembers a Region's level, or returns `None` if none of its nodes reveals it by `deadline`.
     async fn query_level(&self, region: &Region, deadline: Instant) -> Option<u32> {
         let nodes = self.group.nodes_of(region).into_iter();
-        let mut queries: FuturesUnordered<_> = nodes.map(|node| self.query_node(region, node)).collect();
-        let mut levels = Vec::new();
-        while let Ok(Some(level)) = timeout_at(deadline, queries.next()).await {
-            levels.extend(level);
-            // A lower level may be that of one old node's binary, and another node may be older still.
-            if level >= Some(Feature::UpgradeTracking.level()) {
-                break;
+        let query = |node| self.group.feature_level_of(region, node, QUERY_TIMEOUT);
+        let mut queries: FuturesUnordered<_> = nodes.map(query).collect();
+        while let Ok(Some(response)) = timeout_at(deadline, queries.next()).await {
+            if let Ok(level) = response {
+                lock(&self.levels).entry(region.clone()).or_default().reported = Some(level);
+                return Some(level);
             }
         }
-
-        let level = levels.into_iter().min()?;
-        lock(&self.levels).entry(region.clone()).or_default().reported = Some(level);
-        Some(level)
-    }
-
-    /// Returns the level that a node reports or, if it is too old for that, the highest one that it can decode.
-    async fn query_node(&self, region: &Region, node: NodeId) -> Option<u32> {
-        match self.group.feature_level_of(region, node, QUERY_TIMEOUT).await {
-            Err(error) if error.is_undecodable() => {}
-            result => return result.ok(),
-        }
-
-        // Send a sample message of each level, starting with the highest, until the node can decode one.
-        for sample in Message::level_samples().into_iter().rev() {
-            let level = sample.level();
-            // The receiver skips the number 0 as a duplicate.
-            let delivery = Delivery { messages: vec![(0, sample)], ..Delivery::probe(None) };
-            match self.group.deliver(region, node, &delivery, QUERY_TIMEOUT).await {
-                Err(error) if error.is_undecodable() => {}
-                result => return result.ok().map(|_| level),
-            }
-        }
-        Some(Feature::Authorization.level())
+        None
     }
 
     /// Runs until all other Regions have followed this one's upgrade, which the leader then records.

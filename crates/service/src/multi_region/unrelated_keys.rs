@@ -31,8 +31,6 @@ enum Occupant {
     None,
     FamilyMember,
     Unrelated,
-    /// The Region has a node that is too old to tell.
-    Unknown,
 }
 
 impl Occupant {
@@ -49,7 +47,7 @@ impl Replication {
     /// [`Self::check_region_reachable`] reports that.
     pub(crate) async fn require_free_id(&self, replica: &NewReplica<'_>) -> Result<(), ServiceError> {
         let occupant = timeout(PROBE_TIMEOUT, self.occupant(replica, KeyLookup::Now)).await;
-        occupant.unwrap_or(Occupant::Unknown).require_not_unrelated(replica)
+        occupant.map_or(Ok(()), |occupant| occupant.require_not_unrelated(replica))
     }
 
     /// Waits for the `delivery` of a replica's record, and fails if an unrelated key took the ID first. Has no time limit.
@@ -60,7 +58,7 @@ impl Replication {
     ) -> Result<(), ServiceError> {
         let watch = async { Ok(self.occupant(replica, KeyLookup::OncePresent).await) };
         match try_join(delivery, watch).await? {
-            ((), Occupant::FamilyMember | Occupant::Unknown) => Ok(()),
+            ((), Occupant::FamilyMember) => Ok(()),
             // That response may be older than the delivery.
             ((), Occupant::None | Occupant::Unrelated) => {
                 self.occupant(replica, KeyLookup::Now).await.require_not_unrelated(replica)
@@ -80,7 +78,6 @@ impl Replication {
                         return Occupant::FamilyMember;
                     }
                     Ok(Some(_)) => return Occupant::Unrelated,
-                    Err(error) if error.is_undecodable() => return Occupant::Unknown,
                     Err(_) => {}
                 }
             }

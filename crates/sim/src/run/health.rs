@@ -264,15 +264,15 @@ impl Run {
         }
 
         let statuses = self.statuses(region);
-        let common_level = statuses.values().filter_map(|status| status.supported_feature_level).min();
+        let common_level = statuses.values().map(|status| status.supported_feature_level).min().unwrap_or_default();
         for status in statuses.values() {
-            let problem = match (status.voter_sets().unfinished_change(), &status.not_ready) {
+            let problem = match (status.voter_sets.unfinished_change(), &status.not_ready) {
                 (Some((before, after)), _) => {
                     format!("still has a joint configuration of {{{}}} and {{{}}}", list(before), list(after))
                 }
                 (None, Some(why)) => format!("is not ready: {}", why.reason),
                 (None, None) if status.feature_level != common_level => {
-                    let [used, supported] = [status.feature_level, common_level].map(Option::unwrap_or_default);
+                    let (used, supported) = (status.feature_level, common_level);
                     format!("uses feature level {used}, although the highest that all nodes support is {supported}")
                 }
                 (None, None) => continue,

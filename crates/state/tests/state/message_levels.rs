@@ -1,6 +1,6 @@
 //! Tests which feature level another Region needs for the messages of a write.
 
-use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, Message, command, decide};
+use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, command, decide};
 use keyrum_types::UnixMillis;
 
 use crate::identity_recovery::cluster;
@@ -32,10 +32,4 @@ fn a_write_reports_the_level_that_it_adds() {
     user.access_keys.pop();
     assert_eq!(level_added(Identity::User(user)), None);
     assert_eq!(level_added(parse_identity(&["organization"], &|_| None, Vec::new())), Some(19));
-}
-
-/// Catches samples that cannot tell two releases apart.
-#[test]
-fn the_samples_cover_each_released_encoding() {
-    assert_eq!(Message::level_samples().map(|sample| sample.level()), [6, 9, 13, 15]);
 }

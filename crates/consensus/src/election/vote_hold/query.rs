@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_peers::{CallError, RpcKind};
+use keyrum_peers::RpcKind;
 use keyrum_runtime::{lock, spawn};
 
 use crate::election::timing::VOTE_HOLD_MAX;
@@ -40,10 +40,8 @@ impl Inner {
             };
             match response {
                 Ok(ReadResponse::VoteHold(hold)) => contact.hold = hold,
-                // Older versions reject the query, and require the maximum.
-                Ok(_) | Err(CallError::Failed { .. }) => {}
-                // The leader was unreachable, so its next message repeats the query.
-                Err(_) => contact.is_hold_queried = false,
+                // The maximum stays in effect, and the leader's next message repeats the query.
+                Ok(_) | Err(_) => contact.is_hold_queried = false,
             }
         });
     }

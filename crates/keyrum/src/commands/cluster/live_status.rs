@@ -140,8 +140,11 @@ mod tests {
         let status = json!({
             "region": "ap-southeast-2", "node": node, "role": role, "term": 1234, "leader": 1,
             "last_log": 123_456_789, "committed": 123_456_789, "applied": applied, "digest": "",
-            "digest_index": 0, "snapshot": null, "purged": null, "voters": [1, 2], "learners": [],
-            "keys": 1_000_000, "region_clock": 0, "stopped": null, "mutations_stopped": null,
+            "digest_index": 0, "voters": [1, 2], "learners": [], "keys": 1_000_000, "region_clock": 0,
+            "keys_by_state": {}, "proposing": 0, "leader_changes": 0, "clock_offset_ms": 0, "channels": [],
+            "ready": true, "reaches": [1, 2], "clock_skew_ms": 0, "oldest_unsynced_ms": 0, "version": "",
+            "supported_feature_level": 0, "feature_level": 0, "election_timeout_ms": 0, "holds_lease": false,
+            "voter_sets": [[1, 2]], "history": {"ranges": [], "through": 0, "index_bytes": 0},
         });
         NodeReport {
             node: format!("ap-southeast-2/{node}").parse().unwrap(),

@@ -86,7 +86,7 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
     let regions: BTreeSet<Region> = reports.iter().map(|report| report.node.region.clone()).collect();
     for region in &regions {
         // A node that is not ready has its own line.
-        let ready = statuses_in(reports, region).into_iter().filter(|status| status.why_not_ready().is_none());
+        let ready = statuses_in(reports, region).into_iter().filter(|status| status.ready);
         let missing_links = fault_tolerance::describe_missing_links(region, ready);
         if !missing_links.is_empty() {
             text.push_str(&format!("{missing_links}\n"));
@@ -115,15 +115,15 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
 /// Returns a line about a Region's feature level, if the binary of one of its nodes supports a higher one.
 fn describe_feature_level(reports: &[NodeReport], region: &Region) -> Option<String> {
     let statuses = statuses_in(reports, region);
-    let level = statuses.iter().filter_map(|status| status.feature_level).max()?;
-    let supported = statuses.iter().filter_map(|status| status.supported_feature_level).max()?;
+    let level = statuses.iter().map(|status| status.feature_level).max()?;
+    let supported = statuses.iter().map(|status| status.supported_feature_level).max()?;
     if level >= supported || level == NEW_REGION_LEVEL {
         return None;
     }
 
     let holds_back = |report: &&NodeReport| {
         report.node.region == *region
-            && report.status.as_ref().is_none_or(|s| s.stopped.is_some() || s.supported_feature_level < Some(supported))
+            && report.status.as_ref().is_none_or(|s| s.stopped.is_some() || s.supported_feature_level < supported)
     };
     let nodes = Vec::from_iter(reports.iter().filter(holds_back).map(|report| report.node.to_string()));
     let next_step = if nodes.is_empty() {
@@ -131,7 +131,9 @@ fn describe_feature_level(reports: &[NodeReport], region: &Region) -> Option<Str
     } else {
         format!("start or upgrade {} to raise the level", nodes.join(", "))
     };
-    Some(format!("{region}: runs at feature level {level}, although its binary supports level {supported}; {next_step}\n"))
+    Some(format!(
+        "{region}: runs at feature level {level}, although its binary supports level {supported}; {next_step}\n"
+    ))
 }
 
 /// Describes the nodes whose addition or removal is unfinished.
@@ -139,7 +141,7 @@ pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
     let describe = |report: &NodeReport| {
         let node = &report.node;
         let leader = best_informed(statuses_in(reports, &node.region))?;
-        if let Some((before, after)) = leader.voter_sets().unfinished_change()
+        if let Some((before, after)) = leader.voter_sets.unfinished_change()
             && before.contains(&node.id) != after.contains(&node.id)
         {
             let change = if after.contains(&node.id) { "addition" } else { "removal" };

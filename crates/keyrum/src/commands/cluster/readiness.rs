@@ -9,7 +9,7 @@ use keyrum_control::status::NodeReport;
 /// Returns the name of the cause if the node is not ready.
 pub(crate) fn not_ready_cause(report: &NodeReport) -> Option<&'static str> {
     match &report.status {
-        Some(status) => status.why_not_ready().map(|why| why.cause.name()),
+        Some(status) => status.not_ready.as_ref().map(|why| why.cause.name()),
         None => Some("down"),
     }
 }
@@ -23,7 +23,7 @@ pub(super) fn cell(report: &NodeReport) -> String {
 pub(super) fn reasons(status: &NodeStatus) -> Vec<String> {
     let errors = [&status.stopped, &status.mutations_stopped, &status.audit_trouble];
     let mut reasons: Vec<_> = errors.into_iter().flatten().cloned().collect();
-    if let Some(why) = status.why_not_ready().filter(|why| !reasons.contains(&why.reason)) {
+    if let Some(why) = status.not_ready.as_ref().filter(|why| !reasons.contains(&why.reason)) {
         reasons.push(format!("not ready: {}", why.reason));
     }
     reasons

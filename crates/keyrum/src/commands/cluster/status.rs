@@ -62,7 +62,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Fails unless each Region serves, and would survive the loss of a node. Names whatever could not be checked.
+/// Fails unless each Region serves, and would survive the loss of a node.
 async fn probe(controller: &Controller) -> Result<(), Failure> {
     let mut probing = pin!(controller.probe());
     let report = match tokio::time::timeout(PROBE_NOTICE_DELAY, &mut probing).await {
@@ -72,10 +72,6 @@ async fn probe(controller: &Controller) -> Result<(), Failure> {
             probing.await?
         }
     };
-
-    for note in &report.unchecked {
-        output::print_stderr(&format!("keyrum: unchecked: {note}"));
-    }
 
     if report.problems.is_empty() {
         Ok(())
@@ -111,8 +107,7 @@ const HEADINGS: [&str; 13] = [
 ];
 
 /// Returns the table of nodes. DIGEST shows a prefix of the state's digest and the log index that it covers. VERSION
-/// shows the binary's version and the highest feature level that it supports, or `older` if the node does not report
-/// them.
+/// shows the binary's version and the highest feature level that it supports.
 fn table(reports: &[NodeReport]) -> String {
     let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
     let mut rows = vec![HEADINGS.map(str::to_owned)];
@@ -130,10 +125,7 @@ fn table(reports: &[NodeReport]) -> String {
             cell(&|s| number(s.snapshot)),
             cell(&|s| s.keys.to_string()),
             cell(&|s| format!("{}@{}", s.digest.get(..12).unwrap_or(&s.digest), s.digest_index)),
-            cell(&|s| match (&s.version, s.supported_feature_level) {
-                (Some(version), Some(level)) => format!("{version}+level{level}"),
-                _ => "older".to_owned(),
-            }),
+            cell(&|s| format!("{}+level{}", s.version, s.supported_feature_level)),
             readiness::cell(report),
         ]);
     }

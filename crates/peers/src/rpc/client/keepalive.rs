@@ -1,7 +1,7 @@
 //! Tells a slow peer from a broken connection, while a call waits.
 //!
 //! A *keepalive* is a request whose response no caller awaits. The peer responds even while an earlier request waits
-//! for its disk, unless several are queued behind that. Version 1.9.0 and earlier respond only after that request.
+//! for its disk, unless several are queued behind that.
 //!
 //! A host that loses power does not close its connections, but after its restart it resets one on which data arrives.
 //! Keepalives therefore continue while earlier ones have no response.

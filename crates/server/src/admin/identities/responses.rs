@@ -79,7 +79,7 @@ pub struct ListedAccount {
     pub declared: Option<bool>,
     /// The account alias.
     pub alias: Option<String>,
-    /// The ID or path of the account's organization. Older versions of Keyrum omit this field.
+    /// The ID or path of the account's organization.
     pub organization: Option<String>,
     /// When the account was created, in milliseconds since 1970.
     pub created_ms: u64,

@@ -2,7 +2,7 @@
 //!
 //! The log records a delivery only with the next batched trim, so the courier also publishes each receipt in memory. A
 //! follower has no courier, and requests the receipts from its leader while a request waits. If the leader cannot respond,
-//! for example because it runs an older release, the trim ends the wait.
+//! the trim ends the wait.
 //!
 //! A wait must never remember a message's number. A later change replaces the message by one with a higher number, and a
 //! receipt then passes the old number without having carried either.
