@@ -16,7 +16,7 @@ PAGES = ["cli", "control-api", "environment", "identities", "metrics", "scenario
 
 
 def names(page: str) -> set[tuple[str, str]]:
-    """Return the names that a page defines, each with its heading: commands, routes, and the subjects of rows and items."""
+    """Return the commands, routes, and subjects of rows and items that a page defines, each with its heading."""
     found: set[tuple[str, str]] = set()
     heading = ""
     for line in page.splitlines():
@@ -47,7 +47,9 @@ def main(commit: str) -> int:
     changes = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
 
     def is_announced(name: str) -> bool:
-        return re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", " ".join(re.findall(r"`[^`]+`", changes))) is not None
+        return (
+            re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", " ".join(re.findall(r"`[^`]+`", changes))) is not None
+        )
 
     status = 0
     for path in (f"docs/reference/{page}.md" for page in PAGES):
@@ -57,7 +59,7 @@ def main(commit: str) -> int:
         removed_sections = {name for heading, name in removed if not heading}
         for heading, name in sorted(removed):
             if heading.removeprefix("keyrum ") not in removed_sections and not is_announced(name):
-                print(f"{path} has lost `{name}` ({heading or 'heading'}); restore it, or add an upgrade step to CHANGELOG.md")
+                print(f"{path} has lost `{name}` ({heading or 'heading'}); restore it, or name it in CHANGELOG.md")
                 status = 1
     return status
 
