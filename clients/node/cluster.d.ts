@@ -221,17 +221,9 @@ declare class Cluster {
      * @overload
      * @param {string} party
      * @param {string} [other]
-     * @returns {Promise<FaultScope & void>}
+     * @returns {Promise<FaultScope>}
      */
-    cut(party: string, other?: string): Promise<FaultScope & void>;
-    /**
-     * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
-     * @overload
-     * @param {string} party
-     * @param {string} [other]
-     * @returns {Promise<void>}
-     */
-    cut(party: string, other?: string): Promise<void>;
+    cut(party: string, other?: string): Promise<FaultScope>;
     /**
      * Injects an error, a delay or a broken response into matching requests.
      * @template T
@@ -284,18 +276,9 @@ declare class Cluster {
      *   connection reset, or `truncate` for half of the response body.
      * @param {Calls | string} [calls]
      * @param {...(Calls | string)[]} more
-     * @returns {Promise<FaultScope & void>}
+     * @returns {Promise<FaultScope>}
      */
-    answer(how: string, calls?: Calls | string, ...more: (Calls | string)[]): Promise<FaultScope & void>;
-    /**
-     * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
-     * @overload
-     * @param {string} how
-     * @param {Calls | string} [calls]
-     * @param {...(Calls | string)[]} more
-     * @returns {Promise<void>}
-     */
-    answer(how: string, calls?: Calls | string, ...more: (Calls | string)[]): Promise<void>;
+    answer(how: string, calls?: Calls | string, ...more: (Calls | string)[]): Promise<FaultScope>;
     /**
      * Takes a Region down, for clients and for the other Regions. The default mode is `unavailable`.
      * With `kmsOnly`, STS and IAM stay up. With `allServices`, the Region's requests that `--forward` passes to another

@@ -518,14 +518,7 @@ class Cluster {
    * @overload
    * @param {string} party
    * @param {string} [other]
-   * @returns {Promise<FaultScope & void>}
-   */
-  /**
-   * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
-   * @overload
-   * @param {string} party
-   * @param {string} [other]
-   * @returns {Promise<void>}
+   * @returns {Promise<FaultScope>}
    */
   /**
    * @param {string} party
@@ -585,15 +578,7 @@ class Cluster {
    *   connection reset, or `truncate` for half of the response body.
    * @param {Calls | string} [calls]
    * @param {...(Calls | string)[]} more
-   * @returns {Promise<FaultScope & void>}
-   */
-  /**
-   * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
-   * @overload
-   * @param {string} how
-   * @param {Calls | string} [calls]
-   * @param {...(Calls | string)[]} more
-   * @returns {Promise<void>}
+   * @returns {Promise<FaultScope>}
    */
   /**
    * @param {string} how

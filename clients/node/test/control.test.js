@@ -99,9 +99,7 @@ test('answer and cut are scopes', async () => {
   await cluster.command('fault', 'cut', 'us-east-1');
   await second[Symbol.asyncDispose]();
   assert.deepEqual(await faultKinds(), ['cut']);
-  /** @type {Promise<void>} */
-  const ignored = cluster.cut('us-east-1', '');
-  await assert.rejects(ignored, /neither a node/);
+  await assert.rejects(cluster.cut('us-east-1', ''), /neither a node/);
 });
 
 // Catches a warning before the test could create the alias, and a misspelled alias without a warning.
