@@ -32,7 +32,7 @@ const CUT_ATTEMPTS_MAX: usize = 5;
 /// Returns a client for each node that responds.
 pub async fn responding_nodes(cluster: &RunningCluster) -> BTreeMap<NodeName, AdminClient> {
     let admins = cluster.admins(&World::real()).into_iter();
-    let responding = admins.map(async |(node, admin)| admin.status().await.is_ok().then_some((node, admin)));
+    let responding = admins.map(|(node, admin)| async move { admin.status().await.is_ok().then_some((node, admin)) });
     join_all(responding).await.into_iter().flatten().collect()
 }
 
