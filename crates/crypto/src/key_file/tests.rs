@@ -183,7 +183,7 @@ fn format_1_is_read_and_rewritten_as_format_2() {
     create_format_1(&dir);
     let (file, before) = open(&dir);
 
-    file.get_or_generate(2, &entropy()).ok().unwrap();
+    file.put(2, &DomainSecret::generate(&entropy())).unwrap();
     assert!(fs::read_to_string(dir.file()).unwrap().starts_with("keyrum-domain-key 2\n"));
     assert_eq!(all_secrets(&open(&dir).1)[..1], all_secrets(&before));
 }
