@@ -388,7 +388,7 @@ mod tests {
             )
         );
         let run = data_dir.path().join("run.json");
-        addresses.write_run_file(&run, None, false).unwrap();
+        addresses.write_run_file(&run, None, false, false).unwrap();
         let found = RunFile::find(data_dir.path()).unwrap();
         assert_eq!((found.pid, found.regions.len()), (std::process::id(), 2));
     }
