@@ -214,9 +214,9 @@ async fn a_simulation_waits_for_held_states() {
 async fn workloads_need_one_partition() {
     let project = Project::new();
     fs::write(project.0.path().join("s.toml"), "title = 't'\n[[workload]]\nkind = 'identities'").unwrap();
-    for flags in ["", "s.toml"] {
+    for (flags, exit_code) in [("", 1), ("s.toml", 2)] {
         let line = format!("./keyrum lab sim --seed 1 --regions us-east-1,us-gov-west-1 {flags}");
-        let text = project.expect(1, &line).await;
+        let text = project.expect(exit_code, &line).await;
         assert!(text.contains("one AWS partition"), "{text}");
     }
 }
