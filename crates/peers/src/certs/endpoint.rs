@@ -8,7 +8,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
 
 use super::certificate::Certificate;
 use super::error::CertsError;
-use super::generate::{Validity, leaf_params, read_key, write_file};
+use super::generate::{KEY_ALGORITHM, Validity, leaf_params, read_key, write_file};
 
 /// The names under which clients usually reach an emulator.
 const NAMES: [&str; 10] = [
@@ -56,7 +56,7 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     params.subject_alt_names = params_with_names.subject_alt_names;
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
 
-    let key = KeyPair::generate().map_err(generate_error)?;
+    let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(generate_error)?;
     let cert = params.self_signed(&key).map_err(generate_error)?;
     write_file(&key_path, &key.serialize_pem(), 0o600)?;
     write_file(&cert_path, &cert.pem(), 0o644)?;

@@ -24,6 +24,10 @@ use super::paths::{
 use crate::node_name::NodeName;
 use crate::tls_credentials::CredentialFiles;
 
+/// The algorithm of every generated key. A host sends only the bytes of its public key for signing, so the hosts of all
+/// versions must agree on it, whatever rcgen's default is.
+pub(super) const KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+
 /// The start of a CA's common name, which the cluster ID follows.
 const AUTHORITY_NAME_PREFIX: &str = "keyrum cluster ";
 
@@ -63,7 +67,7 @@ pub fn has_operator(dir: &Path) -> bool {
 /// name and contents of the certificate file and of the key file.
 pub fn issue_operator(dir: &Path, cluster_id: &str, nodes: &[NodeName]) -> Result<[(PathBuf, String); 2], CertsError> {
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
-    let key = KeyPair::generate().map_err(generate_error)?;
+    let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(generate_error)?;
     let cert = operator_params(cluster_id, nodes)?.signed_by(&key, &signer(dir, cluster_id)?);
     let (cert_path, key_path) = operator_paths(Path::new(""));
     Ok([(cert_path, cert.map_err(generate_error)?.pem()), (key_path, key.serialize_pem())])
@@ -229,7 +233,7 @@ fn generate_leaf(
 ) -> Result<Certificate, CertsError> {
     finish_interrupted_renewal(&cert_path, &key_path)?;
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
-    let key = KeyPair::generate().map_err(generate_error)?;
+    let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(generate_error)?;
     let cert = leaf_params(name, usages, validity)?.signed_by(&key, issuer);
     let cert = cert.map_err(generate_error)?;
     let certificate = Certificate::from_der(cert.der()).map_err(CertsError::Generate)?;
@@ -265,7 +269,7 @@ pub(super) fn leaf_params(
 /// Generates a self-signed CA, and writes its key and certificate.
 pub(super) fn generate_authority(cluster_id: &str, cert_path: &Path, key_path: &Path) -> Result<(), CertsError> {
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
-    let key = KeyPair::generate().map_err(generate_error)?;
+    let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(generate_error)?;
     let cert = authority_params(cluster_id).self_signed(&key).map_err(generate_error)?;
     write_file(key_path, &key.serialize_pem(), 0o600)?;
     write_file(cert_path, &cert.pem(), 0o644)

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::certificate::{Certificate, pem_text, read_pem};
 use super::error::CertsError;
 use super::generate::{
-    NODE_USAGES, Validity, file_error, finish_interrupted_renewal, leaf_params, lock, operator_params, read_key,
-    remove, rename, signer, write_file,
+    KEY_ALGORITHM, NODE_USAGES, Validity, file_error, finish_interrupted_renewal, leaf_params, lock, operator_params,
+    read_key, remove, rename, signer, write_file,
 };
 use super::paths::{authority_path, next_authority_name, next_path, node_paths, operator_paths, server_name};
 use super::rotation::CertRotation;
@@ -77,8 +77,7 @@ impl PublicKeyData for RemotePublicKey {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        // Keyrum generates only keys of this algorithm.
-        &rcgen::PKCS_ECDSA_P256_SHA256
+        KEY_ALGORITHM
     }
 }
 
@@ -152,7 +151,7 @@ impl CertRequestHandler<'_> {
                 let (cert, key) = self.paths(*whose);
                 finish_interrupted_renewal(&cert, &key)?;
                 let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
-                let key_pair = KeyPair::generate().map_err(generate_error)?;
+                let key_pair = KeyPair::generate_for(KEY_ALGORITHM).map_err(generate_error)?;
                 write_file(&next_path(&key), &key_pair.serialize_pem(), 0o600)?;
                 Ok(CertResponse::Key(key_pair.der_bytes().to_vec()))
             }
