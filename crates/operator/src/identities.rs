@@ -34,8 +34,8 @@ pub use bootstrap::declare_initial_identities;
 /// How often a node is polled for its progress while it applies a file.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The largest identities file. A node's admin API accepts no larger request.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The largest identities file. Parsing it can take 80 times its size in memory.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 const USER_EXAMPLE: &str = r#"a user:
   [[account]]
