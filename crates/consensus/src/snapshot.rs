@@ -22,7 +22,8 @@ use keyrum_types::CodeProbe;
 use openraft::storage::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::types::{SnapshotMeta, TypeConfig};
+use crate::raft::format;
+use crate::raft::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::state_machine::shared::{EncodedState, SharedState};
 
 /// A snapshot as openraft sees it: its metadata and the source of its data.
@@ -75,6 +76,27 @@ impl StoredSnapshot {
     pub(crate) fn report_damage(&self, error: StoreError) -> io::Error {
         self.shared.snapshot_damage.report(&self.store, &error);
         io::Error::other(error)
+    }
+}
+
+/// Returns the ID of the last entry in the store's latest snapshot, if it has one.
+pub(crate) fn last_included_id(store: &Store) -> Result<Option<LogId>, io::Error> {
+    let Some(reader) = store.latest_snapshot().map_err(io::Error::other)? else {
+        return Ok(None);
+    };
+    Ok(codec::decode::<SnapshotHeader>(reader.meta())?.meta.last_log_id)
+}
+
+/// Empties a log that ends before the snapshot, as it does after a crash during the snapshot's installation. Blocks.
+///
+/// openraft 0.10.2 compares log IDs instead of indexes, and so misses a log whose uncommitted last entry has a later
+/// leader than the snapshot's.
+pub(crate) fn reset_log_if_behind(store: &Store) -> Result<(), io::Error> {
+    match last_included_id(store)? {
+        Some(id) if store.log_range().last < Some(id.index) => {
+            store.reset_log_to_snapshot(id.index, format::encode(&id)).map_err(io::Error::other)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -23,7 +23,9 @@ use openraft::{EntryPayload, Membership, OptionalSend};
 
 use crate::history::{EntryContext, encode_history_row};
 use crate::raft::types::{ApplyResult, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::snapshot::{Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, StoredSnapshot, read_state};
+use crate::snapshot::{
+    Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, StoredSnapshot, read_state, reset_log_if_behind,
+};
 use shared::{LiveState, SharedState};
 
 /// The most entries that are applied before readers and proposers are served. A batch takes about half a millisecond.
@@ -46,6 +48,8 @@ impl StateMachine {
         blocking: Blocking,
         switches: Switches,
     ) -> Result<(Self, Arc<SharedState>), io::Error> {
+        reset_log_if_behind(&store)?;
+
         let mut state = State::new(region.clone());
         let mut last_applied = None;
         let mut membership = StoredMembership::default();

@@ -23,7 +23,7 @@ use crate::membership::voters::Voters;
 use crate::raft::format;
 use crate::raft::types::{EncodedProposal, Entry, LogId, Peer, Vote};
 use crate::recovery::data_loss;
-use crate::snapshot::SnapshotHeader;
+use crate::snapshot::{SnapshotHeader, last_included_id, reset_log_if_behind};
 
 /// The membership and log position in a stopped node's store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,14 +49,16 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
 
     // Start with the snapshot's membership, and then follow the changes in the log.
     let mut voters = Voters::default();
+    let mut first_index = 0;
     if let Some(reader) = store.latest_snapshot()? {
         let header: SnapshotHeader = codec::decode(reader.meta()).map_err(storage_error)?;
         voters = Voters::of(header.meta.last_membership.membership());
+        first_index = reader.index() + 1;
     }
     let mut committed_voters = voters.clone();
     let committed =
         store.committed()?.map(|bytes| format::decode::<LogId>(&bytes)).transpose().map_err(storage_error)?;
-    for row in store.read_log(0, u64::MAX, usize::MAX)? {
+    for row in store.read_log(first_index, u64::MAX, usize::MAX)? {
         let entry: Entry = format::decode(&row.bytes).map_err(storage_error)?;
         if let EntryPayload::Membership(membership) = entry.payload {
             // A leader changes the membership only once the previous one is committed.
@@ -76,14 +78,15 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
     })
 }
 
-/// Returns the ID of the store's last log entry, even if that entry has been purged.
+/// Returns the ID of the store's last log entry, even if that entry has been purged or only the snapshot has it.
 pub(crate) fn last_log_id(store: &Store) -> Result<Option<LogId>, StartError> {
     let ids: Vec<LogId> = [store.purged_id(), store.last_id()]
         .into_iter()
         .flatten()
         .map(|bytes| format::decode(&bytes).map_err(storage_error))
         .collect::<Result<_, _>>()?;
-    Ok(ids.into_iter().max())
+    let in_snapshot = last_included_id(store).map_err(storage_error)?;
+    Ok(ids.into_iter().chain(in_snapshot).max_by_key(|id| id.index))
 }
 
 /// Makes a stopped node the only member of its group. `addr` is the node's peer address. `other_regions` are the
@@ -94,6 +97,7 @@ pub fn force_single_member(
     addr: &str,
     other_regions: BTreeSet<Region>,
 ) -> Result<(), StartError> {
+    reset_log_if_behind(store).map_err(storage_error)?;
     let no_data = || StartError::Storage("the node has no data to recover the Region from".to_owned());
     let last = last_log_id(store)?.ok_or_else(no_data)?;
     let stored_vote: Option<Vote> =
