@@ -516,17 +516,17 @@ async fn a_closing_notice_sends_a_write_to_another_node() {
     stream.read_to_end(&mut notice).await.unwrap();
     assert!(notice.starts_with(b"HTTP/1.1 500 "));
 
-    // Replace the stopped node with a listener that responds to every request with the recorded notice.
+    // Replace the stopped node with a listener that reports ready, and responds to a write with the recorded notice.
     let mut listener = fixture.world.network.listen(NODES[0]).await.unwrap();
     let notice_sender = spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 4096];
             assert_ne!(stream.read(&mut request).await.unwrap(), 0);
-            stream.write_all(&notice).await.unwrap();
             if request.starts_with(b"POST") {
-                return;
+                return stream.write_all(&notice).await.unwrap();
             }
+            stream.write_all(b"HTTP/1.1 200 \r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await.unwrap();
         }
     });
     fixture.targets.refresh().await;
