@@ -33,6 +33,7 @@ def topology(first_region_nodes: int) -> str:
     return f"""
 port = 0
 credentials = "any"
+test_clock = true
 snapshot_entries = 5
 region = [{{ name = "{FIRST}", nodes = [{nodes}] }}, {{ name = "{SECOND}", nodes = [{{ id = 1 }}] }}]
 """

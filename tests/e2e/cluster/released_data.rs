@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
-use keyrum_tests::{Cluster, ClusterSpec, Dev, combined_output, wait};
+use keyrum_tests::{Cluster, ClusterSpec, combined_output, wait};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tempfile::TempDir;
@@ -56,14 +56,18 @@ async fn repeat_recorded_calls(release: &str, endpoint: &str) {
     }
 }
 
-async fn open_and_repeat_calls(release: &str) {
-    let dir = unpack(release);
-    // If the cluster does not start, the path in its error names the release.
-    let data = dir.path().join(release);
-    std::fs::rename(dir.path().join("data"), &data).unwrap();
+/// Returns a stopped cluster on a copy of a recording, whose first Region has this many nodes.
+fn prepare(recording: &str, nodes: u64) -> Cluster {
+    let regions = vec![(FIRST_REGION, nodes), (SECOND_REGION, 1)];
+    let cluster = Cluster::prepare(&ClusterSpec { regions, test_clock: false, ..ClusterSpec::one_region(nodes) });
+    std::fs::rename(unpack(recording).path().join("data"), cluster.data()).unwrap();
+    cluster
+}
 
-    let dev = Dev::start(&["--nodes", "1", "--data", data.to_str().unwrap()]).await;
-    repeat_recorded_calls(release, &dev.ready.endpoint).await;
+async fn open_and_repeat_calls(release: &str) {
+    let mut cluster = prepare(release, 1);
+    cluster.try_start().await.unwrap_or_else(|error| panic!("{release}: {error}"));
+    repeat_recorded_calls(release, cluster.endpoint()).await;
 }
 
 /// Catches a version that cannot open a release's snapshots, logs or key files, that loses one of its keys, or that
@@ -86,13 +90,10 @@ async fn feature_levels(cluster: &Cluster) -> Vec<u64> {
 /// down. Also catches a level that rises without that node or not after its return, and a status that hides the level.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_serves_at_its_old_level_while_a_node_is_down() {
-    let regions = vec![(FIRST_REGION, 3), (SECOND_REGION, 1)];
-    let mut cluster = Cluster::prepare(&ClusterSpec { regions, test_clock: false, ..ClusterSpec::one_region(3) });
-    let dir = unpack(THREE_NODES);
-    std::fs::rename(dir.path().join("data"), cluster.data()).unwrap();
+    let mut cluster = prepare(THREE_NODES, 3);
 
     // Node 3 cannot start without its store.
-    let (store, moved_store) = (cluster.data().join("us-east-1/node-3/store"), dir.path().join("store"));
+    let (store, moved_store) = (cluster.data().join("us-east-1/node-3/store"), cluster.dir().join("store"));
     std::fs::rename(&store, &moved_store).unwrap();
     cluster.start().await;
     repeat_recorded_calls(THREE_NODES, cluster.endpoint()).await;
