@@ -163,7 +163,7 @@ impl RawRequest {
             request = request.header("host", host);
         }
         for (name, value) in &self.headers {
-            request = request.header(*name, value);
+            request = request.header(*name, value.as_bytes());
         }
         request.body(Full::new(Bytes::from(self.body.clone())))
     }

@@ -213,7 +213,7 @@ mod tests {
     fn route(method: &str, uri: &str, headers: &[(&str, &str)]) -> Result<&'static str, (u16, &'static str)> {
         let mut request = hyper::Request::builder().method(method).uri(uri);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         match Route::from_request(&request.body(()).unwrap().into_parts().0) {
             Ok(Route::Rpc(action, _)) => Ok(action.name()),

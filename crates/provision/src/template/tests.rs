@@ -361,18 +361,7 @@ fn irregular_forms_load_with_a_warning() {
 key'
           Value: "a \"
           value""#;
-    check(
-        template,
-        &[],
-        &[
-            "enabled=false",
-            "(it's a key, a  value)",
-            "line 4: `Description`",
-            "line 7: `Enabled`",
-            "line 10: this",
-            "line 13: this",
-        ],
-    );
+    check(template, &[], &["enabled=false", "(it's a key, a  value)", "line 4: `Description`", "line 7: `Enabled`"]);
     check(&template.replace("Description", "KeyPolicy"), &[], &["app.yaml:4: `KeyPolicy` is unknown"]);
 
     for value in ["'a-b'#c", "!Join [-, [a, b]]", "\n        |-\n         a-b"] {

@@ -63,7 +63,9 @@ impl CallFacts {
             return short;
         }
         let text = json!(self.decision(region, caller, denial)).to_string();
-        HeaderValue::try_from(text.replace('\x7f', "\\u007f")).expect("JSON escapes all other control characters")
+        // Only the conversion from bytes accepts characters outside ASCII.
+        let bytes = text.replace('\x7f', "\\u007f").into_bytes();
+        HeaderValue::try_from(bytes).expect("JSON escapes all other control characters")
     }
 
     fn short_form(&self, region: &Region, caller: &Caller) -> Option<HeaderValue> {

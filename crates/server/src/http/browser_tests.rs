@@ -46,7 +46,7 @@ async fn send(world: &World, method: &str, path: &str, headers: &[(&str, &str)])
         request = request.header("host", "localhost:4599");
     }
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     let request = request.body(Full::new(Bytes::from("body"))).unwrap();
     Client::http1(world, ADDR).await.send(request).await

@@ -22,7 +22,6 @@ use super::IncomingRequest;
 use super::secret_token::SecretToken;
 
 /// The header in which the proxy passes the client's details, as `TOKEN ADDRESS VERSION SUITE GROUP LOGGED`.
-/// Versions before 1.5 neither send nor read the last field.
 const FORWARDED_HEADER: HeaderName = HeaderName::from_static("x-keyrum-forwarded");
 
 /// The last field of that header if the proxy logs the call.
@@ -88,8 +87,12 @@ const SUITES: [(&str, &str); 9] = [
     ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "ECDHE-RSA-AES128-GCM-SHA256"),
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-RSA-CHACHA20-POLY1305"),
 ];
-const KEY_EXCHANGE_GROUPS: [(NamedGroup, &str); 3] =
-    [(NamedGroup::X25519, "x25519"), (NamedGroup::secp256r1, "secp256r1"), (NamedGroup::secp384r1, "secp384r1")];
+const KEY_EXCHANGE_GROUPS: [(NamedGroup, &str); 4] = [
+    (NamedGroup::X25519MLKEM768, "X25519MLKEM768"),
+    (NamedGroup::X25519, "x25519"),
+    (NamedGroup::secp256r1, "secp256r1"),
+    (NamedGroup::secp384r1, "secp384r1"),
+];
 
 impl TlsFacts {
     /// Returns the parameters that were negotiated with a client.

@@ -125,7 +125,7 @@ async fn both_tls_and_http_versions_are_supported() {
     for (versions, expected) in [
         (
             &TLS_VERSIONS[..1],
-            r#"Some(TlsFacts { version: "TLSv1.3", cipher_suite: "TLS_AES_256_GCM_SHA384", key_exchange: "x25519" }) 3"#,
+            r#"Some(TlsFacts { version: "TLSv1.3", cipher_suite: "TLS_AES_256_GCM_SHA384", key_exchange: "X25519MLKEM768" }) 3"#,
         ),
         (
             &TLS_VERSIONS[1..],

@@ -82,7 +82,7 @@ fn mutated_headers_are_rejected() {
     let (mut rejected, mut equivalent) = (0, 0);
     for header in &headers {
         // Skip values that an HTTP header cannot contain.
-        if hyper::header::HeaderValue::from_str(header).is_err() {
+        if hyper::header::HeaderValue::from_bytes(header.as_bytes()).is_err() {
             continue;
         }
         match identify(&client.with_authorization(header), &keys()) {

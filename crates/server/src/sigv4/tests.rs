@@ -51,7 +51,7 @@ impl CredentialSource for DeclaredKeys {
 pub(super) fn incoming(method: &str, target: &str, headers: &[(&str, &str)], body: &str, at: u64) -> IncomingRequest {
     let mut request = hyper::Request::builder().method(method).uri(target);
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     IncomingRequest {
         parts: request.body(()).unwrap().into_parts().0,

@@ -56,7 +56,7 @@ impl SuiteRequest {
     fn header_map(&self) -> HeaderMap {
         let pair = |(name, value): &(String, String)| {
             let name: HeaderName = name.parse().unwrap();
-            (name, HeaderValue::from_str(value).unwrap())
+            (name, HeaderValue::from_bytes(value.as_bytes()).unwrap())
         };
         self.headers.iter().map(pair).collect()
     }
