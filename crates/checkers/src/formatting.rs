@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn words_are_quoted() {
         assert_eq!(shell_quote("a/b-1.toml"), "a/b-1.toml");
-        assert_eq!(shell_quote("echo 'a' $B"), r"'echo '\''a'\'' $B'");
+        assert_eq!(shell_quote("echo 'a' $B"), r#""echo 'a' "'$B'"#);
         assert_eq!(shell_quote(""), "''");
     }
 }

@@ -5,6 +5,7 @@
 
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use zeroize::Zeroizing;
 
 use crate::text;
 
@@ -16,8 +17,7 @@ pub enum PemError {
     NoCertificate,
     /// A certificate could not be read.
     #[error(
-        "a certificate is not standard PEM: copy the complete file again, with its line breaks and without \
-         indentation, or convert it with `openssl x509 -in FILE`"
+        "a certificate is not standard PEM: copy the complete file again, or convert it with `openssl x509 -in FILE`"
     )]
     MalformedCertificate,
     /// The private key has a password.
@@ -27,8 +27,8 @@ pub enum PemError {
     EncryptedKey,
     /// No private key could be read.
     #[error(
-        "the file contains no private key in PEM format: copy the complete key again, with its line breaks and \
-         without indentation, or convert DER with `openssl pkey -inform DER -in FILE`"
+        "the file contains no private key in PEM format: copy the complete key again, or convert DER with \
+         `openssl pkey -inform DER -in FILE`"
     )]
     NoKey,
 }
@@ -42,7 +42,7 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
         return Err(PemError::NoCertificate);
     }
 
-    match Result::<Vec<_>, _>::from_iter(CertificateDer::pem_slice_iter(text.as_bytes())) {
+    match Result::<Vec<_>, _>::from_iter(CertificateDer::pem_slice_iter(with_line_breaks(&text).as_bytes())) {
         Ok(certificates) if 2 * certificates.len() == boundaries => Ok(certificates),
         _ => Err(PemError::MalformedCertificate),
     }
@@ -51,8 +51,22 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
 /// Returns the first private key of a file, in PKCS#8, PKCS#1 or SEC 1 form.
 pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     let text = text::decode_lossy(file);
-    PrivateKeyDer::from_pem_slice(text.as_bytes())
+    PrivateKeyDer::from_pem_slice(with_line_breaks(&text).as_bytes())
         .map_err(|_| if text.contains("ENCRYPTED") { PemError::EncryptedKey } else { PemError::NoKey })
+}
+
+/// Gives each BEGIN and END marker a line of its own, and drops all other white space. YAML's folded style and API
+/// clients join or indent the lines, and key stores have stored such trust anchors.
+fn with_line_breaks(text: &str) -> Zeroizing<String> {
+    let mut lines = Zeroizing::new(String::with_capacity(2 * text.len()));
+    for part in text.split("-----") {
+        if part.starts_with("BEGIN ") || part.starts_with("END ") {
+            lines.extend(["\n-----", part, "-----\n"]);
+        } else {
+            lines.extend(part.split_whitespace());
+        }
+    }
+    lines
 }
 
 #[cfg(test)]
@@ -68,6 +82,9 @@ mod tests {
         let windows = format!("\u{feff}{}", CERTIFICATE.replace('\n', "\r\n"));
         for file in [
             windows.repeat(2).into_bytes(),
+            CERTIFICATE.replace('\n', "\u{a0}\n  ").repeat(2).into_bytes(),
+            CERTIFICATE.replace('\n', " ").repeat(2).into_bytes(),
+            CERTIFICATE.trim_end().repeat(2).into_bytes(),
             windows.repeat(2).encode_utf16().flat_map(u16::to_le_bytes).collect(),
             [b"subject=caf\xe9\n", CERTIFICATE.as_bytes(), KEY.as_bytes(), CERTIFICATE.as_bytes()].concat(),
         ] {
@@ -87,9 +104,6 @@ mod tests {
             CERTIFICATE.replace("-----END CERTIFICATE-----\n", ""),
             CERTIFICATE.replace("AAAA", "AA\u{e9}A"),
             CERTIFICATE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
-            CERTIFICATE.replace("-----BEGIN", "  -----BEGIN"),
-            CERTIFICATE.replace('\n', " "),
-            CERTIFICATE.trim_end().to_owned() + CERTIFICATE,
         ] {
             for file in [format!("{CERTIFICATE}{corrupt}"), format!("{corrupt}{CERTIFICATE}")] {
                 assert_eq!(certificates(file.as_bytes()), Err(PemError::MalformedCertificate), "{file}");
@@ -104,7 +118,7 @@ mod tests {
         for (file, error) in [
             (KEY.replace("EC PRIVATE", "ENCRYPTED PRIVATE"), PemError::EncryptedKey),
             (KEY.replace("AQID", "Proc-Type: 4,ENCRYPTED\n\nAQID"), PemError::EncryptedKey),
-            (KEY.replace('\n', " "), PemError::NoKey),
+            (KEY.replace("-----END", ""), PemError::NoKey),
         ] {
             assert_eq!(private_key(file.as_bytes()).err(), Some(error), "{file}");
         }

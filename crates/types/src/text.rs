@@ -12,7 +12,7 @@ use crate::terminal::is_printable;
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 
 const NOT_TEXT: &str =
-    "the file is not UTF-8 text, and may be binary or in an encoding such as Windows-1252: save the file as UTF-8";
+    "the text is not UTF-8, and may be binary or in an encoding such as Windows-1252: save the file as UTF-8";
 const UNUSUAL_LINE_END: &str = "the lines end in a character that TOML and YAML do not accept, such as U+2028, so this \
      comment includes the rest of the file: save the file with LF or CRLF line endings";
 
@@ -127,6 +127,10 @@ pub fn noun<'w>(value: usize, singular: &'w str, plural: &'w str) -> &'w str {
 
 /// Quotes a word for a POSIX shell, unless it contains only safe characters.
 pub fn shell_quote(word: &str) -> String {
+    // shlex would also quote these, although no shell interprets them in an argument such as `--set a=1,2` or `5%`.
+    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c)) {
+        return word.to_owned();
+    }
     shlex::Quoter::new().allow_nul(true).quote(word).expect("only a zero byte is an error").into_owned()
 }
 

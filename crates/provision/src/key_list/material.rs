@@ -46,7 +46,7 @@ fn decode(encoded: &EncodedMaterial) -> Result<Zeroizing<Vec<u8>>, String> {
         }
         EncodedMaterial::Pem(text) => match pem::private_key(text.as_bytes()) {
             Ok(key) => Ok(Zeroizing::new(Zeroizing::new(key).secret_der().to_vec())),
-            Err(_) => Err("is not an unencrypted private key in PEM format, with its line breaks".to_owned()),
+            Err(_) => Err("is not an unencrypted private key in PEM format".to_owned()),
         },
     }
 }
