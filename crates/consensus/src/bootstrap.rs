@@ -79,13 +79,17 @@ impl Inner {
         PresenceResponse {
             start: self.bootstrap.record_start(request.node, request.start),
             is_admitted: !self.bootstrap.is_newcomer(),
-            voters: if self.is_unused_restore() { BTreeSet::new() } else { self.voters() },
+            voters: self.running_voters(),
             now: self.world.clock.now(),
         }
     }
 
-    /// Returns whether this node has only the state from a backup. The voters in that state do not count as a running
-    /// group.
+    /// Returns the voters that this node knows. Those in the state from a backup do not count as a running group.
+    pub(crate) fn running_voters(&self) -> BTreeSet<NodeId> {
+        if self.is_unused_restore() { BTreeSet::new() } else { self.voters() }
+    }
+
+    /// Returns whether this node has only the state from a backup.
     fn is_unused_restore(&self) -> bool {
         data_loss::is_unused_restore(&self.store).unwrap_or(false)
     }

@@ -38,6 +38,7 @@ use keyrum_store::Store;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, NodeId};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::group::Inner;
 use crate::group::config::StartError;
@@ -61,6 +62,9 @@ pub(crate) const RESTORED_TERM: u64 = 1;
 const VOTERS_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before a newcomer queries its peers again.
 const VOTERS_QUERY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a node without data waits for its peers before it logs why.
+const SILENT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Text that identifies a divergence marker from an earlier version. That version compared only terms, so a network
 /// partition could cause the marker by mistake. Current markers must not contain these words.
@@ -304,7 +308,14 @@ impl Inner {
     /// Repeats [`Self::resolve_newcomer`] until it succeeds or the node closes.
     pub(crate) async fn retry_resolve_newcomer(&self, mut closing: watch::Receiver<bool>) {
         let retrying = async {
+            let mut warn_at = Some(Instant::now() + SILENT_WAIT_MAX);
             while !self.resolve_newcomer().await {
+                if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+                    tracing::warn!(
+                        "this node has no data, and waits for a majority of its Region's voters to confirm that it is \
+                         new; run `keyrum cluster status`, and start the nodes that are down"
+                    );
+                }
                 tokio::time::sleep(VOTERS_QUERY_INTERVAL).await;
             }
         };

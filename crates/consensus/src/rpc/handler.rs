@@ -148,7 +148,7 @@ async fn handle_rpc(
             }
             Ok(codec::encode(&()))
         }
-        RpcKind::Voters => Ok(codec::encode(&inner.voters())),
+        RpcKind::Voters => Ok(codec::encode(&inner.running_voters())),
         RpcKind::Presence => Ok(codec::encode(&inner.handle_presence(decode_request(body)?))),
         RpcKind::Deliver | RpcKind::Identities => {
             Err("only a node of another Region may deliver replication messages".to_owned())
