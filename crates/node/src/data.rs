@@ -73,7 +73,7 @@ pub use multi_host::bundle::{Bundle, BundleError, TOPOLOGY};
 pub use multi_host::gossip::{MembershipGossip, NodePlacement};
 pub use multi_host::key_copies::{HostKeyFiles, KeyCopy};
 pub use record::{ClusterRecord, NodeRecord, RegionRecord, UnlistedRegions};
-pub use stored_topology::{store_topology, store_topology_if_stricter};
+pub use stored_topology::{store_changed_protections, store_topology};
 pub use test_snapshot::{DataSnapshot, KeyFileContents};
 
 /// The file that records from which template each stack was loaded.

@@ -116,7 +116,7 @@ impl NodeSetup {
             output::print_stderr(&format!("keyrum: {warning}"));
         }
         if !args.supervised {
-            keyrum_node::data::store_topology_if_stricter(data_dir.root(), &topology, &topology_text)?;
+            keyrum_node::data::store_changed_protections(data_dir.root(), &topology, &topology_text)?;
             keyrum_node::data::hide_from_git(data_dir.root());
             exposure::warn_about_exposed_files(&data_dir, &topology);
             if !topology.seed_files.is_empty() {

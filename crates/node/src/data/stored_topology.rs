@@ -32,12 +32,15 @@ pub fn store_topology(root: &Path, topology: &Topology, text: &str) -> Result<()
     Ok(())
 }
 
-/// Stores the topology of a standalone node, if it protects the cluster in a way that the stored topology does not.
-pub fn store_topology_if_stricter(root: &Path, topology: &Topology, text: &str) -> Result<(), DataError> {
+/// Stores the topology of a standalone node, if it adds or ends a protection of the stored topology.
+pub fn store_changed_protections(root: &Path, topology: &Topology, text: &str) -> Result<(), DataError> {
     let copy = root.join(TOPOLOGY);
     // Only `keyrum dev` creates a cluster without a stored topology, and it protects nothing by default.
     let stored = if copy.exists() { Topology::load(&copy) } else { Ok(topology.without_protections()) };
-    if stored.is_ok_and(|stored| topology.protections_missing_from(&stored).is_empty()) {
+    let has_same_protections = |stored: Topology| {
+        topology.protections_missing_from(&stored).is_empty() && stored.protections_missing_from(topology).is_empty()
+    };
+    if stored.is_ok_and(has_same_protections) {
         return Ok(());
     }
     store_topology(root, topology, text)
