@@ -87,12 +87,13 @@ tests:
           - {labels: '{alertname="KeyrumNodeDown",severity="warning",region="a"}', value: 1}
       - expr: *firing
         eval_time: 12m
-  # Node 1 is not ready. Node 2 runs an older version that does not report readiness, and later goes down.
+  # Node 1 is not ready. Node 2 is ready, and later goes down.
   - interval: 1m
     input_series:
       - {series: 'keyrum_node_up{job="k",region="a",node="1"}', values: '1x9'}
       - {series: 'keyrum_node_ready{job="k",region="a",node="1"}', values: '1 0x8'}
       - {series: 'keyrum_node_up{job="k",region="a",node="2"}', values: '1x4 0x4'}
+      - {series: 'keyrum_node_ready{job="k",region="a",node="2"}', values: '1x4 stale'}
     promql_expr_test:
       - expr: *firing
         eval_time: 1m

@@ -18,9 +18,8 @@ groups:
           summary: "No node of {{ $labels.region }} is running or reachable"
           description: "Check the Region's hosts and the scrape targets. Run `keyrum cluster status` to see the state of each node."
 
-      # Nodes that run an older Keyrum version do not report readiness, so they count as ready while they are up.
       - alert: KeyrumRegionNotReady
-        expr: max by (job, region) (keyrum_node_ready or keyrum_node_up) == 0
+        expr: max by (job, region) (keyrum_node_ready) == 0
         for: 30s
         labels: {severity: critical}
         annotations:

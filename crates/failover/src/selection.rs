@@ -40,12 +40,9 @@ pub struct Request {
     pub accept_aliases: Vec<String>,
     /// The principals whose uses may break without failing the check.
     pub accept_principals: Vec<String>,
-    /// The gaps, parts of the deployment that Keyrum does not have, that need not be checked. An older cluster would
-    /// reject this member, so it is sent only if it is used.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    /// The gaps, parts of the deployment that Keyrum does not have, that need not be checked.
     pub accept_gaps: Vec<String>,
-    /// Whether the values that a plan knows only after its apply are left to a later check. Sent only if it is true.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the values that a plan knows only after its apply are left to a later check.
     pub defer_unknown: bool,
     /// Maps a role to its *standby role*, which makes its requests after a failover, as in `role/app` to `role/app-dr`.
     pub standby: BTreeMap<String, String>,

@@ -7,8 +7,7 @@
 //! a digit or `-`, because SDKs differ in how they encode and sign other characters.
 //!
 //! Every route of the endpoint is also served below that path; [`route_path`] returns the rest. The request itself keeps
-//! the path, which its signature covers. It starts with `/_keyrum/` so that an older node rejects it as an unknown
-//! route, instead of ignoring it and serving the root user.
+//! the path, which its signature covers.
 //!
 //! Nothing protects the selection. An endpoint must accept it only if it accepts any credentials anyway.
 
