@@ -21,6 +21,7 @@ use keyrum_state::{
 };
 use keyrum_types::{Fingerprint, NodeId, UnixMillis};
 use std::sync::Arc;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::ServiceError;
@@ -42,6 +43,12 @@ pub enum DomainKeyError {
     /// The state could not be read, or the command could not be committed.
     #[error(transparent)]
     Service(ServiceError),
+    /// Another request has stored or announced a version that is not active yet.
+    #[error("another rotation, to version {version} of the domain key, is in progress")]
+    RotationInProgress {
+        /// The other rotation's version.
+        version: u32,
+    },
     /// The new version could not be stored.
     #[error("cannot store the new domain key version: {0}")]
     Storage(DomainKeyStoreError),
@@ -96,11 +103,19 @@ pub struct DomainKeyRotation {
     pub(crate) world: World,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) log: Arc<LogClient>,
+    /// Held from reading the log's versions until a new one is announced, so that no two requests store a secret.
+    announcing: Mutex<()>,
 }
 
 impl DomainKeyRotation {
     pub(crate) fn new(group: &Group, world: &World, secrets: &Arc<Secrets>, log: &Arc<LogClient>) -> Arc<Self> {
-        Arc::new(Self { group: group.clone(), world: world.clone(), secrets: secrets.clone(), log: log.clone() })
+        Arc::new(Self {
+            group: group.clone(),
+            world: world.clone(),
+            secrets: secrets.clone(),
+            log: log.clone(),
+            announcing: Mutex::default(),
+        })
     }
 
     /// Returns the status of the domain key, from a linearizable read.
@@ -157,12 +172,16 @@ impl DomainKeyRotation {
     /// Generates and announces a new version, and returns its number. The rest of the rotation is automatic.
     pub async fn rotate_domain_key(&self) -> Result<u32, DomainKeyError> {
         self.log.wait_for_feature(Feature::DomainKeyRotation).await;
+        let _announcing = self.announcing.lock().await;
         let state = self.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
         state.require(Feature::DomainKeyRotation).map_err(DomainKeyError::Refused)?;
 
         let is_pending = |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
         if let Some((version, record)) = state.domain_key_versions().find(|(_, record)| is_pending(record.stage)) {
-            return Err(DomainKeyError::Refused(Refusal::DomainKeyStage { version, stage: Some(record.stage) }));
+            return Err(match record.stage {
+                DomainKeyStage::Announced => DomainKeyError::RotationInProgress { version },
+                stage => DomainKeyError::Refused(Refusal::DomainKeyStage { version, stage: Some(stage) }),
+            });
         }
         let newest = state.newest_domain_key_version();
         drop(state);
@@ -171,6 +190,7 @@ impl DomainKeyRotation {
 
     /// Announces a higher version in place of `version`, for whose number this node stores another secret.
     async fn renumber(&self, version: u32, fingerprint: Fingerprint) -> Result<(), DomainKeyError> {
+        let _announcing = self.announcing.lock().await;
         // This node may be replaying an announcement that has long ended.
         let state = self.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
         let current = state.domain_key_version(version).map(|record| (record.stage, record.fingerprint));
@@ -197,7 +217,13 @@ impl DomainKeyRotation {
         let secret = DomainSecret::generate(&*self.world.entropy);
         let fingerprint = secret.fingerprint();
         let keys = self.secrets.domain_keys().clone();
-        self.world.blocking.run(move || keys.put(version, &secret)).await.map_err(DomainKeyError::Storage)?;
+        if let Err(error) = self.world.blocking.run(move || keys.put(version, &secret)).await {
+            // The number was free a moment ago, but the nodes of one host share the key file.
+            if self.secrets.stores_other_secret(version, fingerprint).await {
+                return Err(DomainKeyError::RotationInProgress { version });
+            }
+            return Err(DomainKeyError::Storage(error));
+        }
 
         let announce = Command::AnnounceDomainKey(command::AnnounceDomainKey {
             version,

@@ -215,7 +215,7 @@ impl From<DomainKeyError> for AdminError {
     fn from(error: DomainKeyError) -> Self {
         let status = match &error {
             DomainKeyError::Refused(Refusal::FeatureLevelTooLow { .. }) | DomainKeyError::Service(_) => 503,
-            DomainKeyError::Refused(_) => 409,
+            DomainKeyError::Refused(_) | DomainKeyError::RotationInProgress { .. } => 409,
             DomainKeyError::Storage(_) => 500,
         };
         Self(status, error.to_string())

@@ -4,17 +4,18 @@
 //! The domain key is the versioned root key that *seals* (encrypts) the Region's secrets. A new version is first
 //! announced, and then becomes active, which retires the previous version.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_consensus::{Group, ReadMode};
-use keyrum_crypto::{DomainKeyStore, DomainKeyring, DomainSecret, MemoryDomainKeyStore};
+use keyrum_crypto::{DomainKeyStore, DomainKeyStoreError, DomainKeyring, DomainSecret, MemoryDomainKeyStore};
 use keyrum_runtime::{Blocking, World, spawn};
 use keyrum_service::{
     AuditTrace, CreateKeyInput, DomainKeyError, KeyInput, RequestContext, Service, ServiceError, Settings,
 };
 use keyrum_state::{Caller, Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, Refusal, State, command};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, Fingerprint};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
@@ -92,7 +93,10 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     assert_eq!(node.domain_key().rotate_domain_key().await.unwrap(), 2);
     let key_after_announcement = create_key(&node).await.unwrap();
     assert_eq!(sealed_under(&group.state(), key_after_announcement), Some(1));
-    assert_eq!(node.domain_key().rotate_domain_key().await.map_err(rejected_stage), Err(None));
+    assert!(matches!(
+        node.domain_key().rotate_domain_key().await,
+        Err(DomainKeyError::RotationInProgress { version: 2 })
+    ));
     // Activate version 2 in the log before the service has noticed it.
     // Requests that seal material must still succeed, and must use version 2.
     let fingerprint = domain_key_store.get(2).unwrap().unwrap().fingerprint();
@@ -201,4 +205,47 @@ fn rejected_stage(error: DomainKeyError) -> Option<DomainKeyStage> {
         }
         error => panic!("{error}"),
     }
+}
+
+/// A store in which another node takes each number just before this one does.
+struct ContendedStore(MemoryDomainKeyStore);
+
+impl DomainKeyStore for ContendedStore {
+    fn get(&self, version: u32) -> Result<Option<DomainSecret>, DomainKeyStoreError> {
+        self.0.get(version)
+    }
+
+    fn put(&self, version: u32, secret: &DomainSecret) -> Result<(), DomainKeyStoreError> {
+        self.0.put(version, &DomainSecret::generate(&*World::real().entropy))?;
+        self.0.put(version, secret)
+    }
+
+    fn remove(&self, version: u32) -> Result<(), DomainKeyStoreError> {
+        self.0.remove(version)
+    }
+
+    fn stored_versions(&self) -> Result<BTreeMap<u32, Fingerprint>, DomainKeyStoreError> {
+        self.0.stored_versions()
+    }
+}
+
+/// Catches simultaneous rotations that each store a secret, or that report a healthy key file as faulty.
+#[tokio::test(start_paused = true)]
+async fn a_simultaneous_rotation_is_reported_as_in_progress() {
+    let mut world = World::real();
+    world.blocking = Blocking::Inline;
+    let group = one_node(&world).await;
+    assert!(group.raise_feature_level().await);
+
+    let contended = service(&group, &world, Arc::new(ContendedStore(MemoryDomainKeyStore::from_keyring(&keyring()))));
+    let outcome = contended.domain_key().rotate_domain_key().await;
+    assert!(matches!(outcome, Err(DomainKeyError::RotationInProgress { version: 2 })), "{outcome:?}");
+
+    let store = Arc::new(MemoryDomainKeyStore::from_keyring(&keyring()));
+    let node = service(&group, &world, store.clone());
+    let rotate = async || node.domain_key().rotate_domain_key().await;
+    let outcomes = tokio::join!(rotate(), rotate());
+    assert!(matches!(outcomes, (Ok(2), Err(DomainKeyError::RotationInProgress { version: 2 }))), "{outcomes:?}");
+    assert_eq!(store.stored_versions().unwrap().len(), 2);
+    group.shutdown().await;
 }
