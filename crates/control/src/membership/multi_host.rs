@@ -148,9 +148,9 @@ pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
 }
 
 /// The message that explains which access a host loses, and which secrets it keeps, when its last node is removed.
-pub const ACCESS_REVOKED_MESSAGE: &str = "A host without nodes is no longer an operator of the cluster, but it still has the keys that it \
-    was given. Run `keyrum domain-key rotate`. If it was the host where the cluster was created, was set up by an earlier \
-    version of Keyrum, or may be compromised, first run `keyrum cluster certs rotate --authority`";
+pub const ACCESS_REVOKED_MESSAGE: &str = "A host without nodes is no longer an operator of the cluster, but it still has the keys and \
+    secrets that it was given, and `keyrum domain-key rotate` replaces only one of them. Follow all steps of \"End a \
+    removed host's access\" in the manual (docs/guides/recovery.md)";
 
 /// Returns the names of nodes, separated by commas.
 pub fn format_nodes(nodes: &[NodeName]) -> String {
