@@ -541,7 +541,7 @@ pub(crate) enum KeyVersions {
     ///
     /// The first host of a multi-host cluster also keeps the key files of Regions that it does not run. Run the command
     /// there to erase the version from those files, with --unlock if they are locked. The command fails while another
-    /// host may still have the version.
+    /// host of the cluster may still have the version. It cannot check a removed host, so erase that host's disk.
     Destroy {
         /// Number of the version to destroy
         version: u32,
@@ -551,6 +551,10 @@ pub(crate) enum KeyVersions {
         /// continues in the background
         #[arg(long, default_value = "60s", value_parser = humantime::parse_duration, value_name = "DURATION")]
         wait: Duration,
+        /// State that the first host has no copy, because this command has succeeded there or its disk is erased.
+        /// Needed if that host runs no node, and so cannot be checked
+        #[arg(long)]
+        first_host_erased: bool,
         #[command(flatten)]
         unlock_args: UnlockArgs,
     },

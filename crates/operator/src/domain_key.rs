@@ -80,7 +80,7 @@ enum DomainKeyError {
 }
 
 impl DomainKeyError {
-    /// Returns the error for a failed request. Only the status 409, with which a node reports that the state machine has
+    /// Returns the error for a failed request. Only the status 409, with which a node reports that it has
     /// rejected a command, proves that nothing was changed. After a timeout, for example, the command may still commit.
     fn of_request(region: &Region, error: &RegionError) -> Self {
         let region = region.clone();
@@ -312,6 +312,8 @@ pub enum Operation {
         wait: Duration,
         /// The file with the passphrase or shares of key files that no node of this host updates.
         unlock: Option<PathBuf>,
+        /// Whether the operator states that a first host without nodes has no copy of the version.
+        first_host_erased: bool,
     },
 }
 
@@ -400,9 +402,9 @@ pub async fn run(directory: PathBuf, region: Option<&Region>, operation: Operati
                 "{region}: abandoned version {version} of the domain key; nothing was encrypted under it\n"
             ))?;
         }
-        Operation::Destroy { version, wait, unlock } => {
+        Operation::Destroy { version, wait, unlock, first_host_erased } => {
             let client = only_client()?;
-            destroy(&client, running.directory(), turn, *version, *wait, unlock.as_deref()).await?;
+            destroy(&client, running.directory(), turn, *version, *wait, unlock.as_deref(), *first_host_erased).await?;
         }
     }
     Ok(())
@@ -416,6 +418,7 @@ async fn destroy(
     version: u32,
     wait: Duration,
     unlock_file: Option<&Path>,
+    first_host_erased: bool,
 ) -> Result<(), Failure> {
     let status = client.status().await?;
     let version_status = status.version(version);
@@ -442,7 +445,8 @@ async fn destroy(
 
     let region = client.region;
     let fingerprint = status.version(version).map_or("", |report| &report.fingerprint);
-    let erased = DestroyedVersion { region, version, fingerprint }.erase(directory, unlock_file).await;
+    let destroyed = DestroyedVersion { region, version, fingerprint, first_host_erased };
+    let erased = destroyed.erase(directory, unlock_file).await;
     let holders = erased.map_err(|cause| DomainKeyError::NotErasedHere { region: region.clone(), version, cause })?;
     if !holders.is_empty() {
         return Err(
@@ -450,9 +454,11 @@ async fn destroy(
         );
     }
 
+    let removed_nodes = destroyed.describe_removed_nodes(directory)?;
     Ok(output::print(&format!(
         "{region}: version {version} of the domain key is destroyed. Data encrypted under it can now be recovered only \
-         with an old copy of the domain key file, so also destroy any backups and bundles that contain this version\n"
+         with an old copy of the domain key file, so also destroy any backups and bundles that contain this version\n\
+         {removed_nodes}"
     ))?)
 }
 

@@ -50,8 +50,8 @@ pub(crate) async fn key_versions(command: KeyVersions) -> Result<ExitCode, Failu
         KeyVersions::Status { selector } => (selector, Operation::Status),
         KeyVersions::Rotate { selector: place, wait } => (place, Operation::Rotate { wait }),
         KeyVersions::Abandon { selector: place, version } => (place, Operation::Abandon { version }),
-        KeyVersions::Destroy { selector: place, version, wait, unlock_args } => {
-            (place, Operation::Destroy { version, wait, unlock: unlock_args.unlock })
+        KeyVersions::Destroy { selector: place, version, wait, first_host_erased, unlock_args } => {
+            (place, Operation::Destroy { version, wait, unlock: unlock_args.unlock, first_host_erased })
         }
     };
     let directory = selection::running_data_dir(&selector.cluster).await?;

@@ -2,6 +2,7 @@
 //!
 //! The first host keeps the key files of every Region for its bundles, and a host keeps those of a node that was
 //! removed. Only a command on that host changes such a copy, so a command elsewhere fails and names the host.
+//! A host without nodes cannot be asked, so the operator must vouch for the first host, and erase any other.
 
 use std::path::Path;
 
@@ -21,6 +22,8 @@ pub(crate) struct DestroyedVersion<'a> {
     pub(crate) region: &'a Region,
     pub(crate) version: u32,
     pub(crate) fingerprint: &'a str,
+    /// Whether the operator states that the first host has no copy. It counts only if no node reports from there.
+    pub(crate) first_host_erased: bool,
 }
 
 impl DestroyedVersion<'_> {
@@ -52,10 +55,30 @@ impl DestroyedVersion<'_> {
                 None => {}
             }
         }
-        if !has_first_host {
-            remaining.push("the first host, where the cluster was created (no node reports from there)".to_owned());
+        if !has_first_host && !self.first_host_erased {
+            remaining.push(
+                "the first host, where the cluster was created (no node reports from there; once the command has \
+                 succeeded there, or that host's disk is erased, pass --first-host-erased)"
+                    .to_owned(),
+            );
         }
         Ok(remaining)
+    }
+
+    /// Returns a line that names the Region's removed nodes, whose hosts may have left the cluster with the version.
+    pub(crate) fn describe_removed_nodes(&self, directory: &Path) -> Result<String, Failure> {
+        let data_dir = DataDir::read(directory)?;
+        let (region, version) = (self.region, self.version);
+        let removed = data_dir.region(region).map_or_default(|record| record.removed.clone());
+        if removed.is_empty() || !data_dir.record().is_multi_host() {
+            return Ok(String::new());
+        }
+
+        let nodes = Vec::from_iter(removed.iter().map(|id| format!("{region}/{id}"))).join(", ");
+        Ok(format!(
+            "  the hosts of removed nodes ({nodes}) were not checked if they have left the cluster, and may still have \
+             version {version}; erase their disks\n"
+        ))
     }
 
     async fn erase_here(

@@ -4,7 +4,8 @@ use super::races::{run_in, start_all};
 use super::*;
 
 /// Catches a destroyed version that stays on the first host unnoticed, and a `lock` that does not name that host. Also
-/// catches a bundle that takes its unlocked files to a locked cluster, or that succeeds although its code is lost.
+/// catches a bundle that takes its unlocked files to a locked cluster, or that succeeds although its code is lost,
+/// and a `destroy` that omits removed nodes, or cannot finish once the first host has left.
 #[test]
 fn the_first_hosts_copy_is_not_forgotten() {
     if enter_private_network() {
@@ -32,7 +33,8 @@ async fn destroy_and_lock() {
     assert!(error.contains("the first host (10.77.0.1)"), "{error}");
     run_in(&first, destroy).await.unwrap();
     assert!(!read_copy().contains(&secret) && read_copy().contains("version 2 "));
-    run_in(&second, destroy).await.unwrap();
+    let printed = run_in(&second, destroy).await.unwrap();
+    assert!(printed.contains("removed nodes (eu-west-1/1)"), "{printed}");
 
     let lock = |shares| {
         format!("domain-key lock --region eu-west-1 --shares 2/2 --shares-dir {}", site.path(shares).display())
@@ -48,4 +50,11 @@ async fn destroy_and_lock() {
     into_closed_pipe.args(bundle.split(' ')).arg("--data").arg(&first).stdout(std::io::pipe().unwrap().1);
     assert!(!into_closed_pipe.output().unwrap().status.success());
     run_in(&first, &bundle).await.unwrap();
+
+    let printed = run_in(&second, "cluster remove us-east-1/1").await.unwrap();
+    assert!(printed.contains("End a removed host's access"), "{printed}");
+    site.hosts[0].kill_region("us-east-1");
+    let error = run_in(&second, destroy).await.unwrap_err();
+    assert!(error.contains("--first-host-erased"), "{error}");
+    run_in(&second, &format!("{destroy} --first-host-erased")).await.unwrap();
 }
