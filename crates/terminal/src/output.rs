@@ -5,11 +5,9 @@
 //! carries only JSON, in which the lines of progress become the field `messages`.
 
 pub mod colour;
+pub mod secret;
 
-use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::sync::{Mutex, OnceLock};
 
 use keyrum_runtime::lock;
@@ -42,33 +40,6 @@ pub fn report_line(text: &str, json: &str) -> io::Result<()> {
     } else {
         colour::highlight(&escape_for_terminal(text))
     })
-}
-
-/// Like [`report`], but for a result with a secret that exists nowhere else. See [`print_secret`].
-pub fn report_secret(text: &str, json: &Value) -> io::Result<()> {
-    if is_json() {
-        print_secret(&escape_for_terminal(&format!("{json:#}\n")))
-    } else {
-        print_secret(&escape_for_terminal(text))
-    }
-}
-
-/// Prints a secret that exists nowhere else. Unlike the other functions, this one fails if standard output is a closed
-/// pipe or discards its input, and syncs it if it is a file.
-pub fn print_secret(text: &str) -> io::Result<()> {
-    let write = || {
-        let mut out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-        let metadata = out.metadata()?;
-        // Rust's runtime opens /dev/null in place of a closed standard output.
-        let is_null = std::fs::metadata("/dev/null").is_ok_and(|null| null.rdev() == metadata.rdev());
-        if metadata.file_type().is_char_device() && is_null {
-            return Err(io::Error::other("it is closed or /dev/null"));
-        }
-
-        out.write_all(text.as_bytes())?;
-        if metadata.is_file() { out.sync_all() } else { Ok(()) }
-    };
-    write().map_err(|error| io::Error::new(error.kind(), format!("cannot write to standard output: {error}")))
 }
 
 /// Ends the JSON output of a command that uses [`print`]: prints the object `fields` with the collected `messages`.

@@ -40,7 +40,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
             let identities_file = IdentitiesFile::read(&file)?;
             let home = home_region(&cluster).await?;
             let replace_existing = true;
-            return print_change(&identities_file.apply(&home, replace_existing).await?);
+            return print_change(&identities_file.apply(&home, replace_existing).await?).await;
         }
         Identity::CreateSession(args) => return create_session(args).await,
         Identity::Delete { name, cluster } => (cluster, IdentityAction::Delete { name }),
@@ -58,7 +58,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
     };
 
     let home = home_region(&cluster).await?;
-    print_change(&home.write(|node| async move { node.change_identities(&request).await }).await?)
+    print_change(&home.write(|node| async move { node.change_identities(&request).await }).await?).await
 }
 
 async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
@@ -84,14 +84,14 @@ async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
 }
 
 /// Prints the result of a change, as JSON or as text.
-fn print_change(change: &IdentityChange) -> Result<ExitCode, Failure> {
+async fn print_change(change: &IdentityChange) -> Result<ExitCode, Failure> {
     let (text, json) = (describe_change(change), json!(change));
     let generated = change.applied.iter().flat_map(|applied| &applied.access_keys).chain(&change.access_key);
     let ids = Vec::from_iter(generated.map(|key| key.id.to_string())).join(", ");
     if ids.is_empty() {
         output::report(&text, &json)?;
     } else {
-        output::report_secret(&text, &json).map_err(|cause| {
+        output::secret::report(&text, &json).await.map_err(|cause| {
             format!(
                 "{cause}. The change was made, but the secret of each new access key ({ids}) is lost. Delete it with \
                  `keyrum identity delete-access-key`, and create another"

@@ -88,7 +88,7 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
         "output": std::path::absolute(&args.output)?.to_string_lossy(), "code": *code,
         "nodes": Vec::from_iter(nodes), "expires_at_ms": expires_at_ms,
     });
-    if let Err(cause) = output::report_secret(&format!("{}\n", *code), &json) {
+    if let Err(cause) = output::secret::report(&format!("{}\n", *code), &json).await {
         // Nobody can decrypt the file, and it would make a rerun fail.
         let (file, _writer) = ownership::as_writer_of(&args.output);
         files::remove_all(&file).map_err(io_at(&file))?;
