@@ -86,6 +86,7 @@ use record::{
     RECORD_FILE, SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,
     restore_record_from_spare, write_record,
 };
+use test_snapshot::Locks;
 
 /// How long a killed process may still hold the directory's lock, because the kernel first frees its memory. A live
 /// process that holds the lock is reported only after this time.
@@ -104,6 +105,8 @@ pub struct DataDir {
     record: ClusterRecord,
     /// Whether the cluster is being created or reset, so that `initialize` may generate domain keys.
     is_new: bool,
+    /// The locks of the key files that an unfinished reset or restore is replacing.
+    locks_before_reset: Locks,
     /// What existed at `root` before the directory was claimed.
     initial_contents: InitialContents,
     /// Reserves the port blocks of the cluster's nodes.
@@ -157,8 +160,15 @@ impl DataDir {
             }
             None => (new_record(topology, entropy), true),
         };
-        let mut data_dir =
-            Self { root, record, is_new, initial_contents, ports: PortAllocator::default(), _lock: Some(lock) };
+        let mut data_dir = Self {
+            root,
+            record,
+            is_new,
+            locks_before_reset: Locks::new(),
+            initial_contents,
+            ports: PortAllocator::default(),
+            _lock: Some(lock),
+        };
 
         // Create the files that the nodes need, and clean up if that fails.
         let prepared = data_dir
@@ -309,6 +319,7 @@ impl DataDir {
             root,
             record,
             is_new: false,
+            locks_before_reset: Locks::new(),
             initial_contents: InitialContents::NotEmpty,
             ports: PortAllocator::default(),
             _lock: None,
@@ -356,6 +367,7 @@ impl DataDir {
     /// certificates. All nodes must be stopped. If the reset is interrupted, the next [`claim`](Self::claim) finishes
     /// it.
     pub fn reset(&mut self, entropy: &dyn Entropy) -> Result<(), DataError> {
+        self.check_unlocked("a reset")?;
         self.begin_reset()?;
         self.finish_reset(entropy)
     }
@@ -363,7 +375,7 @@ impl DataDir {
     /// Records the reset before anything is deleted. A partial deletion would otherwise look like nodes that lost their
     /// data.
     fn begin_reset(&mut self) -> Result<(), DataError> {
-        self.check_unlocked("a reset")?;
+        self.locks_before_reset = self.locks();
         self.commit(|data_dir| {
             data_dir.record.resetting = true;
             for region in &mut data_dir.record.regions {

@@ -548,7 +548,7 @@ async fn a_secret_that_cannot_be_printed_is_an_error() {
         wait::until_true("shares in the pipe", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0)
             .await;
         drop(reader);
-        assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading them"]);
+        assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading it"]);
         assert!(read_files() == before && !backup.exists());
     }
 
@@ -560,6 +560,20 @@ async fn a_secret_that_cannot_be_printed_is_an_error() {
     let created = create.stdout(closed_pipe()).output().unwrap();
     assert!(!created.status.success());
     assert_contains(&combined_output(&created), &["is lost", "delete-access-key"]);
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    let child = create.stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
+    wait::until_true("secret in the pipe", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0).await;
+    drop(reader);
+    assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading it", "is lost"]);
+
+    // A parent may read only after the exit. A user has at most two access keys, so this needs another user.
+    let identities = write_file(&cluster, "more.toml", &identities.replace("ana", "bea"));
+    assert!(cluster.run_keyrum("identity", &["apply", &identities]).await.status.success());
+    let mut create = cluster.keyrum("identity", &["create-access-key", "111122223333:user/bea"]);
+    let mut child = create.stdout(Stdio::piped()).spawn().unwrap();
+    assert!(child.wait().unwrap().success());
+    assert_contains(&std::io::read_to_string(child.stdout.take().unwrap()).unwrap(), &["shown only once"]);
 }
 
 /// Catches a forgotten passphrase that cannot be replaced, because a node rewrites the file that was moved away. Also
@@ -595,4 +609,47 @@ async fn a_restore_replaces_a_forgotten_passphrase_and_never_drops_a_lock() {
     cluster.set_spec(&unlocked_by(&spec, &new));
     cluster.start().await;
     assert_decrypts(&sdk::client(cluster.endpoint(), FIRST_REGION, "test"), &blob).await;
+}
+
+/// Catches a test snapshot that cannot be restored under an unchanged lock, one that brings back a replaced lock, and a
+/// restore that deletes the data before it refuses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_restored_only_under_its_own_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, old, new] = ["data", "old", "new"].map(|name| dir.path().join(name).display().to_string());
+    fs::write(&old, PASSPHRASE).unwrap();
+    fs::write(&new, "another long passphrase").unwrap();
+    let run = |args: &[&str]| Command::new(keyrum()).args(args).args(["--data", &data]).output().unwrap();
+    let succeed = |args: &[&str]| {
+        let output = run(args);
+        assert!(output.status.success(), "{}", combined_output(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let mut create = Command::new(keyrum());
+    create.args(["dev", "--data", &data, "--regions", FIRST_REGION, "--nodes", "1", "--port", "0", "--", "true"]);
+    assert!(create.output().unwrap().status.success());
+    succeed(&["domain-key", "lock", "--passphrase-file", &old]);
+
+    let dev = Dev::start(&["--data", &data, "--regions", FIRST_REGION, "--nodes", "1", "--unlock", &old]).await;
+    let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
+    let blob = encrypt(&kms).await;
+    let snapshot = succeed(&["test", "snapshot"]);
+    let restore = ["test", "restore", snapshot.trim()];
+    // The rotation changes the key file, so the restore has to replace it.
+    succeed(&["domain-key", "rotate"]);
+    succeed(&restore);
+    assert_decrypts(&kms, &blob).await;
+
+    let later_blob = encrypt(&kms).await;
+    for change in [
+        &["domain-key", "lock", "--unlock", &old, "--passphrase-file", &new][..],
+        &["domain-key", "unlock", "--unlock", &new],
+        &["cluster", "add-region", SECOND_REGION, "--nodes", "1"],
+    ] {
+        succeed(change);
+        let output = run(&restore);
+        assert!(!output.status.success());
+        assert_contains(&combined_output(&output), &["nothing was changed", "Take a new snapshot"]);
+        assert_decrypts(&kms, &later_blob).await;
+    }
 }

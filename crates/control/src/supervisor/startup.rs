@@ -97,7 +97,7 @@ impl Supervisor {
         self.check_directory_present()?;
         match mode {
             RestartMode::Erase => self.data_dir().check_unlocked("a reset")?,
-            RestartMode::Restore(..) => self.data_dir().check_unlocked("restoring a snapshot")?,
+            RestartMode::Restore(_, snapshot) => self.data_dir().check_locks_match(snapshot)?,
             RestartMode::Keep | RestartMode::Save(_) => {}
         }
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) {

@@ -163,6 +163,12 @@ pub enum DataError {
          `keyrum domain-key unlock`, try again, and then run `keyrum domain-key lock`"
     )]
     KeysLocked { locked: Region, operation: String },
+    /// A test snapshot has key files with a lock that has since been replaced or removed.
+    #[error(
+        "nothing was changed: the snapshot would bring back a passphrase or shares that no longer lock the key files \
+         of {region}. Take a new snapshot"
+    )]
+    SnapshotOfOtherLock { region: Region },
     /// A backup cannot be read, or cannot be restored as requested.
     #[error("nothing was changed: the backup {} cannot be used, because {problem}", path.display())]
     Backup {

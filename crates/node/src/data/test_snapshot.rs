@@ -3,20 +3,26 @@
 //! This is not a Raft snapshot. Unlike the result of `keyrum cluster backup`, it belongs to the same cluster: it is
 //! restored in place, and keeps the cluster's ID, ports and certificates.
 
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use keyrum_types::{Entropy, durability};
+use keyrum_crypto::KeyFileListing;
+use keyrum_types::{Entropy, Region, durability};
 use zeroize::Zeroizing;
 
 use super::{DataDir, DataError, RegionRecord, directory_entries, disposable, io_at};
 use crate::files;
 
+/// The Regions whose key files are locked, each with the ID of its lock if its domain key file shows one.
+pub(super) type Locks = BTreeMap<Region, Option<String>>;
+
 /// The data of all Regions and of the mock key stores.
 pub struct DataSnapshot {
     regions: Vec<RegionRecord>,
+    locks: Locks,
     /// The contents of each file, by its absolute path. Some are secret.
     files: Vec<(PathBuf, Zeroizing<Vec<u8>>)>,
 }
@@ -47,6 +53,7 @@ impl DataDir {
         };
         Ok(DataSnapshot {
             regions: self.record.regions.clone(),
+            locks: self.locks(),
             files: self.data_files().into_iter().map(read).collect::<Result<_, DataError>>()?,
         })
     }
@@ -58,10 +65,39 @@ impl DataDir {
         saved.all(|saved| self.region(&saved.name).is_some_and(|current| ids(current) == ids(saved)))
     }
 
+    /// Fails if restoring a snapshot would change the lock of any key file, or add an unlocked one to a locked cluster.
+    pub fn check_locks_match(&self, snapshot: &DataSnapshot) -> Result<(), DataError> {
+        let locks = self.locks();
+        if let Some((region, _)) = snapshot.locks.iter().find(|&(region, lock)| locks.get(region) != Some(lock)) {
+            return Err(DataError::SnapshotOfOtherLock { region: region.clone() });
+        }
+
+        // A Region that the snapshot lacks gets a new, unlocked key.
+        let is_saved = |region: &RegionRecord| snapshot.regions.iter().any(|saved| saved.name == region.name);
+        let generates_key = !self.record.regions.iter().all(is_saved);
+        match locks.into_keys().find(|region| generates_key || !snapshot.locks.contains_key(region)) {
+            Some(locked) => Err(DataError::KeysLocked { locked, operation: "restoring this snapshot".to_owned() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the locks of the key files. Until a failed restore has been repeated, these are the locks from before it.
+    pub(super) fn locks(&self) -> Locks {
+        if self.record.resetting {
+            return self.locks_before_reset.clone();
+        }
+
+        let regions = self.record.regions.iter().map(|region| &region.name);
+        let locked = regions.filter(|region| self.has_locked_keys(region) == Some(true));
+        let lock_of = |region: &Region| KeyFileListing::read(&self.domain_key_file(region))?.lock;
+        locked.map(|region| (region.clone(), lock_of(region))).collect()
+    }
+
     /// Replaces the cluster's data with a snapshot. A Region that was added after the snapshot becomes empty. All nodes
     /// must be stopped. The restore begins as a reset, which deletes all data. After a crash the next start finishes
     /// that reset, so old and new data are never mixed.
     pub fn restore(&mut self, snapshot: &DataSnapshot, entropy: &dyn Entropy) -> Result<(), DataError> {
+        self.check_locks_match(snapshot)?;
         self.begin_reset()?;
         self.remove_keys_and_history()?;
         self.restore_key_stores(snapshot)?;

@@ -640,3 +640,22 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     paths.sort();
     paths
 }
+
+/// Catches a failed restore of locked key files that cannot be repeated, or after which another one drops the lock.
+#[test]
+fn a_failed_restore_remembers_the_lock() {
+    let root = tempfile::tempdir().unwrap();
+    let mut data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
+    data_dir.record_bootstrapped().unwrap();
+    let unlocked = data_dir.snapshot().unwrap();
+    lock_key_files(&data_dir, &"us-east-1".parse().unwrap());
+    let (locked, files) = (data_dir.snapshot().unwrap(), data_dir.key_file_contents());
+
+    data_dir.begin_reset().unwrap();
+    data_dir.remove_keys_and_history().unwrap();
+    data_dir.remove_locked_region_keys().unwrap();
+
+    assert!(matches!(data_dir.restore(&unlocked, &CountingEntropy), Err(DataError::KeysLocked { .. })));
+    data_dir.restore(&locked, &CountingEntropy).unwrap();
+    assert!(data_dir.key_file_contents() == files);
+}
