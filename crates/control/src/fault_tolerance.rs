@@ -186,6 +186,8 @@ pub fn describe_missing_links<'s>(region: &Region, statuses: impl IntoIterator<I
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::membership::guard::tests::probed_region;
 
@@ -229,6 +231,6 @@ mod tests {
         }
         statuses[1].role = Role::Leader;
 
-        assert!(matches!(verdict(&statuses), Err(Problem::NoCommonLeader(_))));
+        assert_matches!(verdict(&statuses), Err(Problem::NoCommonLeader(_)));
     }
 }

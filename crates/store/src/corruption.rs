@@ -163,6 +163,8 @@ fn tear(path: &Path, file_name: &str, bytes: &[u8], entropy: &dyn Entropy) -> io
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{RealDisk, Store, StoreConfig};
 
@@ -191,7 +193,7 @@ mod tests {
         // An open store cannot be corrupted.
         let store = open().unwrap();
         store.put_meta("name", &[7; 1000]).unwrap();
-        assert!(matches!(corrupt("mark", FileCorruption::Flip), Err(StoreError::Locked { .. })));
+        assert_matches!(corrupt("mark", FileCorruption::Flip), Err(StoreError::Locked { .. }));
         drop(store);
         // These names are invalid: a file outside the store, a missing file, an alias without a file, and a directory.
         fs::write(dir.path().join("outside"), [1]).unwrap();

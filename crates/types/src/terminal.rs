@@ -43,6 +43,8 @@ pub(crate) fn is_printable(c: char) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Catches control sequences that reach the terminal, and ordinary non-ASCII text that is escaped needlessly.
@@ -58,7 +60,7 @@ mod tests {
             assert_eq!(escape_for_terminal(text), escaped);
         }
         let plain = "line\nquote\" back\\ é e\u{301} Ключ कुंजी คีย์ 鍵\u{3000}です مفتاح 🔑";
-        assert!(matches!(escape_for_terminal(plain), Cow::Borrowed(same) if same == plain));
+        assert_matches!(escape_for_terminal(plain), Cow::Borrowed(same) if same == plain);
     }
 
     /// Catches JSON that becomes invalid or changes its values when it is escaped.

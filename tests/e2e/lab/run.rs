@@ -1,5 +1,6 @@
 //! Tests `keyrum lab run`, which runs experiments on real processes, and provides helpers for the other lab tests.
 
+use std::assert_matches;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -106,7 +107,7 @@ fn a_program_is_the_workload() {
     assert_eq!(experiment.clients, ["program-1"]);
     let [call] = &experiment.calls[..] else { panic!("{:?}", experiment.calls) };
     assert_eq!((&*call.operation, &call.caller), ("CreateKey", &None));
-    assert!(matches!(&call.outcome, Outcome::Done(response) if response["KeyMetadata"]["Enabled"] == true));
+    assert_matches!(&call.outcome, Outcome::Done(response) if response["KeyMetadata"]["Enabled"] == true);
 
     let (output, ..) = run_scenario(scenario, &["--", "bash", "-c", "exit 3"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");

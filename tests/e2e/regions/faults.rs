@@ -1,5 +1,7 @@
 //! Tests multi-Region keys while the nodes of another Region are killed or replaced.
 
+use std::assert_matches;
+
 use aws_sdk_kms::types::KeyState;
 use keyrum_tests::sdk::{SdkFailure, classify_error};
 use keyrum_tests::{Cluster, ClusterSpec, wait};
@@ -33,7 +35,7 @@ async fn messages_wait_for_a_region_that_is_down() {
     assert_eq!(code, "DependencyTimeoutException");
     let call = clients.kms(east).update_primary_region().key_id(&replicated_key);
     let error = call.primary_region(ireland).send().await.unwrap_err();
-    assert!(matches!(classify_error(error), SdkFailure::Service(code, _) if code == "DependencyTimeoutException"));
+    assert_matches!(classify_error(error), SdkFailure::Service(code, _) if code == "DependencyTimeoutException");
 
     let (_, _, replica_regions) = family_of(&clients.describe(east, &key).await);
     assert!(replica_regions.is_empty());

@@ -1,5 +1,6 @@
 //! Tests adding a Region to a running cluster.
 
+use std::assert_matches;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -285,7 +286,7 @@ async fn impossible_additions_are_rejected() {
     let key = clients.create_primary().await;
     let call = clients.kms(east).replicate_key().key_id(&key);
     let error = call.replica_region(west).send().await.unwrap_err();
-    assert!(matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException"));
+    assert_matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException");
     for file in [&certificate, &secret] {
         std::fs::remove_file(file).unwrap();
     }
@@ -303,7 +304,7 @@ async fn impossible_additions_are_rejected() {
     china.create_key().send().await.unwrap();
     let call = clients.kms(east).replicate_key().key_id(&key);
     let error = call.replica_region("cn-north-1").send().await.unwrap_err();
-    assert!(matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException"));
+    assert_matches!(classify_error(error), SdkFailure::Service(code, _) if code == "ValidationException");
     cluster.command(&args).await;
     clients.replicate(&key, east, west).await;
     clients.wait_for_family(&key, east, &[east, west]).await;

@@ -1,5 +1,6 @@
 //! Tests of one follower, with the test in the role of its peers.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ async fn leaders_of_one_term_are_ordered_by_node() {
 
     // A late append from an earlier leader is merely rejected.
     let late = append(&group, term, earlier_leader).await.unwrap();
-    assert!(matches!(late, AppendResponse::HigherVote(_)));
+    assert_matches!(late, AppendResponse::HigherVote(_));
     assert_eq!(group.inner.shutdown.stop_reason(), None);
 
     // A later leader has other entries at the committed indexes, so the node stops permanently.

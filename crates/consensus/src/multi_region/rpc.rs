@@ -260,6 +260,7 @@ pub(crate) async fn handle_cross_region_rpc(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
     use std::sync::Mutex;
 
@@ -380,12 +381,12 @@ mod tests {
         // A node of another Region also cannot open a connection for any other purpose.
         let other_purpose_response: Result<(), _> =
             client(REMOTE_REGION, Purpose::Requests).call(RpcKind::Clock, &(), TIMEOUT).await;
-        assert!(matches!(other_purpose_response, Err(CallError::Unreachable { .. })));
+        assert_matches!(other_purpose_response, Err(CallError::Unreachable { .. }));
 
         // A node of the same Region cannot deliver.
         let same_region_response: Result<Receipt, _> =
             client(LOCAL_REGION, Purpose::Requests).call(RpcKind::Deliver, &empty_delivery, TIMEOUT).await;
-        assert!(matches!(same_region_response, Err(CallError::Failed { .. })));
+        assert_matches!(same_region_response, Err(CallError::Failed { .. }));
         assert_eq!(recorder.0.lock().unwrap().len(), 1);
 
         local.shutdown().await;

@@ -72,7 +72,7 @@ const UNRELIABLE_MARKER: &str = "has carried out the log through";
 
 /// Returns the reason why the node must not start on this store, if one is recorded.
 fn data_loss_marker(store: &Store) -> Result<Option<String>, StartError> {
-    Ok(store.meta(DATA_LOSS_KEY)?.map(|reason| String::from_utf8_lossy_owned(reason)))
+    Ok(store.meta(DATA_LOSS_KEY)?.map(String::from_utf8_lossy_owned))
 }
 
 /// Fails if the store is marked as having lost data or diverged.

@@ -2,6 +2,7 @@
 //!
 //! A document is a COSE_Sign1 message in CBOR. Its *PCRs* are the enclave's measurements, of 48 bytes each.
 
+use std::assert_matches;
 use std::fs;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -112,7 +113,7 @@ fn tpm_pcrs_are_distinguished_from_enclave_pcrs() {
     fields[position].0 = "nitrotpm_pcrs";
     let document = HYPERVISOR.document(&fields);
     let attested = roots(&HYPERVISOR).verify(&document, NOW).ok().unwrap();
-    assert!(matches!(&attested.pcrs, Pcrs::NitroTpm(pcrs) if pcrs.len() == 16));
+    assert_matches!(&attested.pcrs, Pcrs::NitroTpm(pcrs) if pcrs.len() == 16);
     // A document cannot have both kinds.
     fields.push(("pcrs", fields[position].1.clone()));
     assert!(is_malformed(verify_error(&HYPERVISOR.document(&fields))));
@@ -126,7 +127,7 @@ fn real_document_verifies_at_its_creation_time() {
     let created_at = UnixMillis(1_736_179_625_000);
     let at = |now: UnixMillis| AttestationRoots::default().verify(document, now);
     let attested = at(created_at).ok().unwrap();
-    assert!(matches!(&attested.pcrs, Pcrs::Enclave(pcrs) if pcrs.len() == 16));
+    assert_matches!(&attested.pcrs, Pcrs::Enclave(pcrs) if pcrs.len() == 16);
     assert!(attested.encrypt_for_recipient(b"secret", &CountingEntropy(1.into())).is_ok());
     let hours_later = created_at.plus_ms(2 * 60 * 60 * 1000);
     assert_eq!(at(hours_later).err(), Some(AttestationError::NotFresh));

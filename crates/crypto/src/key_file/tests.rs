@@ -7,6 +7,7 @@ mod backups;
 mod locks;
 mod repair;
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::fs::{self, Permissions};
 use std::io;
@@ -212,7 +213,7 @@ fn corrupt_files_are_rejected_without_revealing_the_key() {
         assert!(!format!("{error:?}{text}").contains(&key[..16]), "{text}");
     }
     let dir_as_file = DomainKeyFile::protection(&dir.0);
-    assert!(matches!(dir_as_file, Err(KeyFileError::Unusable { .. })));
+    assert_matches!(dir_as_file, Err(KeyFileError::Unusable { .. }));
 }
 
 /// Catches versions that are lost, changed or swapped in the file, and a fingerprint or token key that changes when

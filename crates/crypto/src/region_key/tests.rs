@@ -1,5 +1,6 @@
 //! Tests of wrapping secrets between Regions.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use keyrum_types::KeyId;
@@ -170,9 +171,9 @@ fn identity_secrets_are_bound_to_their_name_and_route() {
     assert_eq!(open(RegionRoute { from, to: other }, "access key A"), corrupt);
     let mut unwrapper = fixture.key.unwrapper(route);
     let result = unwrapper.unwrap_material(fixture.name, fixture.material, &wrapped);
-    assert!(matches!(result.err(), Some(UnwrapError::UnsupportedFormat { format: 0x83 })));
+    assert_matches!(result.err(), Some(UnwrapError::UnsupportedFormat { format: 0x83 }));
     let result = unwrapper.unwrap_identity("access key A", &fixture.wrapped);
-    assert!(matches!(result.err(), Some(UnwrapError::UnsupportedFormat { format: 0x82 })));
+    assert_matches!(result.err(), Some(UnwrapError::UnsupportedFormat { format: 0x82 }));
 }
 
 /// Catches material of a length other than 32 bytes that does not round-trip, and oversized material that is accepted.

@@ -3,6 +3,8 @@
 //! To *claim* a data directory is to lock it and prepare it for a start. A *pinned* key is a Region's public key as
 //! recorded in `cluster.json`.
 
+use std::assert_matches;
+
 use super::tests::{CountingEntropy, claim, topology, used_data_dir};
 use super::*;
 
@@ -37,7 +39,7 @@ fn a_region_is_known_once_it_is_bootstrapped() {
     let pinned = data_dir.pinned_keys(&east).unwrap();
     data_dir.add_region(&new, vec![1, 2], &CountingEntropy).unwrap();
     let again = data_dir.add_region(&new, vec![1], &CountingEntropy);
-    assert!(matches!(again, Err(DataError::RegionExists { .. })));
+    assert_matches!(again, Err(DataError::RegionExists { .. }));
 
     // Read the directory as another process would. Before the bootstrap, the new Region has its secrets and knows the
     // other Regions, but they do not know it.
@@ -64,7 +66,7 @@ fn a_region_is_known_once_it_is_bootstrapped() {
     // A topology that lists the new Region must have the same nodes for it: two, not one.
     let all = topology(&["us-east-1", "us-west-2", "eu-west-1"], 1);
     let other_nodes = claim_strictly(root.path(), &all);
-    assert!(matches!(other_nodes, Err(DataError::OtherCluster { .. })));
+    assert_matches!(other_nodes, Err(DataError::OtherCluster { .. }));
 }
 
 /// Catches an addition that cannot be undone, and an interrupted undo that leaves the Region without its secrets.
@@ -116,6 +118,6 @@ fn a_topology_can_add_a_region() {
     std::fs::create_dir_all(&data).unwrap();
     std::fs::write(data.join("started"), "").unwrap();
     for claimed in [claim_strictly(root.path(), &three), claim(root.path(), &three)] {
-        assert!(matches!(claimed, Err(DataError::UnlistedRegionData { .. })));
+        assert_matches!(claimed, Err(DataError::UnlistedRegionData { .. }));
     }
 }

@@ -3,6 +3,7 @@
 //! To *claim* a directory is to lock it and prepare it for a start. The *record* is the contents of `cluster.json`, and
 //! a *pinned* key is a Region's public key in that record.
 
+use std::assert_matches;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::Ordering;
@@ -582,7 +583,7 @@ fn a_locked_cluster_gets_no_unlocked_key() {
     drop(data_dir);
     let start = claim(root.path(), &topology(&["us-east-1", "eu-west-1"], 1)).map(drop);
     for outcome in outcomes.into_iter().chain([start]) {
-        assert!(matches!(outcome, Err(DataError::KeysLocked { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(DataError::KeysLocked { .. }));
     }
 
     let data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();

@@ -159,6 +159,7 @@ pub fn is_replacing_authority(dir: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
@@ -246,7 +247,7 @@ mod tests {
                 let rotation = CertRotation::begin(&dir, "c").unwrap();
                 (0..=stop_after).for_each(|step_number| step(&rotation, step_number));
                 let busy = ensure(&dir, "c", &[node(3)]);
-                assert!(matches!(busy, Err(CertsError::Busy { .. })));
+                assert_matches!(busy, Err(CertsError::Busy { .. }));
             }
             assert_eq!(is_replacing_authority(&dir), stop_after < 6, "{stop_after}");
             // After the interruption, every node is trusted, including one that is added now.

@@ -1,5 +1,7 @@
 //! Tests of injected network faults, on in-memory connections. A *cut* is a network partition.
 
+use std::assert_matches;
+
 use keyrum_runtime::World;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
@@ -186,7 +188,7 @@ async fn a_fault_expires_and_invalid_faults_are_rejected() {
 
     let zero_loss = Fault::Lose { with: FaultScope::Nodes, direction: Direction::Both, share: 0.0 };
     for invalid in [request(zero_loss), request(Fault::SlowDisk { by_ms: 0 }), cut(scope_of(&[]), Direction::Both)] {
-        assert!(matches!(faults.inject(invalid), Err(InjectFaultError::Invalid(_))));
+        assert_matches!(faults.inject(invalid), Err(InjectFaultError::Invalid(_)));
     }
 }
 

@@ -481,6 +481,8 @@ impl From<IdentityError> for AdminError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Catches a name that is parsed as the wrong identity, and an invalid name that is accepted.
@@ -533,15 +535,12 @@ mod tests {
             account.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             json!({ "account": [account] })
         };
-        assert!(matches!(error_of(json!({ "account": [{ "id": "1" }] })), IdentityFileError::InvalidAccountId { .. }));
+        assert_matches!(error_of(json!({ "account": [{ "id": "1" }] })), IdentityFileError::InvalidAccountId { .. });
         let duplicates = json!([{ "name": "a" }, { "name": "a" }]);
-        assert!(matches!(
-            error_of(account(json!({ "user": duplicates }))),
-            IdentityFileError::DuplicateIdentity { .. }
-        ));
+        assert_matches!(error_of(account(json!({ "user": duplicates }))), IdentityFileError::DuplicateIdentity { .. });
         let key = json!([{ "id": "AKIA1" }]);
         let user = json!([{ "name": "a", "access_keys": key }]);
         let both = account(json!({ "access_keys": key, "user": user }));
-        assert!(matches!(error_of(both), IdentityFileError::DuplicateAccessKey { .. }));
+        assert_matches!(error_of(both), IdentityFileError::DuplicateAccessKey { .. });
     }
 }

@@ -221,6 +221,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::*;
@@ -270,11 +272,11 @@ mod tests {
         assert!(connection.is_reusable());
         drop(server);
         let sent = connection.send(Request::default(), 0).await;
-        assert!(matches!(sent, Err(RequestError::NotSent(_))), "{sent:?}");
+        assert_matches!(sent, Err(RequestError::NotSent(_)));
 
         let (mut connection, mut server) = connect().await;
         let hang_up = async move { read_request(&mut server).await };
         let (sent, ()) = tokio::join!(connection.send(Request::default(), 0), hang_up);
-        assert!(matches!(sent, Err(RequestError::NoResponse(_))), "{sent:?}");
+        assert_matches!(sent, Err(RequestError::NoResponse(_)));
     }
 }

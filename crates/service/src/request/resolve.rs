@@ -263,6 +263,8 @@ pub(crate) fn alias_name(text: &str) -> Result<AliasName, ServiceError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::testing::{OTHER, OWN, TestRegion, root_of};
 
@@ -375,7 +377,7 @@ mod tests {
         assert_eq!(resolve(OWN, &elsewhere), Err(other_region));
         for name in ["alias/a/b", "alias/none"] {
             let result = resolve(OTHER, &format!("arn:aws:kms:us-east-1:{OWN}:{name}"));
-            assert!(matches!(result, Err(ServiceError::Refused(Refusal::NotAuthorized(_)))), "{result:?}");
+            assert_matches!(result, Err(ServiceError::Refused(Refusal::NotAuthorized(_))));
         }
     }
 

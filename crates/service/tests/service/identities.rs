@@ -5,6 +5,7 @@
 
 mod sessions;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -216,7 +217,7 @@ async fn a_plan_creates_only_missing_identities() {
     // A plan with an invalid policy is rejected.
     changed_plan[0].users[0].policies = [("p".to_owned(), "{}".to_owned())].into();
     let rejected = service.identities().apply_identities(&changed_plan, None, REPLACE).await.err().unwrap();
-    assert!(matches!(rejected, IdentityError::PlanRejected(Refusal::InvalidIdentity { .. })));
+    assert_matches!(rejected, IdentityError::PlanRejected(Refusal::InvalidIdentity { .. }));
     // The only Region already has the identity, so no replication is pending.
     let propagation = service.identities().wait_for_identity_replication(&[ada], Instant::now()).await.unwrap();
     assert_eq!((propagation.applied.len(), propagation.pending.len()), (1, 0));
@@ -242,7 +243,7 @@ async fn an_organization_is_refused_quickly_at_a_low_level() {
 
     let start = Instant::now();
     let rejected = fixture.service.identities().apply_identities(&[], Some(&organization), REPLACE).await.err();
-    assert!(matches!(rejected, Some(IdentityError::PlanRejected(Refusal::FeatureLevelTooLow { .. }))), "{rejected:?}");
+    assert_matches!(rejected, Some(IdentityError::PlanRejected(Refusal::FeatureLevelTooLow { .. })));
     assert_eq!(start.elapsed().as_secs(), 3);
     fixture.shutdown().await;
 }
@@ -335,7 +336,7 @@ async fn access_keys_resolve_to_their_secret_and_caller() {
     // A role cannot have an access key, but an account's root user can.
     let role = IdentityName::Role(account(), "deploy".to_owned());
     let rejected = service.identities().create_access_key(&role).await.err();
-    assert!(matches!(rejected, Some(IdentityError::CannotHave { .. })));
+    assert_matches!(rejected, Some(IdentityError::CannotHave { .. }));
 
     let root = IdentityName::Account(account());
     let new = service.identities().create_access_key(&root).await.unwrap();

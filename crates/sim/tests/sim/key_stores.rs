@@ -1,5 +1,7 @@
 //! Tests the parts of a custom key store's state that no response shows.
 
+use std::assert_matches;
+
 use keyrum_state::KeyStoreBackend;
 
 use crate::scripts::scripted;
@@ -23,7 +25,7 @@ fn a_lagging_node_connects_a_cloudhsm_store_with_a_new_password() {
     let seed = 1;
     let options = scripted(seed, &script, "hold_transient = '5s'").inspect("connecting", |nodes| {
         let store = nodes.leader("us-east-1").state.key_stores_in_region().next().unwrap();
-        assert!(matches!(&store.backend, KeyStoreBackend::Cluster(cluster) if cluster.next_password.is_some()));
+        assert_matches!(&store.backend, KeyStoreBackend::Cluster(cluster) if cluster.next_password.is_some());
     });
     options.pass();
 }

@@ -199,6 +199,8 @@ fn not_a_state(reason: &'static str) -> CodecError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::codec;
 
@@ -229,10 +231,10 @@ mod tests {
         let mut changed = chunks[0].clone();
         let offset = changed.windows(4).position(|w| w == b"us-e").unwrap();
         changed[offset + 3] = b'w';
-        assert!(matches!(decode_all(&[changed]), Err(CodecError::DigestDiffers { .. })));
+        assert_matches!(decode_all(&[changed]), Err(CodecError::DigestDiffers { .. }));
         let mut short = chunks[0].clone();
         short.pop();
-        assert!(matches!(decode_all(&[short]), Err(CodecError::Malformed { .. })));
+        assert_matches!(decode_all(&[short]), Err(CodecError::Malformed { .. }));
     }
 
     /// Catches a decoder that panics or exhausts memory on invalid input.

@@ -1,6 +1,8 @@
 //! Tests the exemptions from an organization's control policies, and what a denial reveals. The transcript
 //! `organization.txt` shows to whom each kind applies.
 
+use std::assert_matches;
+
 use keyrum_authz::{ControlKind, DeniedReason};
 use keyrum_state::codec::{decode_events, encode_events};
 use keyrum_state::{Caller, Event, IdentityRecord, KeyRef, NoConditions, Refusal, SEED_FILE, State, permit_key};
@@ -93,7 +95,7 @@ fn a_denial_reveals_nothing_to_outsiders() {
     // These policies cover only a key's ARN, which a missing key does not have.
     for organization in ["PutIdentity organization r-a=rcp:*@key", "PutIdentity organization r-a=scp:*@key"] {
         let state = state_after(&[keys[0], keys[1], organization]);
-        assert!(matches!(denial(&state, &caller(2), 1), Some(DeniedReason::DeniedByControlPolicy { .. })));
+        assert_matches!(denial(&state, &caller(2), 1), Some(DeniedReason::DeniedByControlPolicy { .. }));
         assert_eq!(denial(&state, &caller(2), 2), denial(&state, &caller(2), 3));
     }
 }

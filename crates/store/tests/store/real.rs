@@ -4,6 +4,7 @@
 //! acknowledged, so that the store can detect their loss. The helper `rows(from, count, size)` returns `count` rows of
 //! `size` bytes, starting at the log index `from`.
 
+use std::assert_matches;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -54,7 +55,7 @@ fn all_data_survives_reopening() {
         let store = open(&data).unwrap();
         check(&store);
         store.close();
-        assert!(matches!(store.vote(), Err(StoreError::Closed { .. })));
+        assert_matches!(store.vote(), Err(StoreError::Closed { .. }));
     }
 }
 
@@ -63,7 +64,7 @@ fn all_data_survives_reopening() {
 fn a_directory_can_be_opened_only_once() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
-    assert!(matches!(open(dir.path()), Err(StoreError::Locked { .. })));
+    assert_matches!(open(dir.path()), Err(StoreError::Locked { .. }));
     drop(store);
     open(dir.path()).unwrap();
 }
@@ -75,8 +76,8 @@ fn misuse_changes_nothing() {
     let store = open(dir.path()).unwrap();
     append(&store, rows(0, 5, 10)).unwrap();
     // The store rejects a gap, an overlap, a purge beyond the log's end, and oversized values.
-    assert!(matches!(append(&store, rows(6, 1, 1)), Err(StoreError::Misuse { .. })));
-    assert!(matches!(append(&store, rows(4, 1, 1)), Err(StoreError::Misuse { .. })));
+    assert_matches!(append(&store, rows(6, 1, 1)), Err(StoreError::Misuse { .. }));
+    assert_matches!(append(&store, rows(4, 1, 1)), Err(StoreError::Misuse { .. }));
     assert!(store.purge_through(5, vec![]).is_err());
     assert!(store.save_vote(vec![0; 5000]).is_err());
     assert!(store.put_meta("large", &[0; 5000]).is_err());
@@ -291,7 +292,7 @@ fn a_log_truncated_under_steady_appends_is_rejected() {
     store.close();
     fs::write(mark, mark_at_crash).unwrap();
     fs::write(log, short_log).unwrap();
-    assert!(matches!(open(&data), Err(StoreError::Corrupt { .. })));
+    assert_matches!(open(&data), Err(StoreError::Corrupt { .. }));
 }
 
 /// Catches replaced history rows that remain readable, or that return when the store is reopened.

@@ -1,6 +1,7 @@
 //! Tests the numbered faults of the mock proxy and the mock HSM, as a client observes them. A numbered fault is
 //! injected under a number, counts the requests that it affects, and can expire or be cleared individually.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use keyrum_http_fixtures::world_with_running_clock;
@@ -109,7 +110,7 @@ async fn clearing_a_rotation_fault_restores_earlier_ciphertexts() {
     mock.inject_fault(number, &rotates, duration).unwrap();
     let lost = client.decrypt(key, &earlier_ciphertext, b"", &call_context()).await.unwrap_err();
     let expected = ProxyError::InvalidCiphertext;
-    assert!(matches!(lost, CallError::Rejected { error, .. } if error == expected));
+    assert_matches!(lost, CallError::Rejected { error, .. } if error == expected);
     let ciphertext_during_fault = client.encrypt(key, b"b", b"", &call_context()).await.unwrap();
     client.decrypt(key, &ciphertext_during_fault, b"", &call_context()).await.unwrap();
     assert_eq!(mock.clear_faults(None).unwrap()[0].affected_requests, 1);
@@ -133,7 +134,7 @@ async fn lockout_prevents_logins_until_it_expires() {
     client.decrypt(key, &encrypted, b"", &call_context()).await.unwrap();
     let new_client = Client::for_hsm(&world, Hsm::Mock(open()));
     let locked = new_client.log_in(MOCK_INITIAL_PASSWORD, &call_context()).await;
-    assert!(matches!(locked, Err(CallError::Rejected { error: ProxyError::UserLockedOut, .. })));
+    assert_matches!(locked, Err(CallError::Rejected { error: ProxyError::UserLockedOut, .. }));
     let fault = injector.active_faults().unwrap().remove(0);
     assert_eq!((fault.number, fault.affected_requests), (number, 1));
 

@@ -1,5 +1,7 @@
 //! Tests of backing up and restoring a Region's key files. A *locked* file is encrypted with a passphrase.
 
+use std::assert_matches;
+
 use keyrum_types::Region;
 
 use super::*;
@@ -160,7 +162,7 @@ fn a_locked_backup_stays_locked() {
     // With the passphrase, the restore succeeds, and the restored files are locked too.
     let unlock = Unlock::parse(passphrase.as_bytes()).unwrap();
     fixture.restore(&unlock).ok().unwrap();
-    assert!(matches!(open_error(&fixture.dir), KeyFileError::Locked { .. }));
+    assert_matches!(open_error(&fixture.dir), KeyFileError::Locked { .. });
     assert!(load_region_key(&fixture.region_key()).is_err());
     let (file, opened) = open_with(&fixture.dir, &unlock).ok().unwrap();
     assert_eq!(all_secrets(&opened), all_secrets(&keyring));

@@ -3,6 +3,8 @@
 //! A *locked* file is encrypted with a passphrase. The *marker* is a file next to `domain.key` that records the domain
 //! key's fingerprint and active version.
 
+use std::assert_matches;
+
 use super::*;
 use crate::region_key::RegionKey;
 
@@ -89,7 +91,7 @@ fn lost_keys_are_written_back_from_memory() {
     }
     // The marker detects the wrong domain key without a running node.
     let error = missing_active_version(&path).err().unwrap();
-    assert!(matches!(error, KeyFileError::DifferentDomainKey { .. }));
+    assert_matches!(error, KeyFileError::DifferentDomainKey { .. });
     fs::write(&path, &before[0]).unwrap();
     // A file with a different Region key is an error too.
     let [_, region_key] = node.paths();

@@ -1,5 +1,7 @@
 //! Tests of the operations that each key spec supports and rejects.
 
+use std::assert_matches;
+
 use keyrum_types::{
     EncryptionAlgorithm, Entropy, KeyFamily, KeySpec, KeyUsage, MessageType, SigningAlgorithm, WrappingAlgorithm,
 };
@@ -170,7 +172,7 @@ fn unsupported_algorithms_and_message_types_are_rejected() {
                         assert_eq!(error, Some(expected), "{spec}");
                     }
                     (true, true, MessageType::Raw) => assert_eq!(error, None),
-                    _ => assert!(matches!(error, Some(KeyOperationError::DigestLength { .. }))),
+                    _ => assert_matches!(error, Some(KeyOperationError::DigestLength { .. })),
                 }
             }
         }

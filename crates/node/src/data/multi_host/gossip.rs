@@ -259,6 +259,8 @@ impl RegionRecord {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
 
     use super::*;
@@ -318,9 +320,9 @@ mod tests {
         }
         // The third host has learned of both changes, so it rejects the ID of node 2 and the ports of node 4.
         let again = DataDir::record_remote_node(c.path(), &node(2), placement("10.0.0.5"));
-        assert!(matches!(again, Err(DataError::IdUsed { .. })), "{again:?}");
+        assert_matches!(again, Err(DataError::IdUsed { .. }));
         let duplicate_port = DataDir::record_remote_node(c.path(), &node(5), placement("10.0.0.4"));
-        assert!(matches!(duplicate_port, Err(DataError::DuplicatePort { .. })));
+        assert_matches!(duplicate_port, Err(DataError::DuplicatePort { .. }));
         // Gossip from another cluster is ignored.
         let mut foreign = gossip_of(a);
         foreign.record.cluster_id = "d".to_owned();

@@ -1,6 +1,8 @@
 //! Tests the checks of cryptographic operations: which error takes precedence, and which key and material decrypt a
 //! ciphertext.
 
+use std::assert_matches;
+
 use keyrum_crypto::{CiphertextOrigin, encrypt};
 use keyrum_state::{Command, command};
 use keyrum_types::{KeyId, MaterialId, SealedMaterial, WaitingDays};
@@ -242,7 +244,7 @@ fn ignoring_the_ciphertext_checks_only_authorization() {
     let foreign = arn("us-east-1", OWN, key);
     request.key_id = Some(&foreign);
     let result = request.check(&region, OTHER);
-    assert!(matches!(result, Err(ServiceError::Refused(Refusal::NotAuthorized(_)))), "{result:?}");
+    assert_matches!(result, Err(ServiceError::Refused(Refusal::NotAuthorized(_))));
 
     // A request may omit the ciphertext only if it is a dry run and also ignores the ciphertext.
     let (dry_run, ignore_ciphertext) = (true, true);

@@ -1,5 +1,7 @@
 //! Tests the validation of CreateKey, and the results of DescribeKey and ListKeys.
 
+use std::assert_matches;
+
 use super::*;
 use crate::testing::{OTHER, OWN, TestRegion, root_of};
 
@@ -137,7 +139,7 @@ fn describe_key_shows_only_the_callers_keys() {
     assert_eq!(describe(OTHER, &key.id.to_string()), not_found);
     let arn = format!("arn:aws:kms:us-east-1:{OWN}:key/{}", key.id);
     let denied = describe(OTHER, &arn);
-    assert!(matches!(denied, Err(ServiceError::Refused(Refusal::NotAuthorized(_)))), "{denied:?}");
+    assert_matches!(denied, Err(ServiceError::Refused(Refusal::NotAuthorized(_))));
 }
 
 /// Catches ListKeys skipping a key between pages, showing another account's key, or returning the caller's own keys

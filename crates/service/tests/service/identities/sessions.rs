@@ -1,5 +1,7 @@
 //! Tests AssumeRole, and the sessions that it issues.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Catches a trust policy condition that never matches because the request lacks a value for its condition key. An
@@ -107,7 +109,7 @@ async fn a_session_needs_its_token_and_its_role() {
     // A role session cannot call GetSessionToken.
     let chained = context(caller.clone());
     let rejected = service.get_session_token(&chained, Default::default()).await.err();
-    assert!(matches!(rejected, Some(StsError::AccessDenied(_))));
+    assert_matches!(rejected, Some(StsError::AccessDenied(_)));
 
     // The session is valid until the last millisecond before its expiry.
     fixture.clock.0.store(credentials.expires.0 - 1, Ordering::Relaxed);
@@ -221,6 +223,6 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     // An account that no plan has declared cannot get a session token.
     let undeclared = Caller::root(service.region(), "444455556666".parse().unwrap());
     let rejected = service.get_session_token(&context(undeclared), Default::default()).await;
-    assert!(matches!(rejected.err(), Some(StsError::AccessDenied(_))));
+    assert_matches!(rejected.err(), Some(StsError::AccessDenied(_)));
     fixture.shutdown().await;
 }
