@@ -354,7 +354,7 @@ mod tests {
             unique_id,
             invoked_by: "",
             session_role: "arn:aws:iam::111122223333:role/path/reader",
-            session_started_at: Some(UnixMillis(0)).filter(|_| arn.contains("assumed-role")),
+            session_started_at: arn.contains("assumed-role").then_some(UnixMillis(0)),
             source_identity: None,
         };
         let record = Record {

@@ -67,7 +67,8 @@ fn random_history(rng: &mut TestRng, spec: &Spec) -> Vec<SearchEntry> {
         // The time range is small, so that operations often overlap.
         let start = rng.below(12);
         let effect = random_effect(rng, spec);
-        let end = Some(start + rng.below(6)).filter(|_| rng.below(5) > 0);
+        let end = start + rng.below(6);
+        let end = (rng.below(5) > 0).then_some(end);
         // Session 0 stands for no session.
         let session = usize::try_from(rng.below(4)).unwrap();
         let weak = effect.is_read_only() && rng.below(3) == 0;

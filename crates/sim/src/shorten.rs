@@ -151,7 +151,7 @@ mod tests {
                     Some("lost")
                 } else {
                     // Some of these runs fail, but with a different check.
-                    Some("not-healed").filter(|_| faults.len() % 2 == 1)
+                    (faults.len() % 2 == 1).then_some("not-healed")
                 };
                 ready(Some(verdict(Some(faults), check)))
             };

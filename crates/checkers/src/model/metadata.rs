@@ -146,7 +146,7 @@ impl Translator<'_> {
         let unlisted = match key_in(&call.input, "KeyId", call) {
             _ if !is_complete_list(call, self.response) => None,
             Some(filter) => Some(Precondition::Not(self.value(Some(&filter)))),
-            None => Some(Precondition::Is(EMPTY)).filter(|_| call.input["KeyId"].is_null()),
+            None => call.input["KeyId"].is_null().then_some(Precondition::Is(EMPTY)),
         };
         for name in index.aliases(Scope::of(call)) {
             let id = ObjectId::Alias(name.clone());

@@ -270,7 +270,8 @@ impl Model {
         let mut request = self.root_request(key, ListGrants, json!({}));
         let newest = self.grants.iter().rfind(|grant| grant.key == key);
         let id = newest.map(|grant| grant.id.clone()).filter(|_| self.rng.percent(15));
-        let grantee = Some(self.draw_principal()).filter(|_| self.rng.percent(20));
+        let principal = self.draw_principal();
+        let grantee = self.rng.percent(20).then_some(principal);
         request.input["GrantId"] = json!(id);
         request.input["GranteePrincipal"] = json!(grantee.map(|grantee| self.principal_name(grantee)));
 

@@ -314,7 +314,8 @@ impl Model {
     async fn rename(&mut self, entity: EntityIndex) -> Step {
         let kind = self.entities[entity].kind;
         let path = self.rng.pick(&[None, Some(PATHS[0]), Some(PATHS[1])]);
-        let name = Some(self.rng.pick(&NAMES)).filter(|_| path.is_none() || self.rng.percent(50));
+        let name = self.rng.pick(&NAMES);
+        let name = (path.is_none() || self.rng.percent(50)).then_some(name);
         let is_taken = name.and_then(|name| self.find(kind, name)).is_some_and(|other| other != entity);
 
         let change =

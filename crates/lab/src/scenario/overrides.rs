@@ -177,7 +177,7 @@ impl Override {
                 _ => self.value.clone(),
             };
             // The table's own field replaces the option of the same name.
-            let text = Some(text.as_str()).filter(|_| !is_own_field);
+            let text = (!is_own_field).then_some(text.as_str());
             let words = inject_settings::replace(inject, field, text, first_region)?;
             insert(table, "inject", DeValue::String(words.into()));
             if !is_own_field {

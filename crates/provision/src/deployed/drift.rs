@@ -73,7 +73,7 @@ pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
             own.chain(holder.inline.values().map(|policy| &policy.definition)).chain(holder.attached.values());
         let reason = difference(&holder_parts(holder), exported.holders.get(name).map(holder_parts));
         if let (Some(definition), Some(reason)) = (definitions.next(), reason) {
-            let principal = Some(holder.arn.as_str()).filter(|_| name.kind != HolderKind::Group);
+            let principal = (name.kind != HolderKind::Group).then_some(holder.arn.as_str());
             report.permissions_gap(definition, principal, &reason);
         }
     }

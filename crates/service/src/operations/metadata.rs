@@ -169,7 +169,7 @@ impl KeyMetadata {
         // A key of origin EXTERNAL can be created together with its material, and is then enabled immediately.
         if let Some(Event::KeyMaterialImported { material, state, .. }) = events.last() {
             (metadata.state, metadata.enabled) = (*state, true);
-            metadata.current_material = Some(material.id).filter(|_| metadata.spec == KeySpec::SymmetricDefault);
+            metadata.current_material = (metadata.spec == KeySpec::SymmetricDefault).then_some(material.id);
             metadata.expiration = Some(Expiration::Never);
         }
         metadata.key_store = events.iter().find_map(|event| match event {

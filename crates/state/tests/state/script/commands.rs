@@ -83,7 +83,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             let key = line.key(0);
             let arn = keyrum_types::key_arn(state.region(), key.account, key.id);
             let resource = keyrum_state::StackResource { arn: arn.clone(), ..Default::default() };
-            let changes = vec![(arn, Some(resource).filter(|_| !line.words.contains(&"forget")))];
+            let changes = vec![(arn, (!line.words.contains(&"forget")).then_some(resource))];
             command::RecordStackResources { changes }.into()
         }
         "SeedKeySettings" => seed_key_settings(line).into(),
