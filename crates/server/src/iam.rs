@@ -36,7 +36,7 @@ use call::Call;
 pub use operations::Operation;
 pub use upstream::{UpstreamWrite, classify_upstream_write};
 
-pub(crate) const API_VERSION: &str = "2010-05-08";
+pub(crate) const API_VERSION: &str = crate::protocol::form::IAM_API_VERSION;
 const NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 
 /// The kind of entity that an operation acts on.

@@ -33,10 +33,8 @@ use hyper::{Method, Response, StatusCode, Uri};
 
 use crate::paths::{self, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH};
 use crate::protocol::error::ApiError;
-use crate::protocol::query;
+use crate::protocol::form::{IAM_API_VERSION, form_pairs};
 use crate::role_url::path::route_path;
-use crate::sigv4::SignatureClaim;
-use crate::{ApiAction, ApiService};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -211,16 +209,19 @@ impl BrowserPolicy {
 /// Returns whether a request runs an action of the Query protocol with a method for which browsers omit `Origin`, and
 /// is not a presigned URL that must work under any host name.
 fn needs_trusted_host(parts: &Parts) -> bool {
-    if !matches!(parts.method, Method::GET | Method::HEAD) || !query::form(parts, &[]).contains_key("Action") {
+    if !matches!(parts.method, Method::GET | Method::HEAD) {
         return false;
     }
-    let Ok(Some(claim)) = SignatureClaim::parse(parts) else {
-        return true;
-    };
-    match ApiService::of_query(parts, &[], Some(&claim)) {
-        (ApiService::Iam, action) => action.is_none_or(ApiAction::is_write),
-        (_, action) => action.is_some_and(ApiAction::is_write),
-    }
+    let query = Vec::from_iter(form_pairs(parts.uri.query().unwrap_or_default()));
+    let values = |wanted: &'static str| query.iter().filter(move |(name, _)| name == wanted).map(|(_, value)| &**value);
+    let authorizations = parts.headers.get_all(header::AUTHORIZATION).iter();
+    let mut credentials = Vec::from_iter(authorizations.map(|value| String::from_utf8_lossy(value.as_bytes())));
+    credentials.extend(values("X-Amz-Credential").map(Into::into));
+
+    let is_for_iam = credentials.iter().any(|credential| credential.contains("/iam/"))
+        || values("Version").any(|version| version == IAM_API_VERSION);
+    let is_read = |action: &str| action.starts_with("Get") || action.starts_with("List");
+    values("Action").any(|action| credentials.is_empty() || is_for_iam && !is_read(action))
 }
 
 /// Accepts a console request only from the console's own page, or from a user who opens it by its address or by a link.

@@ -121,6 +121,7 @@ async fn an_image_cannot_run_an_action() {
     for (method, path, headers, status) in [
         ("GET", create_user, public, 403),
         ("HEAD", create_user, public, 403),
+        ("GET", &format!("{create_user}&X-Amz-Credential=x"), public, 403),
         ("GET", "/?%41ction=AssumeRole", public, 403),
         ("GET", "/_keyrum/role/app/?Action=AssumeRole", public, 403),
         ("GET", &presigned("iam", "CreateUser"), public, 403),

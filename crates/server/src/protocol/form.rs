@@ -1,5 +1,8 @@
 //! Decodes forms and query strings.
 
+/// The `Version` parameter by which a request without a valid signature selects IAM.
+pub(crate) const IAM_API_VERSION: &str = "2010-05-08";
+
 /// Returns the decoded name-value pairs of a form or query string. Invalid UTF-8 becomes replacement characters.
 pub fn form_pairs(form: &str) -> impl Iterator<Item = (String, String)> {
     form_urlencoded::parse(form.as_bytes()).into_owned()
