@@ -132,7 +132,7 @@ pub(crate) fn server_config(
         roots.add(authority.clone()).map_err(io::Error::other)?;
     }
 
-    let provider = keyrum_runtime::tls_provider();
+    let provider = keyrum_runtime::peer_tls_provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let verifier = Arc::new(OperatorVerifier {
         ca_verifier: verifier.map_err(io::Error::other)?,

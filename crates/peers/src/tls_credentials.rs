@@ -356,7 +356,7 @@ impl CredentialFiles {
             reason: error.to_string(),
         };
         let roots = Arc::new(roots);
-        let provider = keyrum_runtime::tls_provider();
+        let provider = keyrum_runtime::peer_tls_provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .map_err(|error| mismatch(&error))?;
@@ -386,7 +386,7 @@ impl CredentialFiles {
     /// Returns the private key that matches the certificate. After an interrupted renewal, that key is in the
     /// `.next.key` file.
     fn matching_key(&self, chain: &[CertificateDer<'static>]) -> Result<PrivateKeyDer<'static>, TlsCredentialsError> {
-        let provider = keyrum_runtime::tls_provider();
+        let provider = keyrum_runtime::peer_tls_provider();
         let read_matching = |path: &Path| {
             let unusable = |reason: String| TlsCredentialsError::File { path: path.to_owned(), reason };
             let key = read_private_key(path).map_err(unusable)?;
@@ -441,7 +441,7 @@ pub(crate) fn check_server(
     now: UnixMillis,
 ) -> Result<(), String> {
     use rustls::client::danger::ServerCertVerifier as _;
-    let provider = keyrum_runtime::tls_provider();
+    let provider = keyrum_runtime::peer_tls_provider();
     let verifier = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider).build();
     let verifier = verifier.map_err(|error| error.to_string())?;
     let server = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;
@@ -456,7 +456,7 @@ fn check_client(
     authorities: &[CertificateDer<'static>],
     now: UnixMillis,
 ) -> Result<(), String> {
-    let provider = keyrum_runtime::tls_provider();
+    let provider = keyrum_runtime::peer_tls_provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider).build();
     let verifier = verifier.map_err(|error| error.to_string())?;
     let valid = verifier.verify_client_cert(cert, intermediates, unix_time(now));

@@ -35,5 +35,5 @@ pub use polling::FileStamps;
 pub use spans::{Span, enable_spans, span_time};
 pub use task_group::TaskGroup;
 pub use tasks::{BoxFuture, InlineOrSpawned, Tasks, background_threads, serving_threads, spawn};
-pub use tls::tls_provider;
+pub use tls::{peer_tls_provider, tls_provider};
 pub use world::World;
