@@ -69,7 +69,9 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
         }
     }
 
-    let last = last_log_id(store)?;
+    // A crash during a snapshot's installation leaves a log that ends before the snapshot.
+    let in_snapshot = last_included_id(store).map_err(storage_error)?;
+    let last = last_log_id(store)?.into_iter().chain(in_snapshot).max_by_key(|id| id.index);
     Ok(StoredGroupInfo {
         voters,
         committed_voters,
@@ -78,15 +80,14 @@ pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
     })
 }
 
-/// Returns the ID of the store's last log entry, even if that entry has been purged or only the snapshot has it.
+/// Returns the ID of the store's last log entry, even if that entry has been purged. It does not use the disk.
 pub(crate) fn last_log_id(store: &Store) -> Result<Option<LogId>, StartError> {
     let ids: Vec<LogId> = [store.purged_id(), store.last_id()]
         .into_iter()
         .flatten()
         .map(|bytes| format::decode(&bytes).map_err(storage_error))
         .collect::<Result<_, _>>()?;
-    let in_snapshot = last_included_id(store).map_err(storage_error)?;
-    Ok(ids.into_iter().chain(in_snapshot).max_by_key(|id| id.index))
+    Ok(ids.into_iter().max_by_key(|id| id.index))
 }
 
 /// Makes a stopped node the only member of its group. `addr` is the node's peer address. `other_regions` are the
