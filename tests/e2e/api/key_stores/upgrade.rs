@@ -9,7 +9,12 @@ use crate::cluster::released_data;
 /// Catches a cluster that predates custom key stores and cannot use them after an upgrade.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgraded_cluster_supports_key_stores() {
-    let fixture = Fixture::start_on(released_data::unpack("0.1.0"), &[], &[]).await;
+    let dir = released_data::unpack("0.1.0");
+    // The recording is no test cluster, which `keyrum dev` requires.
+    let topology = dir.path().join("data/topology.toml");
+    std::fs::write(&topology, format!("test_clock = true\n{}", std::fs::read_to_string(&topology).unwrap())).unwrap();
+
+    let fixture = Fixture::start_on(dir, &[], &[]).await;
     let list_keys = RawRequest::kms("ListKeys", "{}").with_dummy_signature("000000000000", "us-east-1");
     let list_keys = list_keys.send(&fixture.dev.ready.endpoint).await.unwrap();
     let archived_keys = 10;
