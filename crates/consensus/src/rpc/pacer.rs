@@ -30,13 +30,6 @@ const TRANSMIT_TARGET: Duration = Duration::from_millis(100);
 /// The lowest bandwidth at which a batch arrives within its first timeout: 0.4 Mbit/s.
 const BYTES_PER_MS_MIN: usize = 50;
 
-/// For how long a slow call keeps the timeout raised. On a narrow link, a small append can succeed quickly between two
-/// batches that both need the longer timeout.
-const SLOW_CALL_MEMORY: Duration = Duration::from_secs(10);
-
-/// The greatest factor that such a fast response leaves.
-const REMEMBERED_FACTOR_MAX: u32 = 4;
-
 /// Returns the time to allow for sending `bytes` over a narrow link.
 pub(crate) fn transmit_allowance(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS_MIN) as u64)
@@ -49,8 +42,6 @@ pub(crate) struct Pacer {
     /// `Duration::MAX` before the first call.
     latency: Duration,
     timeout_factor: u32,
-    /// When a call last exceeded the timeout of an empty batch.
-    slow_call_at: Option<Instant>,
     /// Whether the last batch took long enough to affect the batch size.
     was_batch_slow: bool,
     /// Whether the link had time to spare for the last batch.
@@ -63,7 +54,6 @@ impl Pacer {
             batch_bytes: BATCH_BYTES_MIN,
             latency: Duration::MAX,
             timeout_factor: 1,
-            slow_call_at: None,
             was_batch_slow: false,
             was_link_fast: true,
         }
@@ -131,11 +121,7 @@ impl Pacer {
         if response.as_ref().is_err_and(|error| error.timed_out_after().is_some()) {
             self.timeout_factor = self.timeout_factor.saturating_mul(2);
         }
-        if elapsed >= timeout {
-            self.slow_call_at = Some(Instant::now());
-        } else if self.slow_call_at.is_some_and(|at| at.elapsed() < SLOW_CALL_MEMORY) {
-            self.timeout_factor = self.timeout_factor.min(REMEMBERED_FACTOR_MAX);
-        } else {
+        if elapsed < timeout {
             self.timeout_factor = 1;
         }
 
