@@ -129,7 +129,7 @@ async fn both_tls_and_http_versions_are_supported() {
         ),
         (
             &TLS_VERSIONS[1..],
-            r#"Some(TlsFacts { version: "TLSv1.2", cipher_suite: "ECDHE-ECDSA-AES256-GCM-SHA384", key_exchange: "x25519" }) 3"#,
+            r#"Some(TlsFacts { version: "TLSv1.2", cipher_suite: "ECDHE-ECDSA-AES256-GCM-SHA384", key_exchange: "secp384r1" }) 3"#,
         ),
     ] {
         for protocols in [&[&b"http/1.1"[..]][..], &[]] {
