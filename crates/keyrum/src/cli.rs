@@ -473,6 +473,8 @@ pub(crate) enum Identity {
         #[command(flatten)]
         cluster: ClusterSelector,
     },
+    /// End all sessions of declared users and roles, by replacing the key that encrypts session tokens
+    RotateSessionKey(ClusterSelector),
     /// Attach a policy to a user or role, replacing any policy with the same name
     PutPolicy {
         /// User or role, such as ops, role/ops, 111122223333:role/ops or an ARN

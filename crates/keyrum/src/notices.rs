@@ -61,9 +61,11 @@ pub(crate) async fn print_target(command: &CliCommand) {
         CliCommand::Fault(Fault::Inject(args)) if args.fault.is_destructive() => {
             describe_control_target(&args.cluster).await
         }
-        CliCommand::Identity(Identity::Delete { cluster, .. } | Identity::DeleteAccessKey { cluster, .. }) => {
-            describe_running_cluster(cluster).await
-        }
+        CliCommand::Identity(
+            Identity::Delete { cluster, .. }
+            | Identity::DeleteAccessKey { cluster, .. }
+            | Identity::RotateSessionKey(cluster),
+        ) => describe_running_cluster(cluster).await,
         CliCommand::DomainKey(DomainKey::Versions(KeyVersions::Destroy { selector, .. })) => {
             describe_running_cluster(&selector.cluster).await
         }

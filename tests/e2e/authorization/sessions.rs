@@ -3,7 +3,8 @@
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::requests::blob;
 use keyrum_tests::sdk::HIDDEN_RESOURCE_REASON;
-use keyrum_tests::wait;
+use keyrum_tests::sdk::{FIRST_REGION, SECOND_REGION};
+use keyrum_tests::{Cluster, ClusterSpec, wait};
 use serde_json::{Value, json};
 
 use crate::audit::trail::read_records;
@@ -294,5 +295,40 @@ async fn session_options_follow_a_role_chain() {
             record["eventName"] == event && record["userIdentity"]["sessionContext"]["sourceIdentity"] == "ada"
         };
         wait::until(event, wait::LONG, async || read_records(audit.path()).into_iter().find(has_source_identity)).await;
+    }
+}
+
+/// Catches a session that outlives the key that encrypted its token, in either Region, and a new key that issues no
+/// sessions. A removed host could forge sessions with the old key.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_session_key_ends_all_sessions() {
+    let mut identities = IdentityFile::default();
+    let allow = |action: &str| [identity_statement("Allow", "Action", &[action.to_owned()])];
+    let ada = identities.add_user(OWNER_ACCOUNT, "ada", &allow("sts:*"));
+    let role = identities.add_role(OWNER_ACCOUNT, "worker", "", &allow("kms:*"));
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("identities.toml");
+    std::fs::write(&file, identities.to_toml()).unwrap();
+
+    let regions = vec![(FIRST_REGION, 1), (SECOND_REGION, 1)];
+    let extra_config = format!("identities = {file:?}");
+    let cluster = Cluster::up(&ClusterSpec { regions, extra_config, ..ClusterSpec::one_region(1) }).await;
+    let clients = [FIRST_REGION, SECOND_REGION].map(|region| RegionClient::new(cluster.endpoint(), region));
+    let error_of = async |client: &RegionClient, session: &Caller| {
+        client.call(session, "ListKeys", &json!({})).await.err().map(|(code, _)| code)
+    };
+
+    for issuer in [&clients[0], &clients[1], &clients[0]] {
+        let session = assume_role(issuer, &ada, &role, "work", &[]).await;
+        for client in &clients {
+            wait::until_true("the session", wait::LONG, async || error_of(client, &session).await.is_none()).await;
+        }
+
+        let mut command = cluster.keyrum("identity", &["rotate-session-key"]);
+        let output = keyrum_runtime::Blocking::Threads.run(move || command.output().unwrap()).await;
+        assert!(output.status.success(), "{output:?}");
+        for client in &clients {
+            assert_eq!(error_of(client, &session).await.as_deref(), Some("UnrecognizedClientException"));
+        }
     }
 }

@@ -28,6 +28,7 @@ const COMMANDS: &[(&str, Needs)] = &[
     ("identity disable-access-key AKIAIOSFODNN7EXAMPLE", Needs::Quorum),
     ("identity enable-access-key AKIAIOSFODNN7EXAMPLE", Needs::Quorum),
     ("identity delete-access-key AKIAIOSFODNN7EXAMPLE", Needs::Quorum),
+    ("identity rotate-session-key", Needs::Quorum),
     ("identity create-access-key ada", Needs::Quorum),
     ("identity put-policy ada all policy.json", Needs::Quorum),
     ("policy explain ada ListKeys --region us-east-1", Needs::Quorum),

@@ -48,6 +48,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         Identity::EnableAccessKey { id, cluster } => (cluster, IdentityAction::SetAccessKey { id, active: true }),
         Identity::DisableAccessKey { id, cluster } => (cluster, IdentityAction::SetAccessKey { id, active: false }),
         Identity::DeleteAccessKey { id, cluster } => (cluster, IdentityAction::DeleteAccessKey { id }),
+        Identity::RotateSessionKey(cluster) => (cluster, IdentityAction::RotateSessionKey),
         Identity::PutPolicy { name, policy, file, cluster } => {
             let document = input_file::read(&file, SMALL_FILE_BYTES_MAX).and_then(|bytes| Ok(text::decode(&bytes)?));
             let document = document.map_err(|cause| format!("cannot read the policy {}: {cause}", file.display()))?;

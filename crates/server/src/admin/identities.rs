@@ -315,6 +315,8 @@ pub enum IdentityAction {
     SetAccessKey { id: String, active: bool },
     /// Deletes an access key.
     DeleteAccessKey { id: String },
+    /// Replaces the key that encrypts session tokens.
+    RotateSessionKey,
     /// Sets the text of the inline policy named `policy` to `document`.
     PutPolicy { name: String, policy: String, document: String },
     /// Deletes the inline policy named `policy`.
@@ -419,6 +421,7 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             service.identities().delete_access_key(&id).await?;
             vec![owner]
         }
+        IdentityAction::RotateSessionKey => service.identities().rotate_session_key().await?,
         IdentityAction::PutPolicy { name, policy, document } => {
             let name = require_name(service, &name).await?;
             let document = Some(document.as_str());

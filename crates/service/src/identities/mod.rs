@@ -269,15 +269,7 @@ impl IdentityManager {
         if self.group.state().newest_session_key().is_some() {
             return Ok(());
         }
-        let entropy = &*self.world.entropy;
-        let secret = SessionTokenKey::generate(entropy);
-        let (version, keyring) = (1, self.secrets.keyring());
-        let name = session_key_secret_name(version);
-        let identity = Identity::SessionKey(SessionKey {
-            version,
-            secret: keyring.seal_identity(&name, secret.as_slice(), entropy),
-            created: UnixMillis(0),
-        });
+        let identity = self.new_session_key(1);
         // `IdentityChanged` means that a concurrent request created the key first.
         let expected = Some(ABSENT_REVISION);
         match self.log.propose_as_region(Command::PutIdentity(command::PutIdentity { identity, expected })).await {
@@ -285,6 +277,39 @@ impl IdentityManager {
             Err(ServiceError::Refused(refusal)) => Err(refusal.into()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn new_session_key(&self, version: u32) -> Identity {
+        let entropy = &*self.world.entropy;
+        let secret = SessionTokenKey::generate(entropy);
+        let sealed =
+            self.secrets.keyring().seal_identity(&session_key_secret_name(version), secret.as_slice(), entropy);
+        Identity::SessionKey(SessionKey { version, secret: sealed, created: UnixMillis(0) })
+    }
+
+    /// Replaces the key that encrypts session tokens, which ends all sessions. Returns the names of the changed keys.
+    /// If it is interrupted, the next call deletes the remaining old keys too.
+    pub async fn rotate_session_key(&self) -> Result<Vec<IdentityName>, IdentityError> {
+        self.check_home()?;
+        self.wait_until_identities_writable().await?;
+        let state = self.log.latest_identities().await?;
+        let old_versions = Vec::from_iter(state.session_keys().map(|key| key.version));
+        drop(state);
+        let Some(newest) = old_versions.last() else {
+            return Ok(Vec::new());
+        };
+
+        // The new key comes first, so that sessions can always be issued.
+        let identity = self.new_session_key(newest + 1);
+        let mut changed = vec![identity.name()];
+        self.change_identity(&changed[0], |current| Ok(current.is_none().then(|| identity.clone()))).await?;
+
+        for version in old_versions {
+            let name = IdentityName::SessionKey(version);
+            self.delete_identity(&name).await?;
+            changed.push(name);
+        }
+        Ok(changed)
     }
 
     /// Applies a seed file's changes to identities in one log entry. It does not wait for the other Regions.
