@@ -23,7 +23,7 @@ async fn every_node_serves_attested_enclaves() {
     let hypervisor = Hypervisor::generate();
     std::fs::write(&root, "no certificate").unwrap();
     let error = cluster.try_start().await.unwrap_err();
-    assert!(error.contains("the attestation root certificate file contains no certificate"), "{error}");
+    assert!(error.contains("the file contains no certificate"), "{error}");
 
     std::fs::write(&root, &hypervisor.root_pem).unwrap();
     cluster.start().await;
