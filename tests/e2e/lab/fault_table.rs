@@ -17,16 +17,14 @@ use serde_json::{Value, json};
 type Example = (&'static str, FaultKind);
 
 /// Faults whose effects real processes must execute, although no row of the table has those effects.
-const OTHER_EFFECTS: [Example; 10] = [
+const OTHER_EFFECTS: [Example; 9] = [
     ("sync-fails us-east-1/follower --after 2", FaultKind::SyncFails),
-    ("one-way us-east-1/leader --direction out --clients", FaultKind::OneWay),
+    ("cut us-east-1/leader --direction out --clients", FaultKind::CutClient),
     ("minority us-east-1/leader --clients", FaultKind::Minority),
     ("cut-client us-east-1/leader --client 1", FaultKind::CutClient),
     ("lose 90% us-east-1 eu-west-1", FaultKind::Lose),
     ("bandwidth 8kbit us-east-1 eu-west-1", FaultKind::Bandwidth),
     ("answer KMSInternalException CreateKey --after-change --share 99% --times 100", FaultKind::Answer),
-    // A script gives these three an older meaning.
-    ("delay us-east-1", FaultKind::Delay),
     ("outage us-east-1", FaultKind::Outage),
     ("cut us-east-1", FaultKind::Sever),
 ];

@@ -246,8 +246,8 @@ fn check_options(name: &str, arguments: &[String]) -> Result<(), String> {
 /// Rejects a kind for which `keyrum fault` has other words, such as `crash` for `kill`.
 fn check_is_lab_fault(kind: FaultKind) -> Result<(), String> {
     match (kind, kind.example()) {
-        // Unlike `cut --shape`, these two can choose their node.
-        (FaultKind::Minority | FaultKind::Bridge, _) | (_, Example::Lab(..)) => Ok(()),
+        // Unlike `cut`, these can choose the node of a shape, or a single client.
+        (FaultKind::Minority | FaultKind::Bridge | FaultKind::CutClient, _) | (_, Example::Lab(..)) => Ok(()),
         (_, Example::Command(words)) => Err(format!("this is the name of a kind; write the fault as in `{words}`")),
     }
 }
