@@ -23,7 +23,7 @@ async fn every_key_pair_spec_can_be_generated() {
     let key = account.new_key().await;
     let material_id = account.describe(&key.id).await.current_key_material_id;
     let specs = DataKeyPairSpec::values();
-    assert_eq!(specs.len(), 12);
+    assert_eq!(specs.len(), 15);
     for spec in specs {
         let spec = DataKeyPairSpec::from(*spec);
         let call = account.kms.generate_data_key_pair().key_id(&key.id);
