@@ -34,7 +34,8 @@ def names(page: str) -> set[tuple[str, str]]:
 
 def released_page(commit: str, path: str) -> str | None:
     """Return a file as the release had it, or None if the clone lacks it."""
-    shown = subprocess.run(["git", "show", f"{commit}:{path}"], cwd=ROOT, capture_output=True, text=True, check=False)
+    command = ["git", "show", f"{commit}:{path}"]
+    shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     return shown.stdout if shown.returncode == 0 else None
 
 
