@@ -17,6 +17,8 @@ use keyrum_types::{AccountId, Region};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 
+use crate::switch::Switch;
+
 pub use keyrum_server::client_context::ClientCondition;
 pub use seed_source::SeedSource;
 
@@ -53,8 +55,8 @@ pub struct Deployment {
     pub identities: Option<PathBuf>,
     /// Reject unknown roles, principals and AKIA or ASIA access keys in every account, instead of treating them as the
     /// root user. Except in a simulation, ENFORCE_IAM=1 also sets this
-    #[arg(long, help_heading = DEPLOYMENT)]
-    pub enforce_iam: bool,
+    #[arg(long, switch(), help_heading = DEPLOYMENT)]
+    pub enforce_iam: Option<bool>,
     /// AWS account of the seed files, and of callers with an undeclared access key. A 12-digit access key ID selects the
     /// account with that number instead [default: 000000000000, or that of a state's or export's keys]
     #[arg(long, value_name = "12 DIGITS", help_heading = DEPLOYMENT)]
@@ -121,7 +123,7 @@ impl Deployment {
             each("--seed-file=", self.seed_files.iter().map(SeedSource::to_argument)),
             each("--seed-parameter=", self.parameter_texts()),
             each("--identities=", &self.identities),
-            each("--enforce-iam", self.enforce_iam.then_some("")),
+            each("--enforce-iam=", self.enforce_iam.map(|is_on| is_on.to_string())),
             each("--account=", self.account.map(|id| id.to_string())),
             each("--propagation-delay=", self.propagation_delay.map(duration_text)),
             each("--propagation-affects-writes", self.propagation_affects_writes.then_some("")),

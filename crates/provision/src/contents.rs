@@ -12,6 +12,7 @@ use keyrum_control::Failure;
 use keyrum_control::provision::Provision;
 use keyrum_control::region_client::RegionClient;
 use keyrum_node::deployment::{DEPLOYMENT, Deployment};
+use keyrum_node::switch::Switch;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_service::Service;
@@ -29,12 +30,12 @@ pub struct SeedOptions {
     pub ignore_invalid_seed: bool,
     /// Change existing keys, aliases and identities to match the templates, Terraform states and exports, as a stack
     /// update would. A key that was removed from its file is disabled, and never deleted
-    #[arg(long, help_heading = DEPLOYMENT)]
-    pub update_stacks: bool,
+    #[arg(long, switch(), help_heading = DEPLOYMENT)]
+    pub update_stacks: Option<bool>,
     /// Load the organization of the Terraform states in --seed-file, and enforce the Deny statements of its service
     /// control policies and resource control policies
-    #[arg(long, help_heading = DEPLOYMENT)]
-    pub load_organization: bool,
+    #[arg(long, switch(), help_heading = DEPLOYMENT)]
+    pub load_organization: Option<bool>,
     /// The selectors of `--accept-gap`, if the cluster exists only for a failover check.
     #[arg(skip)]
     pub accepted_gaps: Option<Vec<String>>,
@@ -45,12 +46,12 @@ impl SeedOptions {
     fn organization_use(&self, identities: Option<&IdentitiesFile>) -> Result<OrganizationUse<'_>, Failure> {
         let is_taken = identities.is_some_and(IdentitiesFile::has_organization);
         match &self.accepted_gaps {
-            _ if self.load_organization && is_taken => {
+            _ if self.load_organization.unwrap_or(false) && is_taken => {
                 Err("the identities file has an organization, and a cluster can have only one; remove it, or omit \
                      --load-organization"
                     .into())
             }
-            _ if self.load_organization => Ok(OrganizationUse::Enforce),
+            _ if self.load_organization.unwrap_or(false) => Ok(OrganizationUse::Enforce),
             Some(accepted) if !is_taken => Ok(OrganizationUse::CloseGaps { accepted }),
             _ => Ok(OrganizationUse::Ignore),
         }
@@ -109,7 +110,7 @@ impl InitialContents {
                 .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?
         };
 
-        if options.update_stacks && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
+        if options.update_stacks.unwrap_or(false) && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
             warn("--update-stacks has no effect, because the seed files only list keys");
         }
         let is_declared = |arn: &str| identities.as_ref().is_some_and(|file| file.declares(arn));
@@ -119,7 +120,7 @@ impl InitialContents {
 
         match seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {
             Some(organization) => organization.warnings().iter().for_each(|warning| warn(warning)),
-            None if options.load_organization => warn(
+            None if options.load_organization.unwrap_or(false) => warn(
                 "--load-organization loads nothing, because no seed file is a Terraform state with a complete \
                  aws_organizations_organization; an organization that was loaded earlier stays until `keyrum identity \
                  delete` removes it",
@@ -172,7 +173,7 @@ impl InitialContents {
 
         let options = install::Options {
             wait: self.waits_for_replicas,
-            update: self.options.update_stacks,
+            update: self.options.update_stacks.unwrap_or(false),
             has_declared_organization: self.identities.as_ref().is_some_and(IdentitiesFile::has_organization),
         };
         let summary = seeds.apply(&nodes, options).await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use keyrum_node::switch::Switch;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{DELAY_MAX, Direction, HeldKey, NodeOrRegion, PartitionShape, Rate};
 use keyrum_types::Region;
@@ -188,7 +189,7 @@ impl Inject {
                 (spec, args.common)
             }
             Kind::Outage(Outage { region, mode, kms_only, all_services, common }) => {
-                (FaultSpec::Outage { region, mode, kms_only, all_services }, common)
+                (FaultSpec::Outage { region, mode, kms_only, all_services: all_services.unwrap_or(false) }, common)
             }
             Kind::Lag(Lag { region, common }) => (FaultSpec::Lag { region }, common),
             Kind::Hold(Hold { key, pending_rotations, common }) => (FaultSpec::Hold { key, pending_rotations }, common),
@@ -228,8 +229,8 @@ struct Outage {
     kms_only: bool,
     /// Also fail the requests that `keyrum dev --forward` passes to another emulator, if they are signed for the
     /// Region
-    #[arg(long, conflicts_with = "kms_only")]
-    all_services: bool,
+    #[arg(long, switch(), conflicts_with = "kms_only")]
+    all_services: Option<bool>,
     #[command(flatten)]
     common: CommonFaultArgs,
 }

@@ -10,6 +10,7 @@ use clap::{Arg, Args};
 use keyrum_consensus::ReadMode;
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_node::deployment::Deployment;
+use keyrum_node::switch::Switch;
 use keyrum_node::topology::DEFAULT_PORT;
 use keyrum_provision::contents::SeedOptions;
 use keyrum_server::http::WebOrigin;
@@ -62,8 +63,8 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "URL", help_heading = NETWORK)]
     pub(crate) forward: Option<UpstreamUrl>,
     /// With --forward, serve the Resource Groups Tagging API for Keyrum's keys instead of forwarding it
-    #[arg(long, help_heading = NETWORK)]
-    pub(crate) serve_tagging: bool,
+    #[arg(long, switch(), help_heading = NETWORK)]
+    pub(crate) serve_tagging: Option<bool>,
     /// Address that the endpoint listens on
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS", help_heading = NETWORK)]
     pub(crate) bind: IpAddr,
@@ -78,8 +79,8 @@ pub(crate) struct Dev {
     pub(crate) disposable: bool,
     /// Make code fail every time if it does not wait for a new replica, a move of the primary Region or an on-demand
     /// rotation. Each takes at least 2s, or the time of --hold-transient
-    #[arg(long, help_heading = keyrum_node::deployment::EMULATION)]
-    pub(crate) require_waits: bool,
+    #[arg(long, switch(), help_heading = keyrum_node::deployment::EMULATION)]
+    pub(crate) require_waits: Option<bool>,
     /// Interval between a Raft leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION", help_heading = CLUSTER)]
     pub(crate) heartbeat: Option<Duration>,

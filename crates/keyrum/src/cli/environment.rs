@@ -233,6 +233,17 @@ mod tests {
         assert_eq!((other.args.len(), other.warnings.len()), (3, 0));
     }
 
+    /// Catches a switch that cannot be turned off, or that fails if a package and its user both pass it.
+    #[test]
+    fn a_switch_is_on_off_or_unset() {
+        let waits = |args, value| dev(args, &[("KEYRUM_REQUIRE_WAITS", value)]).require_waits;
+        assert_eq!(waits("keyrum dev", ""), None);
+        assert_eq!(waits("keyrum dev", "1"), Some(true));
+        assert_eq!(waits("keyrum dev", "0"), Some(false));
+        assert_eq!(waits("keyrum dev --require-waits --require-waits", "off"), Some(true));
+        assert_eq!(waits("keyrum dev --require-waits --require-waits=false", "on"), Some(false));
+    }
+
     /// Catches a cluster inside `keyrum dev -- COMMAND` that tries to use the outer cluster's data directory.
     #[test]
     fn a_cluster_inside_another_has_its_own_data() {

@@ -11,6 +11,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_explorer::{CRYPTOGRAPHIC, CallPattern, ExploreOptions, Fault};
 use keyrum_node::deployment::Deployment;
+use keyrum_node::switch::Switch;
 
 use super::headings::{CASES, CLUSTER, OUTPUT, RUNS};
 
@@ -66,8 +67,8 @@ pub(crate) struct LabExplore {
     #[arg(long, value_name = "FILE", help_heading = CASES)]
     accept: Option<PathBuf>,
     /// Make the exploration inconclusive if any case is `unclear`, even if an invariant or --check has found no harm
-    #[arg(long, overrides_with = "strict", help_heading = CASES)]
-    strict: bool,
+    #[arg(long, switch(), help_heading = CASES)]
+    strict: Option<bool>,
     /// Start a new process for every run of `pytest --keyrum-explore`, instead of forking the cases from one process
     #[arg(long, overrides_with = "no_fork", help_heading = RUNS)]
     no_fork: bool,
@@ -130,7 +131,7 @@ impl From<LabExplore> for ExploreOptions {
             repeats: args.repeats.get(),
             must_fail_over: args.must_fail_over,
             accept: args.accept,
-            strict: args.strict,
+            strict: args.strict.unwrap_or(false),
             no_fork: args.no_fork,
             budget: args.budget,
             timeout: args.timeout,

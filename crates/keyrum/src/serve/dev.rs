@@ -188,7 +188,7 @@ fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<
     let port = args.ports()[0];
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
     topology.emulate(&args.deployment);
-    if args.require_waits {
+    if args.require_waits.unwrap_or(false) {
         if args.deployment.hold_transient.is_some_and(|hold| hold.is_zero()) {
             return Err("--require-waits has no effect with --hold-transient 0s; omit one of them".into());
         }
@@ -334,7 +334,8 @@ impl<'a> Assembly<'a> {
             scripts_target: OnceLock::new(),
             upstream: args.forward.clone().map(|url| {
                 let upstream = Upstream::new(url, world.network.clone(), supervisor.data_dir().root());
-                let upstream = upstream.enforcing_iam(topology.enforce_iam).serving_tagging(args.serve_tagging);
+                let upstream =
+                    upstream.enforcing_iam(topology.enforce_iam).serving_tagging(args.serve_tagging.unwrap_or(false));
                 Arc::new(upstream.with_api_faults(self.api_faults.clone()))
             }),
             is_disposable: args.is_disposable(),

@@ -118,7 +118,7 @@ impl Scenario {
             ("disaster", self.disaster.is_some()),
             ("[[link]]", !self.links.is_empty()),
             ("node_round_trip_ms", self.topology.node_round_trip_ms > 0),
-            ("enforce_iam", deployment.enforce_iam),
+            ("enforce_iam", deployment.enforce_iam == Some(true)),
             ("client_context", !deployment.client_context.is_empty()),
             ("hold_transient", is_delayed(deployment.hold_transient)),
             ("propagation_delay", is_delayed(deployment.propagation_delay)),

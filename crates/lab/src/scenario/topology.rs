@@ -175,7 +175,7 @@ impl Topology {
             seed_files: seeds.map(Spanned::into_inner).collect(),
             seed_parameters: self.seed_parameters.clone(),
             identities: path(&self.identities),
-            enforce_iam: self.enforce_iam,
+            enforce_iam: self.enforce_iam.then_some(true),
             account: Some(self.account),
             propagation_delay: Some(self.propagation_delay),
             propagation_affects_writes: self.propagation_affects_writes,

@@ -34,7 +34,7 @@ impl Topology {
             seed_files: self.seed_files.clone(),
             seed_parameters: self.seed_parameters.clone(),
             identities: self.identities.clone(),
-            enforce_iam: self.enforce_iam,
+            enforce_iam: Some(self.enforce_iam),
             account: Some(self.account),
             propagation_delay: Some(self.propagation_delay),
             propagation_affects_writes: self.propagation_affects_writes,
@@ -47,7 +47,7 @@ impl Topology {
 
     /// Adopts a deployment's IAM enforcement and AWS emulation.
     pub fn emulate(&mut self, deployment: &Deployment) {
-        self.enforce_iam = deployment.enforce_iam;
+        self.enforce_iam = deployment.enforce_iam == Some(true);
         self.propagation_delay = deployment.propagation_delay.unwrap_or_default();
         self.propagation_affects_writes = deployment.propagation_affects_writes;
         self.hold_transient = deployment.hold_transient.unwrap_or_default();

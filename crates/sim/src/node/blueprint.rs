@@ -121,7 +121,11 @@ impl Machine {
             // The first Region manages the users and roles of all Regions.
             identity_home: Some(self.cluster.inventory.region(0)),
             is_added_region: self.location.region >= deployment.regions.len(),
-            enforcement: if deployment.enforce_iam { Enforcement::AllAccounts } else { Enforcement::DeclaredAccounts },
+            enforcement: if deployment.enforce_iam == Some(true) {
+                Enforcement::AllAccounts
+            } else {
+                Enforcement::DeclaredAccounts
+            },
             hold_transient: deployment.hold_transient.unwrap_or_default(),
             propagation_affects_writes: deployment.propagation_affects_writes,
             attestation_roots: Arc::new(roots),
