@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from ._models import shared_models
 from ._program import KeyrumError
 from ._proxy import no_proxy_variables
 from ._role_url import kms_endpoint, plain_url, with_path
@@ -224,7 +225,8 @@ def isolated_default_session() -> Iterator[None]:
     core = getattr(session, "_session", None)
     credentials = getattr(core, "_credentials", None)
     try:
-        yield
+        with shared_models():
+            yield
     finally:
         if core is not None:
             core._credentials = credentials

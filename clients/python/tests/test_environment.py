@@ -124,3 +124,21 @@ def test_the_default_session_does_not_keep_test_credentials(monkeypatch: pytest.
     assert (meta.endpoint_url, meta.region_name) == (ENDPOINT, "eu-west-1" if exists else "us-east-1")
     assert boto3.DEFAULT_SESSION is session
     assert session is None or session.get_credentials() is None
+
+
+@pytest.mark.gate
+def test_default_sessions_share_only_their_models(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Catches models that are loaded again in every test, and models from another test's search path."""
+
+    def model_and_session() -> tuple[object, object]:
+        with isolated_default_session():
+            client = boto3.client("kms", "us-east-1", aws_access_key_id="test", aws_secret_access_key="test")
+            return client.meta.service_model.metadata, boto3.DEFAULT_SESSION
+
+    monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)
+    first, second = model_and_session(), model_and_session()
+    assert first[0] is second[0]
+    assert first[1] is not second[1]
+
+    monkeypatch.setenv("AWS_DATA_PATH", str(tmp_path))
+    assert model_and_session()[0] is not first[0]
