@@ -567,13 +567,16 @@ async fn a_secret_that_cannot_be_printed_is_an_error() {
     drop(reader);
     assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading it", "is lost"]);
 
-    // A parent may read only after the exit. A user has at most two access keys, so this needs another user.
+    // A slow reader gets the secret. A user has at most two access keys, so this needs another user.
     let identities = write_file(&cluster, "more.toml", &identities.replace("ana", "bea"));
     assert!(cluster.run_keyrum("identity", &["apply", &identities]).await.status.success());
     let mut create = cluster.keyrum("identity", &["create-access-key", "111122223333:user/bea"]);
     let mut child = create.stdout(Stdio::piped()).spawn().unwrap();
+    let reader = child.stdout.take().unwrap();
+    wait::until_true("secret in the pipe", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0).await;
+    assert!(child.try_wait().unwrap().is_none(), "the command ended before its secret was read");
+    assert_contains(&std::io::read_to_string(reader).unwrap(), &["shown only once"]);
     assert!(child.wait().unwrap().success());
-    assert_contains(&std::io::read_to_string(child.stdout.take().unwrap()).unwrap(), &["shown only once"]);
 }
 
 /// Catches a forgotten passphrase that cannot be replaced, because a node rewrites the file that was moved away. Also

@@ -1,17 +1,13 @@
 //! Prints secret shares. Keys cannot be recovered without them, so they must have been read before anything is locked.
 
 use std::io;
-use std::time::Duration;
 
 use keyrum_control::signals::Signals;
 use keyrum_crypto::Share;
-use keyrum_terminal::output::secret::{self, Delivery};
+use keyrum_terminal::output::secret;
 use zeroize::Zeroizing;
 
 use super::error::KeyFilesError;
-
-/// How long the reader of a pipe may take, for example to prompt for a passphrase of its own.
-const READER_WAIT: Duration = Duration::from_secs(60);
 
 /// Prints one share per line. Call this before anything is locked with them.
 pub(super) async fn print(shares: &[&Share], signals: &mut Signals) -> Result<(), KeyFilesError> {
@@ -20,13 +16,8 @@ pub(super) async fn print(shares: &[&Share], signals: &mut Signals) -> Result<()
     let text = Zeroizing::new(Vec::from_iter(lines.iter().flat_map(|line| [line.as_str(), "\n"])).concat());
 
     let printed = tokio::select! {
-        printed = secret::print(&text, READER_WAIT) => printed,
+        printed = secret::print(&text) => printed,
         () = signals.next() => Err(io::ErrorKind::Interrupted.into()),
     };
-    let cause = match printed {
-        Ok(Delivery::Delivered) => return Ok(()),
-        Ok(Delivery::Unread) => io::Error::other("nothing reads standard output"),
-        Err(cause) => cause,
-    };
-    Err(KeyFilesError::SharesNotPrinted { cause })
+    printed.map_err(|cause| KeyFilesError::SharesNotPrinted { cause })
 }
