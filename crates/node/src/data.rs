@@ -86,7 +86,6 @@ use record::{
     RECORD_FILE, SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,
     restore_record_from_spare, write_record,
 };
-use test_snapshot::Locks;
 
 /// How long a killed process may still hold the directory's lock, because the kernel first frees its memory. A live
 /// process that holds the lock is reported only after this time.
@@ -105,8 +104,6 @@ pub struct DataDir {
     record: ClusterRecord,
     /// Whether the cluster is being created or reset, so that `initialize` may generate domain keys.
     is_new: bool,
-    /// The locks of the key files that an unfinished reset or restore is replacing.
-    locks_before_reset: Locks,
     /// What existed at `root` before the directory was claimed.
     initial_contents: InitialContents,
     /// Reserves the port blocks of the cluster's nodes.
@@ -160,15 +157,8 @@ impl DataDir {
             }
             None => (new_record(topology, entropy), true),
         };
-        let mut data_dir = Self {
-            root,
-            record,
-            is_new,
-            locks_before_reset: Locks::new(),
-            initial_contents,
-            ports: PortAllocator::default(),
-            _lock: Some(lock),
-        };
+        let mut data_dir =
+            Self { root, record, is_new, initial_contents, ports: PortAllocator::default(), _lock: Some(lock) };
 
         // Create the files that the nodes need, and clean up if that fails.
         let prepared = data_dir
@@ -319,7 +309,6 @@ impl DataDir {
             root,
             record,
             is_new: false,
-            locks_before_reset: Locks::new(),
             initial_contents: InitialContents::NotEmpty,
             ports: PortAllocator::default(),
             _lock: None,
@@ -375,7 +364,6 @@ impl DataDir {
     /// Records the reset before anything is deleted. A partial deletion would otherwise look like nodes that lost their
     /// data.
     fn begin_reset(&mut self) -> Result<(), DataError> {
-        self.locks_before_reset = self.locks();
         self.commit(|data_dir| {
             data_dir.record.resetting = true;
             for region in &mut data_dir.record.regions {
@@ -391,7 +379,7 @@ impl DataDir {
     /// Deletes the data that remains, and then initializes the cluster again.
     fn finish_reset(&mut self, entropy: &dyn Entropy) -> Result<(), DataError> {
         self.remove_keys_and_history()?;
-        self.remove_locked_region_keys()?;
+        self.remove_orphaned_region_keys()?;
         self.is_new = true;
         self.initialize(entropy)
     }
@@ -411,13 +399,13 @@ impl DataDir {
         Ok(())
     }
 
-    /// Deletes each Region key file that is *locked* (encrypted under the domain key, which a reset deletes), so that
-    /// `initialize` generates a new one.
-    fn remove_locked_region_keys(&mut self) -> Result<(), DataError> {
+    /// Deletes each Region key file that is encrypted under a deleted domain key, so that `initialize` generates a new
+    /// one. Only a reset that an earlier release began leaves such a file.
+    fn remove_orphaned_region_keys(&mut self) -> Result<(), DataError> {
         for position in 0..self.record.regions.len() {
-            let path = self.region_key_file(&self.record.regions[position].name);
-            let read = keyrum_crypto::load_region_key(&path);
-            if matches!(read, Err(keyrum_crypto::KeyFileError::Locked { .. })) {
+            let region = &self.record.regions[position].name;
+            let path = self.region_key_file(region);
+            if self.has_locked_keys(region) == Some(true) && !self.domain_key_file(region).exists() {
                 // Unpin the public key first, because a pinned key is never regenerated.
                 self.record.regions[position].public_key = None;
                 self.save()?;
@@ -427,7 +415,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Returns the paths that a reset deletes.
+    /// Returns the paths that a reset deletes. A locked domain key stays, because its replacement could not be locked.
     fn keys_and_history(&self) -> Vec<PathBuf> {
         let of_node = |node| {
             [
@@ -437,9 +425,10 @@ impl DataDir {
                 self.store(&node),
             ]
         };
-        let of_region = |region: &RegionRecord| self.domain_key_file(&region.name);
+        let regions = self.record.regions.iter().map(|region| &region.name);
+        let unlocked = regions.filter(|region| self.has_locked_keys(region) != Some(true));
         let nodes = self.nodes().into_iter().flat_map(of_node);
-        nodes.chain(self.record.regions.iter().map(of_region)).collect()
+        nodes.chain(unlocked.map(|region| self.domain_key_file(region))).collect()
     }
 
     /// Fails unless a node with this name can be added: its Region must exist, and its ID must never have been used.

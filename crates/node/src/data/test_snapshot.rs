@@ -17,7 +17,7 @@ use super::{DataDir, DataError, RegionRecord, directory_entries, disposable, io_
 use crate::files;
 
 /// The Regions whose key files are locked, each with the ID of its lock if its domain key file shows one.
-pub(super) type Locks = BTreeMap<Region, Option<String>>;
+type Locks = BTreeMap<Region, Option<String>>;
 
 /// The data of all Regions and of the mock key stores.
 pub struct DataSnapshot {
@@ -81,12 +81,7 @@ impl DataDir {
         }
     }
 
-    /// Returns the locks of the key files. Until a failed restore has been repeated, these are the locks from before it.
-    pub(super) fn locks(&self) -> Locks {
-        if self.record.resetting {
-            return self.locks_before_reset.clone();
-        }
-
+    fn locks(&self) -> Locks {
         let regions = self.record.regions.iter().map(|region| &region.name);
         let locked = regions.filter(|region| self.has_locked_keys(region) == Some(true));
         let lock_of = |region: &Region| KeyFileListing::read(&self.domain_key_file(region))?.lock;
@@ -94,15 +89,13 @@ impl DataDir {
     }
 
     /// Replaces the cluster's data with a snapshot. A Region that was added after the snapshot becomes empty. All nodes
-    /// must be stopped. The restore begins as a reset, which deletes all data. After a crash the next start finishes
-    /// that reset, so old and new data are never mixed.
+    /// must be stopped. The restore begins as a reset, which deletes all data but locked key files. After a crash the
+    /// next start finishes that reset, so old and new data are never mixed.
     pub fn restore(&mut self, snapshot: &DataSnapshot, entropy: &dyn Entropy) -> Result<(), DataError> {
         self.check_locks_match(snapshot)?;
         self.begin_reset()?;
         self.remove_keys_and_history()?;
         self.restore_key_stores(snapshot)?;
-        // A *locked* Region key file is encrypted under the deleted domain key, so it could not be opened afterwards.
-        self.remove_locked_region_keys()?;
         // Write the snapshot's files, and restore the Regions' entries in the cluster record.
         for (path, bytes) in &snapshot.files {
             write(path, bytes).map_err(io_at(path))?;
@@ -177,6 +170,9 @@ pub(super) fn has_contents(path: &Path, bytes: &[u8]) -> bool {
 fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     if has_contents(path, bytes) {
         return Ok(());
+    }
+    if path.exists() {
+        return files::replace(&path.canonicalize()?, bytes);
     }
     let directory = path.parent().unwrap_or(path);
     files::create_private_dir(directory)?;

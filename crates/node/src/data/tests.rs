@@ -654,9 +654,26 @@ fn a_failed_restore_remembers_the_lock() {
 
     data_dir.begin_reset().unwrap();
     data_dir.remove_keys_and_history().unwrap();
-    data_dir.remove_locked_region_keys().unwrap();
 
     assert!(matches!(data_dir.restore(&unlocked, &CountingEntropy), Err(DataError::KeysLocked { .. })));
     data_dir.restore(&locked, &CountingEntropy).unwrap();
     assert!(data_dir.key_file_contents() == files);
+}
+
+/// Catches a locked cluster that starts with unlocked key files after a crash during a restore.
+#[test]
+fn an_interrupted_restore_keeps_the_lock() {
+    let root = tempfile::tempdir().unwrap();
+    let topology = topology(&["us-east-1"], 1);
+    let mut data_dir = claim(root.path(), &topology).unwrap();
+    data_dir.record_bootstrapped().unwrap();
+    lock_key_files(&data_dir, &"us-east-1".parse().unwrap());
+    let files = data_dir.key_file_contents();
+
+    data_dir.begin_reset().unwrap();
+    data_dir.remove_keys_and_history().unwrap();
+    drop(data_dir);
+
+    let data_dir = claim(root.path(), &topology).unwrap();
+    assert!(!data_dir.record().resetting && data_dir.key_file_contents() == files);
 }

@@ -25,7 +25,6 @@ use keyrum_peers::NodeName;
 use keyrum_store::{RealDisk, Store, StoreConfig};
 use keyrum_types::{Entropy, hex};
 
-use crate::data::test_snapshot::Locks;
 use crate::data::{DataDir, DataError, InitialContents, PortAllocator, absolute, disposable, io_at, lock};
 use crate::files;
 
@@ -74,7 +73,6 @@ impl DataDir {
             root: root.to_owned(),
             record: self.record.clone(),
             is_new: false,
-            locks_before_reset: Locks::new(),
             initial_contents: InitialContents::NotEmpty,
             ports: PortAllocator::default(),
             _lock: None,
