@@ -262,6 +262,7 @@ async fn key_files(
     let mut sources: Vec<_> = nodes.iter().filter(|(node, _)| node.region == *region).collect();
     sources.sort_by_key(|(node, _)| !data_dir.store_marker_file(node).exists());
 
+    let must_be_locked = data_dir.has_locked_keys(region).unwrap_or_else(|| data_dir.locked_region().is_some());
     let mut fallback = FileList::default();
     let mut first_problem = None;
     // `None` stands for this host's data directory, in case none of the Region's nodes on this host responds.
@@ -283,6 +284,10 @@ async fn key_files(
 
         let checked = files.map(|files| (requirements.check_keys(data_dir.record(), &files), files));
         let problem = match checked {
+            Ok((Ok(KeyProof::Unsealed), _)) if must_be_locked => format!(
+                "the key files of {region} are locked on this host, but not on the host that can supply them; run \
+                 `keyrum domain-key lock` there"
+            ),
             Ok((Ok(KeyProof::Unsealed), files)) => return (files, None),
             // Locked files cannot be tested against the state. Accept a node's files if that node reports no problem,
             // and the data directory's files if no earlier source had a problem.
@@ -292,7 +297,8 @@ async fn key_files(
                 return (files, None);
             }
             Ok((proof, files)) => {
-                if fallback.is_empty() {
+                // Another host's unusable files may be unlocked too.
+                if fallback.is_empty() && (!must_be_locked || proof.is_ok() || source.is_none()) {
                     fallback = files;
                 }
                 proof.err().unwrap_or_default()

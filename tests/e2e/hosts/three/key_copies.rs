@@ -5,7 +5,8 @@ use super::*;
 
 /// Catches a destroyed version that stays on the first host unnoticed, and a `lock` that does not name that host. Also
 /// catches a bundle that takes its unlocked files to a locked cluster, or that succeeds although its code is lost,
-/// and a `destroy` that omits removed nodes, or cannot finish once the first host has left.
+/// a backup that takes another host's unlocked files, and a `destroy` that omits removed nodes, or cannot finish once the
+/// first host has left.
 #[test]
 fn the_first_hosts_copy_is_not_forgotten() {
     if enter_private_network() {
@@ -35,6 +36,14 @@ async fn destroy_and_lock() {
     assert!(!read_copy().contains(&secret) && read_copy().contains("version 2 "));
     let printed = run_in(&second, destroy).await.unwrap();
     assert!(printed.contains("removed nodes (eu-west-1/1)"), "{printed}");
+
+    let passphrase = site.path("passphrase");
+    std::fs::write(&passphrase, "a long passphrase").unwrap();
+    let (region, passphrase) = ("--region eu-west-1", passphrase.display());
+    run_in(&first, &format!("domain-key lock {region} --passphrase-file {passphrase}")).await.unwrap();
+    let error = run_in(&first, &format!("cluster backup --output {}", site.path("backup").display())).await;
+    assert!(error.as_ref().is_err_and(|error| error.contains("are locked on this host, but not on")), "{error:?}");
+    run_in(&first, &format!("domain-key unlock {region} --unlock {passphrase}")).await.unwrap();
 
     let lock = |shares| {
         format!("domain-key lock --region eu-west-1 --shares 2/2 --shares-dir {}", site.path(shares).display())
