@@ -229,7 +229,7 @@ impl Injection<'_> {
         parts.retain(|(node, _)| running.contains(node));
 
         let number = self.injector.allocate_number(&parts).await?;
-        self.injector.reserve(number).await;
+        self.injector.reserve(number).await?;
         let mut injected = self.describe_fault(number, LedgerKind::Nodes, self.describe(&all_parts));
         injected.nodes = nodes_of(&parts);
         let target = region.map(|region| NodeOrRegion { region, node: None });

@@ -106,7 +106,7 @@ impl FaultInjector {
             .unwrap_or(0);
 
         // Reserving 0 reads the greatest reserved number. It also announces the fault to the supervisor.
-        let greatest_reserved = self.reserve(0).await;
+        let greatest_reserved = self.reserve(0).await?;
         Ok(greatest_active.max(greatest_reserved) + 1)
     }
 
@@ -114,11 +114,14 @@ impl FaultInjector {
     ///
     /// Reserved numbers are never reused, even after a reset, so a test that clears its fault by number cannot clear a
     /// later, unrelated fault. Without a supervisor nothing is reserved, and the result is 0.
-    pub(super) async fn reserve(&self, number: u64) -> u64 {
-        let request = ApiFaultRequest::Reserve(number);
-        match self.cluster.request(Request::ApiFaults { request }).await {
-            Ok(Reply::Reserved(greatest)) => greatest,
-            _ => 0,
+    pub(super) async fn reserve(&self, number: u64) -> Result<u64, FaultError> {
+        if !self.cluster.has_reachable_supervisor() {
+            return Ok(0);
+        }
+        let reply = self.cluster.request(Request::ApiFaults { request: ApiFaultRequest::Reserve(number) }).await;
+        match reply.map_err(|error| FaultError::Invalid(error.to_string()))? {
+            Reply::Reserved(greatest) => Ok(greatest),
+            other => other.into_message().map(|_| 0).map_err(FaultError::Invalid),
         }
     }
 
