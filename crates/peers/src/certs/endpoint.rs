@@ -24,6 +24,8 @@ const NAMES: [&str; 10] = [
     "*.s3.localhost.localstack.cloud",
 ];
 
+const SUBJECT: &str = "keyrum";
+
 const DAY: u64 = 86_400;
 
 /// Apple's platforms reject server certificates that are valid for more than 825 days.
@@ -38,11 +40,12 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     let key_path = dir.join("endpoint.key");
     let now = now.0 / 1000;
 
-    // Keep an existing certificate that matches its key and does not expire soon.
-    if let (Ok(chain), Ok(key)) = (Certificate::read_all(&cert_path), read_key(&key_path))
+    // Keep a certificate that the user has put there, and Keyrum's own if it matches its key and does not expire soon.
+    let matches_key =
+        |cert: &Certificate| read_key(&key_path).is_ok_and(|key| cert.public_key == key.subject_public_key_info());
+    if let Ok(chain) = Certificate::read_all(&cert_path)
         && let Some(cert) = chain.first()
-        && cert.public_key == key.subject_public_key_info()
-        && cert.not_after > now + RENEW_DAYS * DAY
+        && (cert.subject != SUBJECT || (matches_key(cert) && cert.not_after > now + RENEW_DAYS * DAY))
     {
         return Ok((cert_path, key_path));
     }
@@ -51,7 +54,7 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     // Backdate by a day, for clients whose clocks are behind.
     let validity = Validity { from: now.saturating_sub(DAY), until: now + VALID_DAYS * DAY };
     let usages = [ExtendedKeyUsagePurpose::ServerAuth];
-    let mut params = leaf_params("keyrum".to_owned(), &usages, Some(validity))?;
+    let mut params = leaf_params(SUBJECT.to_owned(), &usages, Some(validity))?;
     let params_with_names = CertificateParams::new(NAMES.map(str::to_owned)).map_err(generate_error)?;
     params.subject_alt_names = params_with_names.subject_alt_names;
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
@@ -84,5 +87,9 @@ mod tests {
         assert_ne!(second, first);
         std::fs::write(dir.path().join("endpoint.key"), "damaged").unwrap();
         assert_ne!(on_day(800), second);
+
+        let own = rcgen::generate_simple_self_signed(["kms.example".to_owned()]).unwrap().cert.pem();
+        std::fs::write(dir.path().join("endpoint.pem"), &own).unwrap();
+        assert_eq!(on_day(800), own.as_bytes(), "the user's certificate was overwritten");
     }
 }
