@@ -13,7 +13,8 @@ use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
 use keyrum_types::Region;
 
-use super::{active_version, fetch_from_running_nodes, open_domain_key};
+use super::backup::fetch_from_running_nodes;
+use super::{active_version, open_domain_key};
 use crate::Failure;
 use crate::unlock::UnlockSource;
 
