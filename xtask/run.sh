@@ -98,7 +98,7 @@ run() {
 run_with_cluster() (
   export KEYRUM_SHARED_READY_FILE=$target/shared-ready.json
   rm -f "$KEYRUM_SHARED_READY_FILE"
-  env -i "$KEYRUM_BIN" dev --ephemeral --port 0 --ready-file "$KEYRUM_SHARED_READY_FILE" >/dev/null &
+  env -i "$KEYRUM_BIN" dev --ephemeral --port 0 --require-waits=false --ready-file "$KEYRUM_SHARED_READY_FILE" >/dev/null &
   trap 'kill $!; wait' EXIT
   run "$@"
 )

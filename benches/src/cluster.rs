@@ -19,6 +19,9 @@ use crate::{Failure, RunSettings};
 /// How long to wait for a cluster to become ready, elect a leader or serve a request before the benchmark fails.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The variable of `--require-waits`. The benchmarks turn it off, because they time the protocol between Regions.
+const REQUIRE_WAITS: &str = "KEYRUM_REQUIRE_WAITS";
+
 /// The "Setup" column of rows that measure one Region of three nodes. Every write is synced before it is acknowledged.
 pub(crate) const THREE_NODES: &str = "3 nodes, fsynced";
 
@@ -120,7 +123,7 @@ impl Cluster {
         std::fs::create_dir_all(dir)?;
         let mut command = settings.server_command(&settings.keyrum);
         command.args(["dev", "--port", "0", "--regions", &regions.join(",")]);
-        command.args(["--nodes", &nodes.to_string()]);
+        command.args(["--nodes", &nodes.to_string()]).env(REQUIRE_WAITS, "0");
         Self::start(command, dir).await
     }
 
@@ -129,6 +132,7 @@ impl Cluster {
         std::fs::create_dir_all(dir)?;
         let mut command = settings.server_command(&settings.keyrum);
         command.args(["dev", "--ephemeral", "--port", "0", "--nodes", "1"]).args(extra_flags);
+        command.env(REQUIRE_WAITS, "0");
         Self::start(command, dir).await
     }
 

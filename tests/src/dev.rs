@@ -13,6 +13,9 @@ use tokio::sync::OnceCell;
 use crate::{ReadyFile, binary, wait};
 
 /// A running `keyrum dev`, which is killed when this value is dropped.
+///
+/// It requires no waits unless a test passes `--require-waits` or its variable, because most tests examine the protocol
+/// between Regions, and not an application that must wait for it. An empty variable gives the default.
 #[derive(Debug)]
 pub struct Dev {
     /// The addresses of its endpoint and nodes.
@@ -93,6 +96,9 @@ impl Dev {
         let ready_file = dir.path().join("ready.json");
         let output = std::fs::File::create(dir.path().join("output")).expect("the output file can be created");
         command.args(["dev", "--port", "0", "--ready-file"]).arg(&ready_file).args(args);
+        if command.get_envs().all(|(name, _)| name != "KEYRUM_REQUIRE_WAITS") {
+            command.env("KEYRUM_REQUIRE_WAITS", "0");
+        }
         command.stdin(Stdio::piped());
         command.stdout(output.try_clone().expect("a file handle can be duplicated")).stderr(output);
         let mut child = command.spawn().expect("keyrum can be started");

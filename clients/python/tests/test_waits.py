@@ -1,7 +1,9 @@
-"""Tests of `--require-waits`, and of the report about a forgotten wait."""
+"""Tests of the required waits, and of the report about a forgotten wait."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +14,7 @@ import keyrum
 
 REGIONS = ["us-east-1", "eu-west-1", "us-west-2"]
 # No test lasts this long, so a state can end only because something has ended its wait.
-ENDLESS_WAITS = ["--require-waits", "--hold-transient", "5m"]
+ENDLESS_WAITS = ["--hold-transient", "5m"]
 SEEDED = "mrk-1234abcd12ab34cd56ef1234567890ab"
 
 FORGETFUL = """
@@ -30,6 +32,25 @@ def test_move(keyrum_cluster):
     keyrum_cluster.settle()
     us.update_primary_region(KeyId=key, PrimaryRegion="eu-west-1")
     eu.enable_key_rotation(KeyId=key)
+"""
+
+INIT_SCRIPT = """
+import boto3
+kms = boto3.client("kms")
+key = kms.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
+kms.replicate_key(KeyId=key, ReplicaRegion="eu-west-1")
+kms.rotate_key_on_demand(KeyId=key)
+"""
+
+COUNTS_ROTATIONS = """
+import boto3
+kms = boto3.client("kms", "eu-west-1")
+seeded = kms.list_keys()["Keys"][0]["KeyId"]
+kms.encrypt(KeyId=seeded, Plaintext=b"hello")
+assert kms.list_key_rotations(KeyId=seeded)["Rotations"]
+key = kms.create_key()["KeyMetadata"]["KeyId"]
+kms.rotate_key_on_demand(KeyId=key)
+assert kms.list_key_rotations(KeyId=key)["Rotations"], "no rotation"
 """
 
 
@@ -96,7 +117,7 @@ def test_an_advance_names_the_messages_that_it_gave_up_on() -> None:
 
 
 def test_code_that_polls_passes() -> None:
-    with keyrum.Cluster(regions=REGIONS[:2], flags=["--require-waits"]) as cluster:
+    with keyrum.Cluster(regions=REGIONS[:2]) as cluster:
         clients = us, eu = [cluster.client(region_name=region) for region in REGIONS[:2]]
         key = _replicated_key(us, ["eu-west-1"])
         cluster.wait_for(lambda: _described([eu], key) == {"Enabled"}, within=60)
@@ -129,6 +150,18 @@ def test_seed_files_resets_and_restores_do_not_wait(tmp_path: Path) -> None:
             assert _described([eu], SEEDED) == {"Enabled"}
             with pytest.raises(ClientError, match="is creating"):
                 eu.encrypt(KeyId=_replicated_key(us, ["eu-west-1"]), Plaintext=b"hello")
+
+
+def test_a_command_must_wait_and_an_init_script_need_not(tmp_path: Path) -> None:
+    """Catches keys of an init script that are not ready for the application, and a command that fails without advice."""
+    script = tmp_path / "keys.sh"
+    script.write_text(f"{sys.executable} - <<'END'{INIT_SCRIPT}END\n")
+    dev = [keyrum.find_program(), "dev", "--nodes=1", *ENDLESS_WAITS, f"--init={tmp_path}"]
+    command = [*dev, "--", sys.executable, "-c", COUNTS_ROTATIONS]
+    errors = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120).stderr
+    assert "AssertionError: no rotation" in errors
+    assert "found the old material" in errors
+    assert "--require-waits=false" in errors
 
 
 @pytest.mark.gate

@@ -158,6 +158,11 @@ impl LocalCluster {
         reply.into_message().map_err(to_error)
     }
 
+    /// Waits until every message between Regions that is not held has been delivered.
+    pub async fn deliver_all(&self) -> Result<(), ControlError> {
+        propagation::deliver_all(&self.injector().await?).await
+    }
+
     pub(crate) async fn injector(&self) -> Result<FaultInjector, ControlError> {
         Ok(FaultInjector::new(self.find().await?)?)
     }

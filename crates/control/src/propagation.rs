@@ -126,7 +126,7 @@ pub async fn settle_nodes(
 
 /// Waits until every message that is not held has been delivered. Unlike [`settle`], it does not fail merely because a
 /// `hold`, `lag` or `outage` fault is active.
-pub async fn deliver_all(injector: &FaultInjector) -> Result<(), ControlError> {
+pub(crate) async fn deliver_all(injector: &FaultInjector) -> Result<(), ControlError> {
     PropagationWatcher::new(injector).await?.wait_until_quiet(WaitFor::Deliveries).await
 }
 

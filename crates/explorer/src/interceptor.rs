@@ -18,9 +18,8 @@ use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response};
 use keyrum_control::api::parse_call_filter;
 use keyrum_control::controller::LocalCluster;
-use keyrum_control::faults::{FaultInjector, FaultRequest, FaultSpec, OutageMode};
+use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
-use keyrum_control::propagation;
 use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog, NO_RESPONSE, OtherFailure};
 use keyrum_endpoint::hook_response;
 use keyrum_endpoint::route::classify;
@@ -493,12 +492,8 @@ impl Interceptor {
 
     /// Delivers all pending replication messages between the Regions.
     async fn deliver_messages(&self) {
-        let delivered = async {
-            let cluster = LocalCluster::at(self.cluster.data_dir.clone()).find().await?;
-            propagation::deliver_all(&FaultInjector::new(cluster)?).await
-        };
         // Delivery fails during a partition, whether the explorer or the command injected it.
-        let _ = delivered.await;
+        let _ = LocalCluster::at(self.cluster.data_dir.clone()).deliver_all().await;
     }
 
     /// Adds a report from one of Keyrum's client libraries, which run inside the user's tests, to the observations.

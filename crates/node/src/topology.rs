@@ -134,7 +134,7 @@ pub struct Topology {
     /// Whether CreateKey tags can set a key's id and material. Only `keyrum dev` enables this.
     #[serde(skip)]
     pub custom_tags: bool,
-    /// Present with `keyrum dev --require-waits`.
+    /// Present if `keyrum dev` requires waits.
     #[serde(skip)]
     pub required_waits: Option<keyrum_service::RequiredWaits>,
     /// Whether `keyrum dev` or `keyrum cluster up` runs the nodes.

@@ -348,6 +348,10 @@ impl Admin {
 
     /// Reports the Region's progress. For `settle`, also completes the work that this node would do a little later.
     async fn propagation(&self, query: &PropagationQuery) -> Result<Value, AdminError> {
+        if query.ends_waits {
+            // If this fails, the report shows the rotations as pending, and the leader's scheduler retries.
+            let _ = self.service.scheduler().complete_awaited_rotations().await;
+        }
         if !query.reveal {
             return Ok(json!(self.service.faults().propagation(query).await?));
         }

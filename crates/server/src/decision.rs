@@ -53,8 +53,8 @@ pub struct CallDecision {
     /// The key that was Creating or Updating, if the call failed because of that, or described the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transient_key: Option<TransientKey>,
-    /// Under `--require-waits`, the position, from 1, of the material that the call encrypted with or began to rotate
-    /// away.
+    /// The position, from 1, of the material that the call found a rotation about to replace. With required waits, also
+    /// that of the material that it encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub material_version: Option<usize>,
     /// Why access was denied.

@@ -107,7 +107,7 @@ pub use seed::{KeySeed, RegionalSettings, RotationSeed, SeedError, check_seeds};
 pub use clock::Scheduler;
 pub use domain_key::DomainKeyRotation;
 pub use faults::FaultEffects;
-pub use faults::hold::RequiredWaits;
+pub use faults::hold::{RequiredWaits, SuspendedWaits};
 pub use identities::IdentityManager;
 pub use key_stores::KeyStoreClients;
 pub use log::LogClient;

@@ -14,6 +14,7 @@ mod principals;
 mod regions;
 pub(crate) mod roles;
 mod tagging;
+mod waits;
 mod workloads;
 
 use keyrum_tests::Dev;

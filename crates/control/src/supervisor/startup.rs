@@ -320,14 +320,8 @@ impl Supervisor {
                 RegionClient::new(first.clone(), self.nodes_of(first).iter().map(|node| self.admin(node)).collect());
             let services = self.host.local_services();
             let waits = services.first().and_then(|service| service.faults().required_waits());
-            if let Some(waits) = waits {
-                waits.suspend();
-            }
-            let installed = self.settings.provision.install(&home, &services).await;
-            if let Some(waits) = waits {
-                waits.end_current();
-            }
-            installed?;
+            let _suspended = waits.map(keyrum_service::RequiredWaits::suspend);
+            self.settings.provision.install(&home, &services).await?;
         }
 
         self.host.end_propagation_delay().await;

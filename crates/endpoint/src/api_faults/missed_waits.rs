@@ -14,6 +14,13 @@ use super::LoggedCall;
 /// How many of the most recent early calls are described.
 const DESCRIBED_MAX: usize = 3;
 
+/// What a test can do if it does not test the waiting.
+const ALTERNATIVES: &str =
+    "A test can instead call settle() or `keyrum test settle`, or start Keyrum with --require-waits=false.";
+
+/// The operations whose response shows whether a rotation has completed.
+const ROTATION_READS: [&str; 3] = ["DescribeKey", "GetKeyRotationStatus", "ListKeyRotations"];
+
 /// A call that met a key in a transient state.
 struct EarlyCall<'c> {
     call: &'c LoggedCall,
@@ -58,41 +65,59 @@ fn describe_transient_states(calls: &[LoggedCall]) -> Vec<String> {
 
     let mut lines = Vec::from_iter(recent.iter().map(EarlyCall::describe));
     if !lines.is_empty() {
-        lines.push(
+        lines.push(format!(
             "To wait, poll DescribeKey in each of the key's Regions until KeyState is Enabled, or PendingImport \
-             for a replica that needs imported material. A test can call settle() instead, or run `keyrum test settle`."
-                .to_owned(),
-        );
+             for a replica that needs imported material. {ALTERNATIVES}"
+        ));
     }
     lines
 }
 
-/// Describes the last call that encrypted with material which an earlier RotateKeyOnDemand was about to replace.
+/// Describes the last call that encrypted with material which an earlier RotateKeyOnDemand was about to replace, or
+/// that tried to rotate it again. If none did, describes a read that was not repeated until the rotation had completed.
 fn describe_old_material(calls: &[LoggedCall]) -> Vec<String> {
     // The rotations, by key ID and the version that they replace.
     let mut rotations = BTreeMap::new();
     let mut last_use = None;
+    let mut polled = BTreeMap::new();
     for call in calls {
         let Some(decision) = &call.decision else { continue };
         let key_arn = decision.destination_key_arn.as_ref().or(decision.key_arn.as_ref());
-        let Some((id, version)) = key_arn.and_then(|arn| key_id_in(arn)).zip(decision.material_version) else {
-            continue;
-        };
+        let Some(id) = key_arn.and_then(|arn| key_id_in(arn)) else { continue };
+        let is_read = ROTATION_READS.contains(&&*call.operation);
+        if is_read {
+            polled.remove(id);
+        }
 
-        if call.operation == "RotateKeyOnDemand" {
-            rotations.entry((id, version)).or_insert(call);
-        } else if let Some(rotation) = rotations.get(&(id, version)) {
-            last_use = Some((call, id, *rotation));
+        let Some(version) = decision.material_version else { continue };
+        let rotation: Option<&LoggedCall> = rotations.get(&(id, version)).copied();
+        // A client that has got no response to RotateKeyOnDemand may repeat it.
+        if call.operation == "RotateKeyOnDemand" && rotation.is_none_or(|rotation| rotation.error.is_some()) {
+            rotations.insert((id, version), call);
+        } else if let Some(rotation) = rotation {
+            if is_read {
+                polled.insert(id, (call, id, rotation));
+            } else {
+                last_use = Some((call, id, rotation));
+            }
         }
     }
 
-    let Some((call, id, rotation)) = last_use else {
+    let last_read = || polled.into_values().max_by_key(|(call, ..)| call.number);
+    let Some((call, id, rotation)) = last_use.or_else(last_read) else {
         return Vec::new();
     };
+    let effect = match &*call.operation {
+        "RotateKeyOnDemand" => "started no new rotation",
+        read if ROTATION_READS.contains(&read) => "found the old material",
+        _ => "used the old material",
+    };
     vec![
-        format!("{} used the old material of {id}, because {} was still pending.", call.title(), rotation.title()),
-        "To wait, poll GetKeyRotationStatus in the key's primary Region until OnDemandRotationStartDate is absent."
-            .to_owned(),
+        format!("{} {effect} of {id}, because {} was still pending.", call.title(), rotation.title()),
+        format!(
+            "To wait, poll GetKeyRotationStatus in the key's primary Region until OnDemandRotationStartDate is \
+             absent. {ALTERNATIVES}"
+        ),
     ]
 }
 
@@ -171,5 +196,21 @@ mod tests {
         );
         let waited = ["Encrypt a 200 1", "RotateKeyOnDemand a 200 1", "Encrypt b 200 1", "Encrypt a 200 2"];
         assert!(described(&waited).is_empty());
+    }
+
+    /// Catches a test that counts rotations too early and gets no explanation, and blame for one that polls.
+    #[test]
+    fn an_early_look_at_a_rotation_is_described() {
+        let rotate = "RotateKeyOnDemand a 200 1";
+        let pending = "of a, because RotateKeyOnDemand (call 1) was still pending.";
+        assert_eq!(
+            described(&[rotate, "ListKeyRotations a 200 1"]),
+            [format!("ListKeyRotations (call 2) found the old material {pending}")]
+        );
+        assert_eq!(
+            described(&[rotate, rotate, "ListKeyRotations a 200"]),
+            [format!("RotateKeyOnDemand (call 2) started no new rotation {pending}")]
+        );
+        assert!(described(&[rotate, "GetKeyRotationStatus a 200 1", "GetKeyRotationStatus a 200"]).is_empty());
     }
 }

@@ -29,7 +29,7 @@ const SHORT_HELP: [(&str, &str); 13] = [
     ("enforce_iam", "Reject unknown roles, principals and AKIA/ASIA keys"),
     ("propagation_delay", "Let reads lag by up to this duration"),
     ("request_quotas", "Throttle at the request quotas of AWS KMS"),
-    ("require_waits", "Make replicas and rotations take seconds"),
+    ("require_waits", "Replicas and rotations take 2s [default: true]"),
     ("nodes", "Number of nodes in each Region [default: 3]"),
     ("port", "Endpoint's ports; 0 picks a free one [default: 4599]"),
     ("forward", "Forward other AWS services to this emulator"),
@@ -78,7 +78,7 @@ pub(crate) struct Dev {
     #[arg(long, help_heading = DATA)]
     pub(crate) disposable: bool,
     /// Make code fail every time if it does not wait for a new replica, a move of the primary Region or an on-demand
-    /// rotation. Each takes at least 2s, or the time of --hold-transient
+    /// rotation. Each takes at least 2s, or the time of --hold-transient, of which 0s turns the waits off [default: true]
     #[arg(long, switch(), help_heading = keyrum_node::deployment::EMULATION)]
     pub(crate) require_waits: Option<bool>,
     /// Interval between a Raft leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]

@@ -32,7 +32,7 @@ use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_crypto::Unlock;
-use keyrum_endpoint::api_faults::ApiFaults;
+use keyrum_endpoint::api_faults::{ApiFaults, CallFilter};
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
 use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
 use keyrum_node::assembly::{NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings};
@@ -99,6 +99,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         args: &args,
         supervisor: &supervisor,
         addrs: api_listeners.addrs(),
+        api_faults: assembly.api_faults.clone(),
         hooks,
         first_use,
         local_kms_addr,
@@ -147,6 +148,7 @@ pub(crate) async fn with_private_cluster<T>(
     let (mut topology, _) = build_topology(&args, &layout)?;
     // `work` examines the result of the deployment, not its progress.
     topology.hold_transient = std::time::Duration::ZERO;
+    topology.required_waits = None;
 
     let temp_dir = create_temp_dir(&args)?.expect("the cluster is ephemeral");
     let (dir, unlock) = prepare_data_dir(&args, &world, temp_dir.path(), &mut topology, &mut signals).await?;
@@ -188,10 +190,8 @@ fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<
     let port = args.ports()[0];
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
     topology.emulate(&args.deployment);
-    if args.require_waits.unwrap_or(false) {
-        if args.deployment.hold_transient.is_some_and(|hold| hold.is_zero()) {
-            return Err("--require-waits has no effect with --hold-transient 0s; omit one of them".into());
-        }
+    let has_no_hold = args.deployment.hold_transient.is_some_and(|hold| hold.is_zero());
+    if args.require_waits.unwrap_or(true) && !has_no_hold {
         topology.required_waits = Some(keyrum_service::RequiredWaits::default());
     }
     topology.enforce_iam |= localstack_enforces_iam();
@@ -338,6 +338,7 @@ impl<'a> Assembly<'a> {
                     upstream.enforcing_iam(topology.enforce_iam).serving_tagging(args.serve_tagging.unwrap_or(false));
                 Arc::new(upstream.with_api_faults(self.api_faults.clone()))
             }),
+            required_waits: topology.required_waits.clone(),
             is_disposable: args.is_disposable(),
             had_data: has_data.into(),
             runs_command: !args.command.is_empty(),
@@ -427,6 +428,7 @@ struct Session<'s> {
     /// The hooks hold the init scripts, which run once the cluster is up and before it is announced as ready.
     hooks: Arc<DevHooks>,
     first_use: Arc<FirstUseGate>,
+    api_faults: Arc<ApiFaults>,
     local_kms_addr: Option<SocketAddr>,
 }
 
@@ -481,8 +483,21 @@ impl Session<'_> {
             }
         };
         tokio::select! {
-            code = command => Ok(code?),
+            code = command => {
+                let code = code?;
+                if code != ExitCode::SUCCESS {
+                    self.print_missed_waits();
+                }
+                Ok(code)
+            }
             () = &mut stdin_closed => Ok(ExitCode::SUCCESS),
+        }
+    }
+
+    /// Names the calls of a failed command that did not wait for a key. An early use of a rotation has no other trace.
+    fn print_missed_waits(&self) {
+        for line in self.api_faults.log.list(&CallFilter::default()).missed_waits {
+            output::print_stderr(&format!("keyrum: {line}"));
         }
     }
 

@@ -307,6 +307,7 @@ impl Backend for Service {
 
 pub(crate) fn api_error(service: &Service, context: &RequestContext, operation: &str, error: ServiceError) -> ApiError {
     keyrum_service::note_error(&error);
+    service.faults().log_missed_wait(operation, &error);
     let error_context = errors::ErrorContext {
         region: service.region(),
         account: context.caller.account,

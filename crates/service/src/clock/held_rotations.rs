@@ -27,6 +27,14 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Completes, on the leader, the rotations whose required wait has been cut short, before its next poll would.
+    pub async fn complete_awaited_rotations(&self) -> Result<(), ServiceError> {
+        if self.faults.required_waits().is_some() && self.group.is_leader() {
+            self.complete_released_rotations().await?;
+        }
+        Ok(())
+    }
+
     /// Completes the held rotations in this node's state that neither a hold nor a required wait covers. Returns how
     /// many are in a required wait.
     pub(super) async fn complete_released_rotations(&self) -> Result<usize, ServiceError> {

@@ -37,7 +37,7 @@ use keyrum_types::{KeyState, MaterialId, Region, RotationKind};
 use tokio::time::Instant;
 
 pub(crate) use fault::HoldCapture;
-pub use required::RequiredWaits;
+pub use required::{RequiredWaits, SuspendedWaits};
 
 /// How long each of the [`RequiredWaits`] lasts without the `hold_transient` setting.
 const REQUIRED_WAIT: Duration = Duration::from_secs(2);

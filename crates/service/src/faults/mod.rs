@@ -63,7 +63,7 @@ impl FaultEffects {
         self.injected.as_ref().map_or(0, |faults| faults.outage_count())
     }
 
-    /// Returns the cluster's required waits, if it runs with `--require-waits`.
+    /// Returns the cluster's required waits, if it has them.
     pub fn required_waits(&self) -> Option<&RequiredWaits> {
         self.hold.required_waits.as_ref()
     }

@@ -460,6 +460,7 @@ impl Replication {
         };
 
         // `through` is the number of the last message that the other Region has committed.
+        let waits_ended = self.faults.waits_ended();
         let through = match self.send_delivery(route, &delivery).await? {
             // The other Region acknowledges messages that were never sent, so check for divergence.
             Receipt::Committed(through) if through > self.group.state().channel(&route.to).sent => {
@@ -482,7 +483,7 @@ impl Replication {
             let progress = route.acknowledge(through);
             self.couriers.receipts.record(&route.to, progress);
         }
-        self.overtake_postponed(route, &delivery, through, channel.sent).await?;
+        self.overtake_postponed(route, &delivery, through, channel.sent, waits_ended).await?;
         Ok(true)
     }
 

@@ -8,7 +8,7 @@ use crate::operations::custom_tags::CustomKey;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
 use crate::operations::{custom_tags, managed_key};
-use crate::request::call_trace::note_key_state;
+use crate::request::call_trace::{note_key_state, note_pending_rotation};
 use crate::request::pagination::{LIST_KEYS, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, KeyAccessRequest};
 use crate::{Operations, RequestContext, ServiceError};
@@ -362,6 +362,7 @@ fn describe_key(state: &State, caller: &Caller, key_id: &str) -> Result<KeyMetad
     let access = KeyAccessRequest::new("DescribeKey", key_id);
     let key = access.look_up(state, caller)?;
     note_key_state(key.reference(), key.state);
+    note_pending_rotation(state, key);
     Ok(KeyMetadata::from_state(key, state))
 }
 

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
-use crate::request::call_trace::note_current_material;
+use crate::request::call_trace::{note_current_material, note_pending_rotation};
 use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest};
 use crate::request::resolve::AccountScope;
 use crate::{KeyInput, Operations, RequestContext, ServiceError};
@@ -176,6 +176,7 @@ impl Operations {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let state = self.log().read(ctx).await?;
         let permit = permit_key(&state, &ctx.caller, key, "GetKeyRotationStatus", &NoConditions)?;
+        note_pending_rotation(&state, permit.key());
 
         let now = state.region_time(self.world.clock.now());
         let mut status = rotation_status(&state, permit.key(), now, self.faults().hold().setting)?;
@@ -219,6 +220,7 @@ impl Operations {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let state = self.log().read(ctx).await?;
         let permit = permit_key(&state, &ctx.caller, key, "ListKeyRotations", &NoConditions)?;
+        note_pending_rotation(&state, permit.key());
 
         let markers = Markers {
             key: self.secrets().token_key(),

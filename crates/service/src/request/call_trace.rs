@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 
 use keyrum_consensus::{MoveId, ProposalResult, ReadMode};
-use keyrum_state::{AuthorizationTrace, Key, KeyRef, Refusal, Stamp};
+use keyrum_state::{AuthorizationTrace, Key, KeyRef, Refusal, Stamp, State};
 use keyrum_types::{KeyState, LogIndex};
 
 use crate::ServiceError;
@@ -91,8 +91,8 @@ impl CallTrace {
         self.notes.transient_key
     }
 
-    /// Returns the position, from 1, of the material that the call encrypted with or began to rotate away. Only a
-    /// cluster with [required waits](crate::RequiredWaits) notes it.
+    /// Returns the position, from 1, of the material that the call found an on-demand rotation about to replace.
+    /// With [required waits](crate::RequiredWaits), also that of the material that it encrypted with.
     pub fn material_version(&self) -> Option<usize> {
         self.notes.material_version
     }
@@ -105,10 +105,20 @@ impl CallTrace {
 
 /// Adds the key state that has caused an error to the trace of the current call.
 pub fn note_error(error: &ServiceError) {
+    if let Some((key, state)) = transient_key_of(error) {
+        note_key_state(key, state);
+    }
+}
+
+/// Returns the key whose state Creating or Updating has caused an error.
+pub(crate) fn transient_key_of(error: &ServiceError) -> Option<(KeyRef, KeyState)> {
     match *error {
-        ServiceError::Refused(Refusal::WrongState { key, state }) => note_key_state(key, state),
-        ServiceError::Refused(Refusal::ReplicaIsCreating { key, .. }) => note_key_state(key, KeyState::Creating),
-        _ => {}
+        ServiceError::Refused(Refusal::WrongState {
+            key,
+            state: state @ (KeyState::Creating | KeyState::Updating),
+        }) => Some((key, state)),
+        ServiceError::Refused(Refusal::ReplicaIsCreating { key, .. }) => Some((key, KeyState::Creating)),
+        _ => None,
     }
 }
 
@@ -120,6 +130,13 @@ pub(crate) fn note_key_state(key: KeyRef, state: KeyState) {
 
 pub(crate) fn note_current_material(key: &Key) {
     NOTES.set(Notes { material_version: Some(key.materials.len()), ..NOTES.get() });
+}
+
+/// Notes the material that a call has read, if an on-demand rotation is about to replace it.
+pub(crate) fn note_pending_rotation(state: &State, key: &Key) {
+    if state.rotation(key.reference()).is_some_and(|rotation| rotation.on_demand_pending_since().is_some()) {
+        note_current_material(key);
+    }
 }
 
 pub(crate) fn note_move(at: Stamp) {

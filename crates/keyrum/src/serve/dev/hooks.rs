@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use keyrum_control::controller::LocalCluster;
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::supervisor::Supervisor;
 use keyrum_endpoint::forward::Upstream;
 use keyrum_endpoint::{HookResponse, Hooks, LocalStackRoute};
 use keyrum_runtime::{BoxFuture, spawn_in_place};
+use keyrum_service::RequiredWaits;
 use keyrum_terminal::output;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -39,6 +41,8 @@ pub(crate) struct DevHooks {
     pub(crate) scripts_target: OnceLock<(String, String)>,
     /// The emulator of the other AWS services, if there is one.
     pub(crate) upstream: Option<Arc<Upstream>>,
+    /// The waits that the init scripts skip.
+    pub(crate) required_waits: Option<RequiredWaits>,
     /// Whether a restart erases the data.
     pub(crate) is_disposable: bool,
     /// Whether the init scripts ran on data from an earlier start, in which their resources may already exist.
@@ -57,7 +61,15 @@ impl DevHooks {
             wait_for_upstream(upstream).await;
         }
         let data = self.supervisor.data_dir().root().to_owned();
+
+        // Like a seed file, the scripts create what the application expects to find ready.
+        let suspended = self.required_waits.as_ref().filter(|_| !self.scripts.is_empty()).map(RequiredWaits::suspend);
         self.scripts.run(endpoint, region, &data).await;
+        if suspended.is_some() {
+            let cluster = LocalCluster { directory: data, supervisor: Some(self.supervisor.clone()) };
+            // This fails only under a fault that a script has injected.
+            let _ = cluster.deliver_all().await;
+        }
     }
 
     /// Returns the status code and body of the health endpoint.

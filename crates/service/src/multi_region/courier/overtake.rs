@@ -22,13 +22,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 impl Replication {
     /// Handles the messages of a delivery that follow number `through`, which the other Region has postponed because of
     /// its `hold_transient` setting. Defers them if they block others, and otherwise waits before the next attempt.
-    /// `sent` is the number of the last message that was queued when the delivery began.
+    /// `sent` is the number of the last message that was queued when the delivery began, and `waits_ended` completes if
+    /// required waits have been cut short since then.
     pub(super) async fn overtake_postponed(
         &self,
         route: &mut Route,
         delivery: &Delivery,
         through: u64,
         sent: u64,
+        waits_ended: impl Future<Output = ()>,
     ) -> Result<(), DeliveryError> {
         let messages = &delivery.messages;
         let (accepted, rest) = messages.split_at(messages.partition_point(|(number, _)| *number <= through));
@@ -61,7 +63,11 @@ impl Replication {
             // A new message for this Region can overtake at once.
             let new_message =
                 async { while self.group.state().channel(&route.to).sent == sent && outbox.changed().await.is_ok() {} };
-            let _ = timeout(RETRY_INTERVAL, new_message).await;
+            tokio::select! {
+                biased;
+                () = waits_ended => {}
+                _ = timeout(RETRY_INTERVAL, new_message) => {}
+            }
         }
         Ok(())
     }
