@@ -3,9 +3,9 @@
 //! Neither kind grants anything. An SCP limits the principals of the accounts to which it applies, and an RCP limits
 //! everyone's access to those accounts' keys.
 //!
-//! Deviation: only Deny statements are evaluated. In AWS, a request also needs an SCP's Allow at each level of the
-//! organization. AWS attaches `FullAWSAccess` to every level, and a Terraform state does not show that it was detached.
-//! An SCP that allows less is an *allow-list*, and the tools that load one report it.
+//! A request needs an SCP's Allow at each level of the organization: the root, each unit and the account. AWS attaches
+//! `FullAWSAccess` to every level, so this matters only at a *restricted target*, where that policy has been replaced
+//! with SCPs that allow less, the *allow-lists*.
 //!
 //! Source: AWS Organizations User Guide, "SCP evaluation" and "RCP evaluation".
 
@@ -14,9 +14,12 @@ use std::fmt;
 use keyrum_types::{GrantOperation, Operation};
 use serde::{Deserialize, Serialize};
 
+use crate::decision::DeniedReason;
 use crate::grant_constraints::key_uses;
 use crate::policy::statement::Statement;
 use crate::policy::{Policy, PolicyKind};
+use crate::principal::PrincipalMatch;
+use crate::request_view::RequestView;
 
 /// The kind of a control policy. It is stored, so the order of the variants is the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +63,7 @@ impl fmt::Display for ControlKind {
 }
 
 /// A control policy that applies to a request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct AppliedControlPolicy<'a> {
     /// The kind of policy.
     pub kind: ControlKind,
@@ -70,9 +73,41 @@ pub struct AppliedControlPolicy<'a> {
     pub arn: Option<&'a str>,
     /// The parsed document.
     pub policy: &'a Policy,
+    /// The IDs of the restricted targets above the requester to which this policy is attached.
+    pub restricted_targets: Vec<&'a str>,
+}
+
+/// Fails if a policy denies a request, or if none of the policies at a restricted target allows it.
+pub(crate) fn check(policies: &[AppliedControlPolicy<'_>], view: &RequestView<'_>) -> Result<(), DeniedReason> {
+    let mut allowing_targets = Vec::new();
+    for control in policies {
+        let evaluation = control.policy.evaluate(view);
+        if evaluation.denied {
+            return Err(DeniedReason::DeniedByControlPolicy { kind: control.kind, arn: control.arn.map(Box::from) });
+        }
+        if evaluation.allowed != PrincipalMatch::NoMatch {
+            allowing_targets.extend(&control.restricted_targets);
+        }
+    }
+
+    let mut targets = policies.iter().flat_map(|control| &control.restricted_targets);
+    match targets.find(|target| !allowing_targets.contains(target)) {
+        Some(target) => Err(DeniedReason::NoServiceControlPolicy { target: Box::from(*target) }),
+        None => Ok(()),
+    }
 }
 
 impl Policy {
+    /// Returns whether this control policy has an Allow statement.
+    pub fn has_allow(&self) -> bool {
+        self.statements().iter().any(|statement| !statement.is_deny())
+    }
+
+    /// Returns whether this control policy allows every action unconditionally, as `FullAWSAccess` does.
+    pub fn gives_full_access(&self) -> bool {
+        self.statements().iter().any(|it| !it.is_deny() && it.is_unrestricted() && it.covers_every_action())
+    }
+
     /// Returns whether this control policy has Allow statements, and they do not allow all of KMS unconditionally.
     pub fn is_allow_list(&self) -> bool {
         let allows = Vec::from_iter(self.statements().iter().filter(|statement| !statement.is_deny()));

@@ -2,7 +2,8 @@
 //!
 //! The evaluation follows IAM's rules:
 //!
-//! 1. An explicit Deny in any policy denies the request. An organization's control policies are tried first.
+//! 1. An explicit Deny in any policy denies the request. An organization's control policies are tried first, and
+//!    its allow-lists must allow the request.
 //! 2. For a requester in the key's account, an Allow in the key policy or a grant is sufficient. An Allow in an
 //!    identity policy is also sufficient if the key policy delegates to the account.
 //! 3. For a requester in another account, both the key's account and the requester's account must allow the request.
@@ -18,7 +19,7 @@
 
 use keyrum_types::{AccountId, GrantId};
 
-use crate::control::AppliedControlPolicy;
+use crate::control::{self, AppliedControlPolicy};
 use crate::decision::{Denied, DeniedReason, DeniedResource, Permit};
 use crate::evidence;
 use crate::policy::{Policy, PolicyEvaluation};
@@ -248,9 +249,7 @@ pub fn evaluate(
 ) -> Result<(), DeniedReason> {
     if !identity.control_policies.is_empty() {
         let view = RequestView::new(request, resource.owner().unwrap_or(request.requester.account));
-        if let Some(denying) = identity.control_policies.iter().find(|control| control.policy.evaluate(&view).denied) {
-            return Err(DeniedReason::DeniedByControlPolicy { kind: denying.kind, arn: denying.arn.map(Box::from) });
-        }
+        control::check(&identity.control_policies, &view)?;
     }
     evaluate_permissions(request, identity, resource)
 }

@@ -130,12 +130,21 @@ pub enum DeniedReason {
         /// The policy's ARN, unless the caller is outside the organization.
         arn: Option<Box<str>>,
     },
+    /// `because no service control policy allows the kms:<action> action`.
+    NoServiceControlPolicy {
+        /// The ID of the root, unit or account whose allow-lists omit the request.
+        target: Box<str>,
+    },
 }
 
 impl DeniedReason {
-    /// Returns the end of AWS's message for a Deny in a control policy, or `None` for any other reason.
-    pub fn control_policy_text(&self) -> Option<String> {
+    /// Returns the end of AWS's message if a control policy denies an `action`, such as `kms:Decrypt`, or `None` for
+    /// any other reason.
+    pub fn control_policy_text(&self, action: &str) -> Option<String> {
         match self {
+            Self::NoServiceControlPolicy { .. } => {
+                Some(format!("because no service control policy allows the {action} action"))
+            }
             Self::DeniedByControlPolicy { kind, arn: Some(arn) } => {
                 Some(format!("with an explicit deny in a {kind}: {arn}"))
             }
@@ -164,6 +173,12 @@ impl fmt::Display for DeniedReason {
             Self::NoSessionPolicy => "no session policy allows it",
             Self::NoPermissionsBoundary => "no permissions boundary allows it",
             Self::DeniedByControlPolicy { kind, .. } => return write!(f, "a {kind} denies it"),
+            Self::NoServiceControlPolicy { target } => {
+                return write!(
+                    f,
+                    "no service control policy of {target} allows it, assuming that FullAWSAccess is not attached there"
+                );
+            }
         })
     }
 }

@@ -132,9 +132,7 @@ pub fn gather_evidence(
     let mut add_statements = |policy: &Policy, source: PolicySource, view: &RequestView<'_>| {
         let numbered = policy.statements().iter().enumerate();
         let evaluated = numbered.filter_map(|(index, statement)| evaluate_statement(statement, index, source, view));
-        // The Allow statements of a control policy are not evaluated.
-        let is_control = matches!(source, PolicySource::Control(_));
-        for statement in evaluated.filter(|statement| statement.is_deny || !is_control) {
+        for statement in evaluated.filter(|statement| statement.is_deny || allows_matter(identity, source)) {
             // The deciding Deny is reported even beyond the limit.
             let is_deciding = statement.denies() && !statements.iter().any(EvaluatedStatement::denies);
             if statements.len() < STATEMENTS_MAX || is_deciding {
@@ -174,6 +172,15 @@ pub fn gather_evidence(
     }
 
     Evidence { action: request.action, resource: request.resource.to_owned(), denied: result.err(), statements, grant }
+}
+
+/// Returns whether a policy's Allow statements can affect a decision. A control policy's do so only at a restricted
+/// target.
+fn allows_matter(identity: &IdentitySide<'_>, source: PolicySource) -> bool {
+    let PolicySource::Control(number) = source else {
+        return true;
+    };
+    identity.control_policies.iter().any(|control| control.number == number && !control.restricted_targets.is_empty())
 }
 
 /// Evaluates one statement. Returns `None` if the statement covers another action or principal.

@@ -3,7 +3,7 @@
 //! A service control policy's rules belong to the principals of its accounts, and a resource control policy's to their
 //! keys. A policy is a gap if the authorizer may apply less of it than AWS does:
 //!
-//! - It is an allow-list, whose Allow statements are not evaluated.
+//! - It is an allow-list, and its file may not show where `FullAWSAccess` is attached.
 //! - It is attached to a unit, and the unit of an account in the check is unknown.
 //! - Keys or principals are in the placeholder account, so their real account is unknown.
 
@@ -85,7 +85,7 @@ pub(crate) fn gaps(sites: &[Site<'_>]) -> Vec<Gap> {
         };
         let why = match unplaced {
             _ if parsed.is_allow_list() => {
-                "does not allow all of KMS, and Keyrum evaluates only Deny statements".to_owned()
+                "does not allow all of KMS, and its effect depends on where FullAWSAccess is attached".to_owned()
             }
             _ if has_placeholder => {
                 format!(

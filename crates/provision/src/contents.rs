@@ -32,8 +32,8 @@ pub struct SeedOptions {
     /// update would. A key that was removed from its file is disabled, and never deleted
     #[arg(long, switch(), help_heading = DEPLOYMENT)]
     pub update_stacks: Option<bool>,
-    /// Load the organization of the Terraform states in --seed-file, and enforce the Deny statements of its service
-    /// control policies and resource control policies
+    /// Load the organization of the Terraform states in --seed-file, and enforce its service control policies and
+    /// resource control policies. This is the default
     #[arg(long, switch(), help_heading = DEPLOYMENT)]
     pub load_organization: Option<bool>,
     /// The selectors of `--accept-gap`, if the cluster exists only for a failover check.
@@ -42,18 +42,13 @@ pub struct SeedOptions {
 }
 
 impl SeedOptions {
-    /// Returns what becomes of the organization of Terraform states. A cluster can have only one.
-    fn organization_use(&self, identities: Option<&IdentitiesFile>) -> Result<OrganizationUse<'_>, Failure> {
-        let is_taken = identities.is_some_and(IdentitiesFile::has_organization);
+    /// Returns what becomes of the organization of Terraform states. A failover check has no switch to resolve a
+    /// conflict with the identity file's organization, so it then reports the states' policies as gaps.
+    fn organization_use(&self, is_declared: bool) -> OrganizationUse<'_> {
         match &self.accepted_gaps {
-            _ if self.load_organization.unwrap_or(false) && is_taken => {
-                Err("the identities file has an organization, and a cluster can have only one; remove it, or omit \
-                     --load-organization"
-                    .into())
-            }
-            _ if self.load_organization.unwrap_or(false) => Ok(OrganizationUse::Enforce),
-            Some(accepted) if !is_taken => Ok(OrganizationUse::CloseGaps { accepted }),
-            _ => Ok(OrganizationUse::Ignore),
+            Some(accepted) if !is_declared => OrganizationUse::Load { accepted },
+            None if self.load_organization.unwrap_or(true) => OrganizationUse::Load { accepted: &[] },
+            _ => OrganizationUse::Ignore,
         }
     }
 }
@@ -90,13 +85,14 @@ impl InitialContents {
         options: SeedOptions,
     ) -> Result<Self, Failure> {
         let identities = deployment.identities.as_deref().map(IdentitiesFile::read).transpose()?;
+        let declares_organization = identities.as_ref().is_some_and(IdentitiesFile::has_organization);
         let defaults = SeedDefaults {
             region,
             regions: &deployment.regions,
             policy,
             account: deployment.account(),
             parameters: &deployment.seed_parameters,
-            organization: options.organization_use(identities.as_ref())?,
+            organization: options.organization_use(declares_organization),
         };
         let sources = &deployment.seed_files;
         if sources.is_empty() && !deployment.seed_parameters.is_empty() {
@@ -118,19 +114,13 @@ impl InitialContents {
             warn(&warning);
         }
 
-        match seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {
-            Some(organization) => organization.warnings().iter().for_each(|warning| warn(warning)),
-            None if options.load_organization.unwrap_or(false) => warn(
-                "--load-organization loads nothing, because no seed file is a Terraform state with a complete \
-                 aws_organizations_organization; an organization that was loaded earlier stays until `keyrum identity \
-                 delete` removes it",
-            ),
-            None if identities.as_ref().is_some_and(IdentitiesFile::has_organization) => {}
-            None if seeds.as_ref().is_some_and(SeedFile::is_deployed) => warn(
-                "an organization's service control and resource control policies are not loaded from the seed files, so \
-                 AWS may deny what Keyrum allows",
-            ),
-            None => {}
+        if let Some(organization) = seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {
+            if declares_organization {
+                return Err("both the identities file and a Terraform state have an organization, but a cluster can \
+                            have only one; remove the file's, or start with --load-organization=false"
+                    .into());
+            }
+            organization.warnings().iter().for_each(|warning| warn(warning));
         }
 
         Ok(Self { identities, seeds, options, waits_for_replicas: true, summary: SummaryOutput::Stdout })

@@ -26,10 +26,7 @@ pub enum OrganizationUse<'a> {
     /// It is not loaded, and its policies are gaps.
     Ignore,
     /// It is loaded.
-    Enforce,
-    /// It is loaded only if one of its policies would otherwise be a gap that the user has not accepted. A failover
-    /// check that passes without it therefore keeps its result.
-    CloseGaps {
+    Load {
         /// The selectors of `--accept-gap`. The policies that they name are never loaded.
         accepted: &'a [String],
     },

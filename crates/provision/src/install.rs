@@ -136,8 +136,8 @@ pub(crate) async fn run(
         && let Some(Organization { id, .. }) = regions.home_state().organization()
     {
         summary += &format!(
-            "keyrum: the organization {id} applies, although the seed files did not load it; see `keyrum identity show \
-             {id}`\n"
+            "keyrum: the organization {id} applies, although the seed files did not load it; to remove it, run `keyrum \
+             identity delete {id}`\n"
         );
     }
     if has_stacks {

@@ -45,11 +45,6 @@ impl SeedFile {
         Some(&self.description.catalog).filter(|catalog| !catalog.stacks.is_empty())
     }
 
-    /// Returns whether a file is a state, a plan or an export.
-    pub fn is_deployed(&self) -> bool {
-        self.description.catalog.stacks.iter().any(|stack| stack.format != StackFormat::Template)
-    }
-
     /// Returns the account that has all keys, or without keys all identities, if the files are only states, plans and
     /// exports. Nothing is in the default account then.
     pub fn deployed_account(&self) -> Option<AccountId> {

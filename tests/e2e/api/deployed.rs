@@ -61,7 +61,7 @@ async fn a_state_is_a_stack() {
         let output = dev.output();
         assert_eq!(output.contains("app.aws_iam_role.my_app ("), differs, "{output}");
         assert_eq!(output.contains("differ"), differs, "{output}");
-        assert!(output.matches("organization").count() == 1 && !output.contains(SECRET), "{output}");
+        assert!(!output.contains("organization") && !output.contains(SECRET), "{output}");
 
         // The state's account is the default one.
         let grants = kms(&dev, "ListGrants", json!({ "KeyId": ID })).await["Grants"].clone();

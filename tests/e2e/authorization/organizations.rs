@@ -126,26 +126,65 @@ fn organization_state(dir: &tempfile::TempDir) -> String {
     write_file(dir, "terraform.tfstate", &json!({ "version": 4, "lineage": "a", "resources": resources }).to_string())
 }
 
-/// Catches a state's organization that is loaded without the flag, and a start that is silent about one that still applies.
+/// Catches a state's organization that is skipped by default, or loaded despite the switch, and a start that is silent about one that still applies.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_says_whether_a_states_organization_applies() {
     let dir = tempfile::tempdir().unwrap();
     let (state, data) = (organization_state(&dir), dir.path().join("data"));
     let args = ["--nodes", "1", "--data", data.to_str().unwrap(), "--seed-file", &state];
     let identities = organization_file(&dir, &outside_first_region());
-    let [not_loaded, loaded, retained] = ["not loaded from", "o-a1b2c3d4e5: accounts", "o-a1b2c3d4e5 applies"];
+    let [loaded, retained] = ["o-a1b2c3d4e5: accounts", "o-a1b2c3d4e5 applies"];
 
     for (flags, applies, notes) in [
-        (&[][..], false, &[not_loaded][..]),
-        (&["--load-organization"], true, &[loaded]),
-        (&[], true, &[not_loaded, retained]),
-        (&["--identities", &identities], true, &[]),
+        (&["--load-organization=false"][..], false, &[][..]),
+        (&[], true, &[loaded]),
+        (&["--load-organization=false"], true, &[retained]),
+        (&["--load-organization=false", "--identities", &identities], true, &[]),
     ] {
         let dev = Dev::start(&[&args, flags].concat()).await;
         assert_eq!(is_denied(&dev, STANDBY).await, applies);
         let output = dev.output();
-        assert_eq!(Vec::from_iter([not_loaded, loaded, retained].into_iter().filter(|it| output.contains(it))), notes);
+        assert_eq!(Vec::from_iter([loaded, retained].into_iter().filter(|it| output.contains(it))), notes);
     }
+
+    let both = ["--port=0", "--identities", &identities, "--", "true"];
+    let output = Command::new(keyrum()).arg("dev").args(args).args(both).output().unwrap();
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--load-organization=false"), "{output:?}");
+}
+
+/// Catches an allow-list that allows everything, a denial that hides its assumption, and `FullAWSAccess` without effect.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_allow_list_denies_what_it_omits() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = organization_file(&dir, &json!({ "StringEquals": { "aws:RequestedRegion": FIRST_REGION } }));
+    let policy = std::fs::read_to_string(dir.path().join("guardrail.json")).unwrap();
+    write_file(&dir, "guardrail.json", &policy.replace("Deny", "Allow"));
+    let dev = small_cluster(&["--identities", &file]).await;
+
+    assert!(!is_denied(&dev, FIRST_REGION).await);
+    let denial = call(&dev, STANDBY, "ListKeys", &json!({})).await.text();
+    assert!(denial.contains("because no service control policy allows the kms:ListKeys action"), "{denial}");
+    let explained = run(&dev, &["policy", "explain", ACCOUNT, "ListKeys", "--region", STANDBY, "--check"], 1);
+    for report in [explained, diagnosis(&dev).await] {
+        assert!(report.contains("service control policy guardrail") && report.contains("FullAWSAccess"), "{report}");
+    }
+
+    let full_access = r#"= [{ name = "FullAWSAccess", targets = ["ou-ab12-11111111"] }, {"#;
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("= [{", full_access)).unwrap();
+    run(&dev, &["identity", "apply", &file], 0);
+    assert!(!is_denied(&dev, STANDBY).await);
+}
+
+/// Catches a guardrail that requires TLS and so denies every request of a test, and a client that cannot opt out.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_test_clusters_clients_use_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = organization_file(&dir, &json!({ "Bool": { "aws:SecureTransport": "false" } }));
+    let dev = small_cluster(&["--identities", &file, "--client-context", "eu-west-1:aws:SecureTransport=false"]).await;
+    assert!(!is_denied(&dev, FIRST_REGION).await);
+    run(&dev, &["policy", "explain", ACCOUNT, "ListKeys", "--region", FIRST_REGION, "--check"], 0);
+    assert!(is_denied(&dev, STANDBY).await);
 }
 
 /// Catches a client's condition key that is not set or is set in the wrong Region, and a denial that does not name the

@@ -22,10 +22,12 @@ impl ConditionContext for TaggedKey {
 /// Parses a name such as `scp:deny`.
 fn control_policy(name: &str) -> (ControlKind, Policy) {
     let (kind, name) = name.split_once(':').unwrap();
+    let name = name.split('@').next().unwrap();
     let mut statement = json!({ "Effect": "Deny", "Action": "kms:*", "Resource": "*" });
     match name {
         "other" => statement["Action"] = json!("kms:Sign"),
         "allow" => statement = json!({ "Effect": "Allow", "Action": "kms:Sign", "Resource": "*" }),
+        "all" => statement["Effect"] = json!("Allow"),
         "tagged" => statement["Condition"] = json!({ "Null": { "aws:ResourceTag/team": "true" } }),
         _ => assert_eq!(name, "deny"),
     }
@@ -45,9 +47,11 @@ fn decisions() {
     check_table(include_str!("table/control.txt"), 5, |cells| {
         let requester = requester(cells[0]);
         let own = identity_policies(cells[1]);
-        let controls = Vec::from_iter(cells[2].split(' ').filter(|name| *name != "-").map(control_policy));
+        let names = Vec::from_iter(cells[2].split(' ').filter(|name| *name != "-"));
+        let controls = Vec::from_iter(names.iter().copied().map(control_policy));
         let applied = controls.iter().zip(["0", "1"]).enumerate().map(|(number, ((kind, policy), arn))| {
-            AppliedControlPolicy { kind: *kind, number, arn: Some(arn), policy }
+            let restricted_targets = names[number].split('@').skip(1).collect();
+            AppliedControlPolicy { kind: *kind, number, arn: Some(arn), policy, restricted_targets }
         });
         let side = IdentitySide {
             is_root: requester.kind == PrincipalKind::Root,
@@ -64,6 +68,7 @@ fn decisions() {
             Err(DeniedReason::DeniedByControlPolicy { kind, arn }) => {
                 format!("{} {}", if kind == ControlKind::Resource { "rcp" } else { "scp" }, arn.unwrap())
             }
+            Err(DeniedReason::NoServiceControlPolicy { target }) => format!("not at {target}"),
             Err(reason) => format!("{reason:?}"),
         }
     });

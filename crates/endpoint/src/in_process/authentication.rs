@@ -161,6 +161,8 @@ impl LocalNodes {
             add_request_details(&mut caller, request, claim);
         }
 
+        // A test cluster stands in for AWS, which clients reach only over TLS.
+        caller.details.secure |= self.settings.is_test_cluster;
         if let Some(call) = ServiceCall::from_headers(headers) {
             caller = match accepted {
                 AcceptedCredentials::Any => call.apply_to(caller, &chosen.region).map_err(ApiError::validation)?,

@@ -396,6 +396,7 @@ fn new_organization(line: &mut Line<'_>) -> Organization {
         members: [(account(), units), (parse("444455556666"), Some(Vec::new())), (management_account, None)].into(),
         policies: Vec::new(),
         attachments: BTreeMap::new(),
+        restricted_targets: [].into(),
     }
 }
 

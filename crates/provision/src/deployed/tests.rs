@@ -50,7 +50,7 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
         policy,
         account: "000000000000".parse().unwrap(),
         parameters: &[],
-        organization: crate::OrganizationUse::CloseGaps { accepted: &["*.accepted".to_owned()] },
+        organization: crate::OrganizationUse::Load { accepted: &["*.accepted".to_owned()] },
     };
     let seeds = match SeedFile::read_all(&sources, &defaults) {
         Ok(seeds) => seeds,
@@ -274,8 +274,7 @@ fn control_policy(name: &'static str, content: &str) -> Vec<Resource> {
     ]
 }
 
-/// Catches a control policy that is neither loaded nor a gap, a wrong path, a statement that changes its number, and an
-/// organization that a check loads although it would pass without.
+/// Catches a control policy that is neither loaded nor a gap, a wrong path, and a statement that changes its number.
 #[test]
 fn a_control_policy_is_loaded_or_a_gap() {
     let policy = control_policy("p", &deny("kms:*"));
@@ -295,8 +294,22 @@ fn a_control_policy_is_loaded_or_a_gap() {
     let late = ("aws_organizations_policy_attachment", "late", json!({ "policy_id": "p-p" }));
     check(&with(&[policy, vec![late]].concat()), &["{gap", "is not known yet", "!Organization {"]);
 
-    check(&with(&control_policy("p", &deny("s3:*"))), &["!{gap", "!Organization {"]);
-    check(&with(&control_policy("accepted", &deny("kms:*"))), &["{gap", "!Organization {"]);
+    check(&with(&control_policy("p", &deny("s3:*"))), &["!{gap", "policies: []"]);
+    check(&with(&control_policy("accepted", &deny("kms:*"))), &["{gap", "policies: []"]);
+}
+
+/// Catches an allow-list that restricts nothing, even one that covers all of KMS, and one that restricts a target with
+/// full access.
+#[test]
+fn an_allow_list_restricts_its_target_unless_that_has_full_access() {
+    let allow = |action: &str| json!({ "Statement": { "Effect": "Allow", "Action": action, "Resource": "*" } });
+    let list = control_policy("p", &allow("kms:*").to_string());
+    let with = |more: &[Resource]| [raw_state(&[&organization(), &list, more].concat())];
+
+    check(&with(&[]), &["restricted_targets: {r-a}"]);
+    check(&with(&control_policy("q", &deny("kms:Sign"))), &["restricted_targets: {r-a}"]);
+    check(&with(&control_policy("FullAWSAccess", "")[1..]), &["restricted_targets: {}"]);
+    check(&with(&control_policy("own", &allow("*").to_string())), &["restricted_targets: {}"]);
 }
 
 /// Catches a planned share of a new key that passes, and one of a new subnet that does not.

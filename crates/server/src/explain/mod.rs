@@ -193,6 +193,7 @@ fn resolve_caller(service: &Service, state: &keyrum_state::State, question: &Que
     };
     // Time-based conditions are evaluated as if the request had just arrived.
     caller.details.at = Some(service.group().shifted_now());
+    caller.details.secure = service.faults().is_test_cluster();
     call.apply_to(caller, state.region())
 }
 

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 
 use keyrum_authz::{
-    DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement, VIA_SERVICE,
+    DeniedReason, EvaluatedStatement, Evidence, Policy, PolicySource, PrincipalMatch, UnmetRequirement, VIA_SERVICE,
     match_grant_principal,
 };
 use keyrum_service::CUSTOM_MATERIAL_TAG;
-use keyrum_state::{Caller, Feature, GrantPrincipal, Key, KeyRef, State};
+use keyrum_state::{Caller, ControlPolicy, Feature, GrantPrincipal, Key, KeyRef, State};
 use keyrum_types::{Arn, GrantOperation, Resource, resource_of};
 use serde_json::Value;
 
@@ -70,6 +70,7 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         DeniedReason::NoResourceBasedPolicy => name(PolicySource::Resource),
         DeniedReason::NoSessionPolicy => name(PolicySource::Session(0)),
         DeniedReason::NoPermissionsBoundary => name(PolicySource::Boundary),
+        DeniedReason::NoServiceControlPolicy { target } => Some(context.allow_lists_at(target)),
         DeniedReason::DeniedByIdentityPolicy
         | DeniedReason::DeniedByResourcePolicy
         | DeniedReason::DeniedBySessionPolicy
@@ -189,6 +190,17 @@ impl ExplanationContext<'_> {
         }
     }
 
+    /// Returns a phrase that names the allow-lists of a target, without an article.
+    fn allow_lists_at(&self, target: &str) -> String {
+        let mut titles = Vec::new();
+        if let Some(organization) = self.state.organization() {
+            let numbers = organization.attachments.get(target).into_iter().flatten();
+            let policies = numbers.filter_map(|number| organization.policies.get(*number));
+            titles.extend(policies.filter(|it| it.parsed().is_some_and(Policy::has_allow)).map(ControlPolicy::title));
+        }
+        titles.join(" or the ")
+    }
+
     /// Returns the key that a decision concerns, if its resource is an existing key.
     fn key(&self, evidence: &Evidence) -> Option<&Key> {
         let arn = Arn::parse(&evidence.resource)?;
@@ -264,6 +276,13 @@ impl ExplanationContext<'_> {
             }
             DeniedReason::NoPermissionsBoundary => {
                 format!("Use a permissions boundary that {permission}.")
+            }
+            DeniedReason::NoServiceControlPolicy { target } => {
+                format!(
+                    "Change the {} so that it {permission}. If FullAWSAccess is attached to {target} in AWS, attach it \
+                     in the file too.",
+                    self.allow_lists_at(target)
+                )
             }
             DeniedReason::NoCaller | DeniedReason::RegionOnly => return Vec::new(),
         };
@@ -346,6 +365,7 @@ impl ExplanationContext<'_> {
                     | (Reason::NoResourceBasedPolicy, PolicySource::Resource)
                     | (Reason::NoSessionPolicy, PolicySource::Session(_))
                     | (Reason::NoPermissionsBoundary, PolicySource::Boundary)
+                    | (Reason::NoServiceControlPolicy { .. }, PolicySource::Control(_))
             );
             is_missing_allow && !item.is_deny
         };

@@ -348,7 +348,9 @@ pub(crate) fn not_authorized(service: &str, denied: &Denied) -> ApiError {
         DeniedReason::DeniedByResourcePolicy => "with an explicit deny in a resource-based policy".to_owned(),
         DeniedReason::DeniedBySessionPolicy => "with an explicit deny in a session policy".to_owned(),
         DeniedReason::DeniedByPermissionsBoundary => "with an explicit deny in a permissions boundary".to_owned(),
-        DeniedReason::DeniedByControlPolicy { .. } => reason.control_policy_text().unwrap_or_default(),
+        DeniedReason::DeniedByControlPolicy { .. } | DeniedReason::NoServiceControlPolicy { .. } => {
+            reason.control_policy_text(&format!("{service}:{action}")).unwrap_or_default()
+        }
         DeniedReason::NoCaller | DeniedReason::RegionOnly => {
             return ApiError::server(
                 "KMSInternalException",

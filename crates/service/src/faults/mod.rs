@@ -41,6 +41,11 @@ impl FaultEffects {
         })
     }
 
+    /// Returns whether the node belongs to a test cluster.
+    pub fn is_test_cluster(&self) -> bool {
+        self.test_clock
+    }
+
     /// Returns whether any `outage` fault is active in this Region.
     pub(crate) fn has_kms_outage(&self) -> bool {
         let faults = self.injected.as_ref();

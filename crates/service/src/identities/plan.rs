@@ -328,9 +328,9 @@ impl IdentityManager {
         }
         match organization {
             // If the level stays too low, the plan is rejected below.
-            Some(_) if replace => drop(self.log.require_feature(Feature::ControlPolicies).await),
+            Some(planned) if replace => drop(self.log.require_feature(planned.feature()).await),
             // A start waits longer, because its other nodes may be starting too.
-            Some(_) => self.log.wait_for_feature(Feature::ControlPolicies).await,
+            Some(planned) => self.log.wait_for_feature(planned.feature()).await,
             None => {}
         }
 
@@ -389,7 +389,7 @@ impl IdentityManager {
         organization: &Organization,
         replace: bool,
     ) -> Result<IdentityReport, IdentityError> {
-        self.log.require_feature(Feature::ControlPolicies).await?;
+        self.log.require_feature(organization.feature()).await?;
         let planned = PlannedIdentity::Organization(organization);
         let state = self.log.latest_identities().await?;
         let result = try_plan(&state, std::slice::from_ref(&planned), replace)
@@ -564,6 +564,7 @@ impl IdentityManager {
                 compare("members", plan.members == actual.members);
                 compare("policies", plan.policies == actual.policies);
                 compare("targets", plan.attachments == actual.attachments);
+                compare("allow-lists", plan.restricted_targets == actual.restricted_targets);
             }
             _ => unreachable!("an identity was looked up by its kind and name"),
         }

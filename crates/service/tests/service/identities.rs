@@ -239,6 +239,7 @@ async fn an_organization_is_refused_quickly_at_a_low_level() {
         members: BTreeMap::new(),
         policies: Vec::new(),
         attachments: BTreeMap::new(),
+        restricted_targets: [].into(),
     };
 
     let start = Instant::now();

@@ -63,6 +63,12 @@ impl Organization {
         caller: &Caller,
     ) -> Vec<AppliedControlPolicy<'_>> {
         let is_insider = !caller.is_service() && self.members.contains_key(&caller.account);
+        let mut restricted = Vec::new();
+        if kind == ControlKind::Service && !self.restricted_targets.is_empty() {
+            restricted = self.attachments_above(account);
+            restricted.retain(|(target, _)| self.restricted_targets.contains(*target));
+        }
+
         let mut applied = Vec::new();
         for number in self.policies_on(account) {
             if let Some(stored) = self.policies.get(number)
@@ -70,7 +76,9 @@ impl Organization {
                 && let Some(policy) = stored.parsed()
             {
                 let arn = if is_insider { Some(stored.arn.as_str()) } else { None };
-                applied.push(AppliedControlPolicy { kind, number, arn, policy });
+                let own_targets = restricted.iter().filter(|(_, numbers)| numbers.contains(&number));
+                let restricted_targets = own_targets.map(|&(target, _)| target.as_str()).collect();
+                applied.push(AppliedControlPolicy { kind, number, arn, policy, restricted_targets });
             }
         }
         applied

@@ -138,7 +138,7 @@ fn is_organizations_id(text: &str, prefix: &str) -> bool {
 
 /// Validates an organization's IDs, policies and size. The error describes the problem.
 pub fn check_organization(organization: &Organization) -> Result<(), String> {
-    let Organization { id, root, management_account, members, policies, attachments } = organization;
+    let Organization { id, root, management_account, members, policies, attachments, .. } = organization;
     let check_id = |id: &str, prefix: &str, example: &str| {
         require(is_organizations_id(id, prefix), || format!("{} is not an ID such as {prefix}{example}", Quoted(id)))
     };

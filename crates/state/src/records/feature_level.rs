@@ -124,6 +124,8 @@ pub enum Feature {
     StoredDeletionTimes,
     /// A new version of the domain key may skip numbers, and replaces an announced version with a lower number.
     DomainKeyRenumbering,
+    /// An organization can have restricted targets, at which a request needs the Allow of a service control policy.
+    AllowLists,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -190,7 +192,7 @@ impl Feature {
             | Self::PartialVpcServiceUpdates
             | Self::ControlPolicies
             | Self::StoredDeletionTimes => const { supported(19) },
-            Self::DomainKeyRenumbering => const { supported(20) },
+            Self::DomainKeyRenumbering | Self::AllowLists => const { supported(20) },
         }
     }
 

@@ -144,6 +144,8 @@ enum StoredIdentity<'i> {
     InstanceProfile(Cow<'i, InstanceProfile>),
     /// This variant requires feature level 19.
     Organization(Cow<'i, Organization>),
+    /// An organization and its restricted targets. This variant requires feature level 20.
+    RestrictedOrganization(Cow<'i, Organization>, Cow<'i, BTreeSet<String>>),
 }
 
 impl Serialize for Identity {
@@ -175,7 +177,13 @@ impl Identity {
             Self::Role(role) => StoredIdentity::IamRole(Cow::Borrowed(role), Cow::Borrowed(&role.iam)),
             Self::Policy(policy) => StoredIdentity::Policy(Cow::Borrowed(policy)),
             Self::SessionKey(key) => StoredIdentity::SessionKey(Cow::Borrowed(key)),
-            Self::Organization(organization) => StoredIdentity::Organization(Cow::Borrowed(organization)),
+            Self::Organization(organization) if organization.restricted_targets.is_empty() => {
+                StoredIdentity::Organization(Cow::Borrowed(organization))
+            }
+            Self::Organization(organization) => StoredIdentity::RestrictedOrganization(
+                Cow::Borrowed(organization),
+                Cow::Borrowed(&organization.restricted_targets),
+            ),
         }
     }
 }
@@ -200,6 +208,10 @@ impl From<StoredIdentity<'_>> for Identity {
             StoredIdentity::Group(group) => Self::Group(group.into_owned()),
             StoredIdentity::InstanceProfile(profile) => Self::InstanceProfile(profile.into_owned()),
             StoredIdentity::Organization(organization) => Self::Organization(organization.into_owned()),
+            StoredIdentity::RestrictedOrganization(organization, targets) => Self::Organization(Organization {
+                restricted_targets: targets.into_owned(),
+                ..organization.into_owned()
+            }),
         }
     }
 }
@@ -223,6 +235,7 @@ impl Identity {
                 Feature::Groups
             }
             StoredIdentity::Organization(_) => Feature::ControlPolicies,
+            StoredIdentity::RestrictedOrganization(..) => Feature::AllowLists,
         };
         feature.level()
     }

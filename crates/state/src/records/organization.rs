@@ -14,6 +14,7 @@ use keyrum_types::AccountId;
 use keyrum_types::unicode::Quoted;
 use serde::{Deserialize, Serialize};
 
+use crate::Feature;
 use crate::records::stored_policy::StoredPolicy;
 
 /// The maximum size of the organization, which is one log entry and one message.
@@ -37,6 +38,10 @@ pub struct Organization {
     pub policies: Vec<ControlPolicy>,
     /// The numbers of the policies that are attached to each target, by the target's ID.
     pub attachments: BTreeMap<String, BTreeSet<usize>>,
+    /// The targets that lack `FullAWSAccess`, so that one of their own service control policies must allow a request.
+    /// `StoredIdentity` stores them. An organization from before feature level 20 has none.
+    #[serde(skip)]
+    pub restricted_targets: BTreeSet<String>,
 }
 
 /// A service control policy or a resource control policy.
@@ -67,6 +72,11 @@ impl ControlPolicy {
 }
 
 impl Organization {
+    /// Returns the feature that a Region needs in order to store this organization.
+    pub fn feature(&self) -> Feature {
+        if self.restricted_targets.is_empty() { Feature::ControlPolicies } else { Feature::AllowLists }
+    }
+
     /// Adds a policy, and attaches it to its targets.
     pub fn add_policy(&mut self, policy: ControlPolicy, targets: impl IntoIterator<Item = String>) {
         for target in targets {
@@ -75,20 +85,43 @@ impl Organization {
         self.policies.push(policy);
     }
 
+    /// Restricts each target whose service control policies have Allow statements, but none that gives full access.
+    /// `with_full_access` are further targets that have it.
+    pub fn restrict_targets(&mut self, with_full_access: &BTreeSet<&str>) {
+        self.restricted_targets.clear();
+        for (target, numbers) in &self.attachments {
+            let policies = numbers.iter().filter_map(|number| self.policies.get(*number));
+            let parsed =
+                policies.filter(|policy| policy.kind == ControlKind::Service).filter_map(ControlPolicy::parsed);
+            let allowing = Vec::from_iter(parsed.filter(|policy| policy.has_allow()));
+
+            let has_full_access =
+                with_full_access.contains(target.as_str()) || allowing.iter().any(|policy| policy.gives_full_access());
+            if !allowing.is_empty() && !has_full_access {
+                self.restricted_targets.insert(target.clone());
+            }
+        }
+    }
+
     /// Returns the IDs of the targets of the policy with this number.
     pub fn targets_of(&self, number: usize) -> impl Iterator<Item = &str> {
         self.attachments.iter().filter(move |(_, numbers)| numbers.contains(&number)).map(|(target, _)| target.as_str())
     }
 
-    /// Returns the numbers of the policies that apply to an account.
-    pub fn policies_on(&self, account: AccountId) -> BTreeSet<usize> {
+    /// Returns the targets whose policies apply to an account, from the root down, with the numbers of those policies.
+    pub fn attachments_above(&self, account: AccountId) -> Vec<(&String, &BTreeSet<usize>)> {
         let units = match self.members.get(&account) {
             Some(units) if account != self.management_account => units,
-            _ => return BTreeSet::new(),
+            _ => return Vec::new(),
         };
         let own = account.to_string();
-        let targets = [&self.root, &own].into_iter().chain(units.iter().flatten());
-        targets.filter_map(|target| self.attachments.get(target)).flatten().copied().collect()
+        let targets = [&self.root].into_iter().chain(units.iter().flatten()).chain([&own]);
+        targets.filter_map(|target| self.attachments.get_key_value(target)).collect()
+    }
+
+    /// Returns the numbers of the policies that apply to an account.
+    pub fn policies_on(&self, account: AccountId) -> BTreeSet<usize> {
+        self.attachments_above(account).into_iter().flat_map(|(_, numbers)| numbers).copied().collect()
     }
 
     /// Returns an account's value of `aws:PrincipalOrgPaths`, if it is a member whose units are known.
@@ -110,15 +143,7 @@ impl Organization {
 
     /// Returns a warning for each reason why this record may deny less than its author expects.
     pub fn warnings(&self) -> Vec<String> {
-        let allow_lists = self.policies.iter().filter(|policy| policy.parsed().is_some_and(Policy::is_allow_list));
-        let mut warnings = Vec::from_iter(allow_lists.map(|policy| {
-            format!(
-                "the {} does not allow all of KMS. Keyrum evaluates only Deny statements, so AWS may deny what Keyrum \
-                 allows",
-                policy.title()
-            )
-        }));
-
+        let mut warnings = Vec::new();
         let attached = BTreeSet::from_iter(self.attachments.values().flatten());
         for (number, policy) in self.policies.iter().enumerate() {
             if !attached.contains(&number) {
@@ -176,6 +201,7 @@ impl Organization {
         let units = self.members.values().flatten().flatten().map(String::len);
         let policies = self.policies.iter().map(|it| it.name.len() + it.arn.len() + it.document.text().len());
         let attachments = self.attachments.iter().map(|(target, numbers)| target.len() + 2 * numbers.len());
-        8 * self.members.len() + units.chain(policies).chain(attachments).sum::<usize>()
+        let restricted = self.restricted_targets.iter().map(String::len);
+        8 * self.members.len() + units.chain(policies).chain(attachments).chain(restricted).sum::<usize>()
     }
 }

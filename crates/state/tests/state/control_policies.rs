@@ -5,9 +5,11 @@ use std::assert_matches;
 
 use keyrum_authz::{ControlKind, DeniedReason};
 use keyrum_state::codec::{decode_events, encode_events};
-use keyrum_state::{Caller, Event, IdentityRecord, KeyRef, NoConditions, Refusal, SEED_FILE, State, permit_key};
+use keyrum_state::{
+    Caller, ControlPolicy, Event, Identity, IdentityRecord, KeyRef, NoConditions, Refusal, SEED_FILE, State, permit_key,
+};
 
-use crate::script::identities::parse_identity;
+use crate::script::identities::{control_policy, parse_identity};
 use crate::script::{Script, account, caller, key_id};
 
 const TRUSTS_SERVICE: &str =
@@ -127,4 +129,29 @@ fn the_organization_keeps_its_encoding() {
     // The format version, the number of events, the event's variant and the revision come first.
     assert_eq!(bytes[4], 11);
     assert_eq!(decode_events(&bytes).unwrap(), events);
+}
+
+/// Catches an allow-list that is ignored, that binds accounts outside its target, that the encoding drops, or that a
+/// Region stores before all of its nodes can decode it.
+#[test]
+fn an_allow_list_binds_only_the_accounts_below_a_restricted_target() {
+    let mut state = state_after(&["CreateKey K1 policy=full", "PutIdentity organization"]);
+    let mut organization = state.organization().unwrap().clone();
+    let document = r#"{"Statement":{"Effect":"Allow","Action":"kms:Encrypt","Resource":"*"}}"#.into();
+    organization.add_policy(ControlPolicy { document, ..control_policy("scp:*") }, ["ou-a".to_owned()]);
+
+    // Version 1.10.0 stored it like this.
+    state.suppose_identity(Identity::Organization(organization.clone()));
+    assert_eq!(denial(&state, &caller(1), 1), None);
+
+    organization.restrict_targets(&[].into());
+    let identity = Identity::Organization(organization);
+    assert_eq!(identity.level(), 20);
+    let events = [Event::IdentityPut { record: IdentityRecord { revision: 1, identity: identity.clone() } }];
+    assert_eq!(decode_events(&encode_events(&events)).unwrap(), events);
+
+    state.suppose_identity(identity);
+    assert_eq!(denial(&state, &caller(1), 1), Some(DeniedReason::NoServiceControlPolicy { target: "ou-a".into() }));
+    assert_eq!(denial(&state, &caller(2), 1), None);
+    assert_eq!(denial(&state, &service(), 1), None);
 }

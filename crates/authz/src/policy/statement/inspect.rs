@@ -20,6 +20,12 @@ impl Statement {
         self.actions.may_match(&[], action)
     }
 
+    /// Returns whether the statement's `Action` has the wildcard `*`.
+    pub(crate) fn covers_every_action(&self) -> bool {
+        let is_wildcard = |pattern: &Pattern| pattern.matches_resolved("*");
+        matches!(&self.actions, PatternSet::AnyOf(all) if all.iter().any(is_wildcard))
+    }
+
     /// Returns whether the statement has no conditions, and covers every resource.
     pub(crate) fn is_unrestricted(&self) -> bool {
         let is_wildcard = |pattern: &Pattern| pattern.matches_resolved("*");

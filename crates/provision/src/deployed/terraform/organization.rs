@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_authz::{ControlKind, Element, Policy, RawPolicy, RawStatement, matches_wildcards};
+use keyrum_authz::{ControlKind, Element, Policy, PolicyKind, RawPolicy, RawStatement, matches_wildcards};
 use keyrum_state::{ControlPolicy, Organization, UNIT_DEPTH_MAX, check_organization};
 use keyrum_types::{AccountId, resource_of};
 use serde_json::{Value, json};
@@ -20,8 +20,11 @@ use crate::unread::{Rule, control_kind};
 /// The services whose requests Keyrum authorizes.
 const SERVICES: [&str; 4] = ["kms", "sts", "iam", "tag"];
 
+/// The ID of the service control policy `FullAWSAccess`.
+const FULL_ACCESS_ID: &str = "p-FullAWSAccess";
+
 /// The policies that AWS attaches, which allow everything.
-const FULL_ACCESS_IDS: [&str; 2] = ["p-FullAWSAccess", "p-RCPFullAWSAccess"];
+const FULL_ACCESS_IDS: [&str; 2] = [FULL_ACCESS_ID, "p-RCPFullAWSAccess"];
 
 const UNKNOWN_ID: &str = "one of its IDs is not known yet";
 
@@ -63,11 +66,7 @@ pub(in crate::deployed) fn load<'a>(
         resources.policies.extend(policies.map(resource));
     }
 
-    let is_wanted = match wanted {
-        OrganizationUse::Ignore => false,
-        OrganizationUse::Enforce => true,
-        OrganizationUse::CloseGaps { .. } => resources.policies.iter().any(|it| it.is_gap() && !it.is_accepted(wanted)),
-    };
+    let is_wanted = matches!(wanted, OrganizationUse::Load { .. });
     let reason = match is_wanted.then(|| resources.read(wanted)) {
         Some(Ok(Some(Loaded { organization, left_out, ignored }))) => {
             for (resource, warning) in ignored {
@@ -83,7 +82,7 @@ pub(in crate::deployed) fn load<'a>(
             report.warn(&resource.definition, &format!("the organization is not loaded, because {reason}"));
             "it is not loaded, because its organization is not"
         }
-        None => "it is not loaded; --load-organization loads it into a running cluster",
+        None => "it is not loaded, because of --load-organization=false or the identity file's organization",
     };
 
     resources.policies.iter().for_each(|policy| policy.report_gap(reason, report));
@@ -115,7 +114,15 @@ impl Resource<'_> {
 
     fn is_accepted(&self, wanted: OrganizationUse<'_>) -> bool {
         let names_this = |selector: &String| matches_wildcards(selector, &self.definition.address);
-        matches!(wanted, OrganizationUse::CloseGaps { accepted } if accepted.iter().any(names_this))
+        matches!(wanted, OrganizationUse::Load { accepted } if accepted.iter().any(names_this))
+    }
+
+    /// Returns whether this is a service control policy that allows everything.
+    fn gives_full_access(&self) -> bool {
+        let parsed =
+            self.instance.text("content").and_then(|text| Policy::parse(text, PolicyKind::ServiceControl).ok());
+        control_kind(self.instance.text("type")) == Some(ControlKind::Service)
+            && parsed.is_some_and(|policy| policy.gives_full_access())
     }
 
     fn report_gap(&self, reason: &str, report: &mut Report) {
@@ -137,7 +144,7 @@ impl Resource<'_> {
         let raw = RawPolicy::parse(text).ok_or("it is not JSON")?;
 
         let name = self.definition.address.clone();
-        let document = without_other_services(&raw, kind, parsed.is_allow_list());
+        let document = without_other_services(&raw, kind, !parsed.gives_full_access());
         Ok(document.map(|document| ControlPolicy { kind, name, arn: arn.to_owned(), document: document.into() }))
     }
 }
@@ -180,6 +187,11 @@ impl Resources<'_> {
             }
         }
 
+        // A state cannot show that AWS's own attachment was removed, but an allow-list has no effect otherwise.
+        let full_access_ids = self.policies.iter().filter(|it| it.gives_full_access()).filter_map(Resource::id);
+        let with_full_access = full_access_ids.chain([FULL_ACCESS_ID]).filter_map(|id| targets.get(id)).flatten();
+        loaded.organization.restrict_targets(&with_full_access.map(String::as_str).collect());
+
         loaded.organization.check_size().map_err(|problem| (main, problem))?;
         check_organization(&loaded.organization).map_err(|problem| (main, problem))?;
         Ok(Some(loaded))
@@ -218,6 +230,7 @@ impl Resources<'_> {
             members: members.collect(),
             policies: Vec::new(),
             attachments: BTreeMap::new(),
+            restricted_targets: BTreeSet::new(),
         })
     }
 
@@ -264,7 +277,7 @@ fn is_enabled(organization: &Instance, kind: ControlKind) -> bool {
 /// Returns a policy without the statements that cannot matter here, or `None` if it has no others. A statement that
 /// covers nothing takes the place of each, so that the others keep their numbers.
 ///
-/// An allow-list keeps its Allow statements, by which the failover check recognizes it.
+/// Only an allow-list keeps its Allow statements.
 fn without_other_services(policy: &RawPolicy, kind: ControlKind, is_allow_list: bool) -> Option<String> {
     let may_be_served = |action: &str| {
         let pattern = action.split(':').next().unwrap_or_default().to_ascii_lowercase();

@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Document;
 
-/// An organization of AWS Organizations. Keyrum evaluates the Deny statements of its control policies.
+/// The document of `FullAWSAccess`, which AWS manages.
+const FULL_ACCESS: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"*","Resource":"*"}]}"#;
+
+/// An organization of AWS Organizations.
 #[derive(Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct OrganizationForm {
@@ -37,7 +40,7 @@ pub(super) struct OrganizationForm {
 #[derive(Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct ControlPolicyForm {
-    /// The name by which reports refer to the policy.
+    /// The name by which reports refer to the policy. The service control policy `FullAWSAccess` needs no document.
     name: String,
     /// The id in the policy's ARN, which denial messages name. Default: `p-` and the name.
     #[serde(default)]
@@ -86,6 +89,7 @@ impl OrganizationForm {
             members: self.members(accounts)?,
             policies: Vec::new(),
             attachments: BTreeMap::new(),
+            restricted_targets: BTreeSet::new(),
         };
         organization.members.entry(management_account).or_insert(Some(Vec::new()));
         for account in accounts {
@@ -116,6 +120,7 @@ impl OrganizationForm {
 
         // The state machine checks the size only after it has parsed every policy.
         organization.check_size()?;
+        organization.restrict_targets(&BTreeSet::new());
         Ok(organization)
     }
 
@@ -140,8 +145,10 @@ impl OrganizationForm {
 impl ControlPolicyForm {
     fn record(&self, kind: ControlKind, organization: &Organization, partition: &str) -> Result<ControlPolicy, String> {
         let name = self.name.clone();
-        let (Some(document), None) = (&self.document, &self.file) else {
-            return Err(format!("the policy {name} needs either `document` or `file`"));
+        let document = match (&self.document, &self.file) {
+            (Some(document), None) => document.text(),
+            (None, None) if kind == ControlKind::Service && name == "FullAWSAccess" => FULL_ACCESS.to_owned(),
+            _ => return Err(format!("the policy {name} needs either `document` or `file`")),
         };
 
         let by_name = || format!("p-{}", name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
@@ -152,7 +159,7 @@ impl ControlPolicyForm {
             kind.type_name().to_ascii_lowercase(),
             self.id.clone().unwrap_or_else(by_name)
         );
-        Ok(ControlPolicy { kind, name, arn, document: document.text().into() })
+        Ok(ControlPolicy { kind, name, arn, document: document.into() })
     }
 }
 

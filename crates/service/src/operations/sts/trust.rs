@@ -192,7 +192,7 @@ impl DeniedAction {
     /// Returns the caller's error, which gives a reason only for a control policy.
     fn error(&self, request: &RoleRequest<'_>, caller: &Caller) -> StsError {
         let error = access_denied(caller, self.action, request.role_arn);
-        match self.reason.control_policy_text() {
+        match self.reason.control_policy_text(&format!("sts:{}", self.action)) {
             Some(reason) => StsError::AccessDenied(format!("{error} {reason}")),
             None => error,
         }

@@ -117,6 +117,7 @@ fn organization(option: &dyn Fn(&str) -> Option<String>) -> Organization {
             .into(),
         policies: Vec::new(),
         attachments: BTreeMap::new(),
+        restricted_targets: [].into(),
     };
     for (name, target) in [("r-a", "r-a"), ("ou-a", "ou-a"), ("own", "000000000001")] {
         for policy in option(name).iter().flat_map(|names| names.split(',')) {
