@@ -27,6 +27,7 @@ const FILE_MODULES: &[&str] = &[
     "node/src/assembly/read_blueprint.rs",
     "node/src/assembly/startup_files.rs",
     "node/src/data",
+    "node/src/deployment.rs",
     "node/src/deployment/seed_source.rs",
     "node/src/fault_rules.rs",
     "node/src/key_stores.rs",

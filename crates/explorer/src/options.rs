@@ -47,6 +47,8 @@ pub struct ExploreOptions {
     pub forward: Option<UpstreamUrl>,
     /// The flags that `keyrum dev` and the explorer have in common, each as one `--NAME=VALUE`.
     pub cluster_flags: Vec<OsString>,
+    /// The value of `--enforce-iam` among the arguments of `keyrum dev`, if they have one.
+    pub enforce_iam: Option<bool>,
     /// The account of undeclared access keys.
     pub account: Option<keyrum_types::AccountId>,
     pub dev_args: Vec<OsString>,

@@ -272,7 +272,7 @@ impl ExploreSession {
         job: usize,
     ) -> Result<Self, Failure> {
         // Start the endpoint's server. If IAM policies are enforced, IAM requests must go through the cluster.
-        let enforces_iam = options.dev_arguments().contains(&"--enforce-iam".into()) || localstack_enforces_iam();
+        let enforces_iam = options.enforce_iam.unwrap_or_else(localstack_enforces_iam);
         let upstream =
             |url| Upstream::new(url, world.network.clone(), &cluster.address.data_dir).enforcing_iam(enforces_iam);
         let current =

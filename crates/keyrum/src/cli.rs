@@ -603,10 +603,10 @@ mod tests {
         assert!(!dev.is_ephemeral());
         let Ok(CliCommand::Dev(dev)) = parse("keyrum dev --ephemeral --port 0") else { panic!() };
         assert!(dev.is_ephemeral());
-        assert_eq!(dev.deployment.propagation_delay.or(dev.deployment.hold_transient), None);
+        assert_eq!(dev.deployment.emulation.propagation_delay.or(dev.deployment.emulation.hold_transient), None);
         let delays = "--propagation-delay 5m --hold-transient 1500ms";
         let Ok(CliCommand::Dev(dev)) = parse(&format!("keyrum dev {delays}")) else { panic!() };
-        let delays = [dev.deployment.propagation_delay, dev.deployment.hold_transient];
+        let delays = [dev.deployment.emulation.propagation_delay, dev.deployment.emulation.hold_transient];
         assert_eq!(delays.map(|delay| delay.unwrap().as_millis()), [300_000, 1_500]);
         assert!(parse("keyrum dev --propagation-delay 301s").is_err());
         assert!(parse("keyrum dev --hold-transient 2").is_err());

@@ -27,7 +27,7 @@ pub(crate) fn warn_about_regions(command: &CliCommand) {
         _ => return,
     };
 
-    let client_regions = deployment.client_context.iter().filter_map(ClientCondition::region);
+    let client_regions = deployment.emulation.client_context.iter().filter_map(ClientCondition::region);
     warn_about_unknown(deployment.regions.iter().chain(default_region).chain(client_regions));
 }
 

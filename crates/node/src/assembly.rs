@@ -450,7 +450,7 @@ pub fn endpoint_settings(topology: &Topology, read_mode: ReadMode) -> EndpointSe
         consistency: read_mode,
         weakest_read_mode: topology.weakest_reads_at(read_mode),
         is_test_cluster: topology.test_clock,
-        client_context: topology.client_context.clone(),
+        client_context: topology.emulation.client_context.clone(),
         credentials: match topology.credentials {
             Credentials::Any => AcceptedCredentials::Any,
             Credentials::Declared => AcceptedCredentials::Declared,

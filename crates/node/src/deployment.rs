@@ -4,21 +4,20 @@
 //! files have the same settings, and a flag replaces the setting of its name. A command hands a deployment to another
 //! one as [`flags`](Deployment::flags), or as the [`settings`](Deployment::settings) of a file.
 
+mod emulation;
 mod seed_source;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use humantime::format_duration;
 use keyrum_types::{AccountId, Region};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 
-use crate::switch::Switch;
-
+pub use emulation::{Emulation, Quotas};
 pub use keyrum_server::client_context::ClientCondition;
 pub use seed_source::SeedSource;
 
@@ -27,17 +26,16 @@ pub const DEPLOYMENT: &str = "Deployment";
 /// The heading of the flags that imitate AWS in `--help`.
 pub const EMULATION: &str = "AWS emulation";
 
-/// The maximum of `propagation_delay` and `hold_transient`.
-const SHORT_DURATION_MAX: Duration = Duration::from_secs(300);
-
 /// The name and value of a template's parameter.
 pub type SeedParameter = (String, String);
 
-/// A deployment. A field that is empty, `None` or `false` leaves its setting to a file, or to the default.
-#[derive(Debug, Clone, Default, PartialEq, Args)]
+/// A deployment. A field that is empty or `None` leaves its setting to a file, or to the default.
+#[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Deployment {
     /// Run only these Regions. The first Region receives unsigned requests and manages the identities
     #[arg(long, value_delimiter = ',', value_name = "NAME,...", help_heading = DEPLOYMENT)]
+    #[serde(deserialize_with = "regions")]
     pub regions: Vec<Region>,
     /// Create the keys, aliases, roles, users and policies of a CloudFormation or SAM template, a cdk.out directory, a
     /// Terraform state or plan, an account's export, or a seed file of Keyrum or local-kms, unless they exist. To choose a
@@ -48,50 +46,27 @@ pub struct Deployment {
     /// Set a parameter of the templates in --seed-file, or another value that Keyrum asks for. STACK:NAME applies to one
     /// stack. May be repeated
     #[arg(long = "seed-parameter", value_name = "NAME=VALUE", value_parser = parse_seed_parameter, help_heading = DEPLOYMENT)]
+    #[serde(deserialize_with = "seed_parameters")]
     pub seed_parameters: Vec<SeedParameter>,
     /// Create the accounts, users, roles and access keys in this TOML file, unless they exist. Keyrum verifies the
     /// signatures of these access keys
     #[arg(long, value_name = "FILE", help_heading = DEPLOYMENT)]
     pub identities: Option<PathBuf>,
-    /// Reject unknown roles, principals and AKIA or ASIA access keys in every account, instead of treating them as the
-    /// root user. Except in a simulation, ENFORCE_IAM=1 also sets this
-    #[arg(long, switch(), help_heading = DEPLOYMENT)]
-    pub enforce_iam: Option<bool>,
     /// AWS account of the seed files, and of callers with an undeclared access key. A 12-digit access key ID selects the
     /// account with that number instead [default: 000000000000, or that of a state's or export's keys]
     #[arg(long, value_name = "12 DIGITS", help_heading = DEPLOYMENT)]
+    #[serde(deserialize_with = "account")]
     pub account: Option<AccountId>,
-    /// Emulate the eventual consistency of AWS KMS: reads lag behind writes by up to this duration (0 to 5m), with a
-    /// different lag on each node. Requests with the header `x-keyrum-consistency: linearizable` do not lag [default: 0s]
-    #[arg(long, value_parser = short_wait, value_name = "DURATION", help_heading = EMULATION)]
-    pub propagation_delay: Option<Duration>,
-    /// Apply the propagation delay to writes too, so that a write to a new key can fail with NotFoundException, as on AWS
-    #[arg(long, help_heading = EMULATION)]
-    pub propagation_affects_writes: bool,
-    /// Minimum time (0 to 5m) that keys stay in the Creating and Updating states, that custom key stores stay in
-    /// the CONNECTING and DISCONNECTING states, and that an on-demand rotation is reported as in progress [default: 0s]
-    #[arg(long, value_parser = short_wait, value_name = "DURATION", help_heading = EMULATION)]
-    pub hold_transient: Option<Duration>,
-    /// PEM file with the root certificates to trust for attestation documents in the Recipient parameter. It replaces
-    /// the AWS Nitro Enclaves root certificate
-    #[arg(long, value_name = "FILE", help_heading = EMULATION)]
-    pub attestation_root: Option<PathBuf>,
-    /// Make requests appear to come from a VPC, from an address, over TLS or with MFA, as in
-    /// aws:SourceVpce=vpce-0a1b2c3d. KEY is aws:SourceIp, aws:SecureTransport, or a condition key of VPC endpoints or
-    /// of MFA. May be repeated
-    #[arg(long, value_name = "[REGION:]KEY=VALUE", help_heading = EMULATION)]
-    pub client_context: Vec<ClientCondition>,
-    /// Throttle each account at the default request quotas of AWS KMS. An optional FACTOR, such as 0.1, scales the
-    /// quotas
-    #[arg(long, value_name = "FACTOR", num_args = 0..=1, require_equals = true,
-          default_missing_value = "1", value_parser = parse_factor, help_heading = EMULATION)]
-    pub request_quotas: Option<f64>,
+    /// The behavior of AWS to imitate.
+    #[command(flatten)]
+    #[serde(skip)]
+    pub emulation: Emulation,
 }
 
 impl Deployment {
     /// Returns how much longer a cluster may take to settle, because a key can pass through several held states.
     pub fn hold_allowance(&self) -> Duration {
-        self.hold_transient.unwrap_or_default() * 4
+        self.emulation.hold_transient() * 4
     }
 
     /// Returns the account of the seed files and of undeclared callers.
@@ -107,63 +82,56 @@ impl Deployment {
     /// Returns the files and directories that the deployment names.
     pub fn input_files(&self) -> impl Iterator<Item = &Path> {
         let seeds = self.seed_files.iter().map(|source| &source.path);
-        let files = seeds.chain(&self.identities).chain(&self.attestation_root);
+        let files = seeds.chain(&self.identities).chain(&self.emulation.attestation_root);
         files.map(PathBuf::as_path)
     }
 
     /// Returns the flags that describe this deployment, each as one argument.
     pub fn flags(&self) -> Vec<OsString> {
-        fn each<T: Into<OsString>>(flag: &str, values: impl IntoIterator<Item = T>) -> Vec<OsString> {
-            let join = |value: T| OsString::from_iter([flag.into(), value.into()]);
-            values.into_iter().map(join).collect()
+        let Self { regions, seed_files, seed_parameters: _, identities, account, emulation } = self;
+        let mut flags = Vec::new();
+        if !regions.is_empty() {
+            flags.push(flag("regions", Vec::from_iter(regions.iter().map(Region::as_str)).join(",")));
         }
-        let regions = Vec::from_iter(self.regions.iter().map(Region::as_str)).join(",");
-        [
-            each("--regions=", (!regions.is_empty()).then_some(regions)),
-            each("--seed-file=", self.seed_files.iter().map(SeedSource::to_argument)),
-            each("--seed-parameter=", self.parameter_texts()),
-            each("--identities=", &self.identities),
-            each("--enforce-iam=", self.enforce_iam.map(|is_on| is_on.to_string())),
-            each("--account=", self.account.map(|id| id.to_string())),
-            each("--propagation-delay=", self.propagation_delay.map(duration_text)),
-            each("--propagation-affects-writes", self.propagation_affects_writes.then_some("")),
-            each("--hold-transient=", self.hold_transient.map(duration_text)),
-            each("--attestation-root=", &self.attestation_root),
-            each("--client-context=", self.client_context.iter().map(ClientCondition::to_string)),
-            each("--request-quotas=", self.request_quotas.map(|factor| factor.to_string())),
-        ]
-        .concat()
+        flags.extend(seed_files.iter().map(|source| flag("seed_file", source.to_argument())));
+        flags.extend(self.parameter_texts().map(|text| flag("seed_parameter", text)));
+        flags.extend(identities.iter().map(|file| flag("identities", file)));
+        flags.extend(account.map(|id| flag("account", id.to_string())));
+        flags.extend(emulation.flags());
+        flags
     }
 
-    /// Returns the name and TOML value of each setting that is given. Omits the Regions, which topology and scenario
-    /// files list in different ways.
-    pub fn settings(&self) -> Vec<(&'static str, String)> {
-        let path = |path: &Option<PathBuf>| json!(path.as_deref().map(Path::to_string_lossy));
-        let seeds = self.seed_files.iter().map(SeedSource::to_string);
-        let settings = [
-            ("seed_files", seeds.collect()),
+    /// Returns the key and value of each setting that is given. These JSON values are valid TOML too.
+    pub fn settings(&self) -> Vec<(String, Value)> {
+        let Self { regions, seed_files, seed_parameters: _, identities, account, emulation } = self;
+        let own = [
+            ("regions", regions.iter().map(Region::as_str).collect()),
+            ("seed_files", seed_files.iter().map(SeedSource::to_string).collect()),
             ("seed_parameters", self.parameter_texts().collect()),
-            ("identities", path(&self.identities)),
-            ("enforce_iam", json!(self.enforce_iam)),
-            ("account", json!(self.account.map(|id| id.to_string()))),
-            ("propagation_delay", json!(self.propagation_delay.map(duration_text))),
-            ("propagation_affects_writes", json!(self.propagation_affects_writes)),
-            ("hold_transient", json!(self.hold_transient.map(duration_text))),
-            ("attestation_root", path(&self.attestation_root)),
-            ("client_context", self.client_context.iter().map(ClientCondition::to_string).collect()),
-            ("request_quotas", json!(self.request_quotas.is_some())),
-            ("request_quota_factor", json!(self.request_quotas)),
+            ("identities", json!(identities.as_deref().map(Path::to_string_lossy))),
+            ("account", json!(account.map(|id| id.to_string()))),
         ];
-        let absent = [Value::Null, json!(false), json!([])];
-        let given = settings.into_iter().filter(|(_, value)| !absent.contains(value));
-        // These JSON values are valid TOML too.
-        given.map(|(name, value)| (name, value.to_string())).collect()
+        let given = own.into_iter().filter(|(_, value)| is_given(value));
+        given.map(|(key, value)| (key.to_owned(), value)).chain(emulation.settings()).collect()
     }
 
-    /// Returns the [`settings`](Self::settings) as lines of a TOML table.
+    /// Returns the [`settings`](Self::settings) as lines of a topology file, which has tables for its Regions instead.
     pub fn to_toml(&self) -> String {
-        let settings = self.settings().into_iter();
-        Vec::from_iter(settings.map(|(name, value)| format!("{name} = {value}\n"))).concat()
+        let settings = self.settings().into_iter().filter(|(key, _)| key != "regions");
+        Vec::from_iter(settings.map(|(key, value)| format!("{key} = {value}\n"))).concat()
+    }
+
+    /// Returns this deployment, with the settings of `other` in the place of any that is not given.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            regions: list_or(self.regions, other.regions),
+            seed_files: list_or(self.seed_files, other.seed_files),
+            seed_parameters: list_or(self.seed_parameters, other.seed_parameters),
+            identities: self.identities.or(other.identities),
+            account: self.account.or(other.account),
+            emulation: self.emulation.or(other.emulation),
+        }
     }
 
     fn parameter_texts(&self) -> impl Iterator<Item = String> {
@@ -172,8 +140,27 @@ impl Deployment {
     }
 }
 
-fn duration_text(duration: Duration) -> String {
-    format_duration(duration).to_string()
+/// Returns the argument that gives `value` to the flag of a setting, such as `--hold-transient=2s` for `hold_transient`.
+pub(crate) fn flag(key: &str, value: impl AsRef<OsStr>) -> OsString {
+    let mut argument = OsString::from(format!("--{}=", key.replace('_', "-")));
+    argument.push(value);
+    argument
+}
+
+/// Fails if the file that the setting `key` names does not exist.
+pub fn require_file(key: &str, file: &Path) -> Result<(), String> {
+    match file.metadata() {
+        Ok(_) => Ok(()),
+        Err(cause) => Err(format!("cannot read the `{key}` file {}: {cause}", file.display())),
+    }
+}
+
+fn is_given(value: &Value) -> bool {
+    !value.is_null() && value.as_array().is_none_or(|items| !items.is_empty())
+}
+
+fn list_or<T>(list: Vec<T>, other: Vec<T>) -> Vec<T> {
+    if list.is_empty() { other } else { list }
 }
 
 /// Returns the account of a deployment that names none.
@@ -181,25 +168,18 @@ pub fn default_account() -> AccountId {
     "000000000000".parse().expect("twelve zeros are a valid account ID")
 }
 
-/// Parses a duration from 0 to 5 minutes, such as `30s`.
-pub fn short_wait(text: &str) -> Result<Duration, String> {
-    let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if wait > SHORT_DURATION_MAX {
-        return Err(format!("the duration {text} is too long: the maximum is 5m"));
-    }
-    Ok(wait)
-}
-
-fn parse_factor(text: &str) -> Result<f64, &'static str> {
-    match text.parse::<f64>() {
-        Ok(factor) if factor > 0.0 && factor.is_finite() => Ok(factor),
-        _ => Err("expected a number greater than 0"),
-    }
-}
-
 fn parse_seed_parameter(text: &str) -> Result<SeedParameter, &'static str> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+fn regions<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Region>, D::Error> {
+    let names = Vec::<String>::deserialize(from)?;
+    names.iter().map(|name| name.parse().map_err(de::Error::custom)).collect()
+}
+
+fn account<'de, D: Deserializer<'de>>(from: D) -> Result<Option<AccountId>, D::Error> {
+    String::deserialize(from)?.parse().map(Some).map_err(de::Error::custom)
 }
 
 /// Deserializes a list of `"NAME=VALUE"` strings.

@@ -1,6 +1,7 @@
 //! Rewrites the error messages of the TOML and YAML parsers for the person who wrote the file.
 
 use keyrum_types::text;
+use toml::de::DeTable;
 
 /// Parser messages that are jargon or unhelpful, each with its replacement.
 const REPLACEMENTS: [(&str, &str); 11] = [
@@ -33,6 +34,16 @@ pub fn simplify_message(message: &str, text: &str, line: usize) -> String {
         simplified += &format!(" ({oddity})");
     }
     simplified
+}
+
+/// Returns the byte offset and the message of a TOML error.
+pub(crate) fn locate(error: &toml::de::Error) -> (usize, String) {
+    (error.span().map_or(0, |span| span.start), error.message().replace('\n', ", "))
+}
+
+/// Moves the given keys of `table` to a table of their own. Keys and values keep the positions that errors report.
+pub(crate) fn split_table<'i>(table: &mut DeTable<'i>, keys: &[impl AsRef<str>]) -> DeTable<'i> {
+    keys.iter().filter_map(|key| table.remove_entry(key.as_ref())).collect()
 }
 
 /// Removes the quoted string value from a serde error message, because the value may be a secret.

@@ -1,7 +1,9 @@
 //! Declares a *switch*: a flag that is on, off, or left to the next source of settings.
 
-use clap::Arg;
-use clap::builder::BoolishValueParser;
+use std::ffi::OsString;
+
+use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::{Arg, Command};
 
 /// Lets an `Option<bool>` field be declared as `#[arg(long, switch())]`.
 pub trait Switch {
@@ -22,4 +24,12 @@ impl Switch for Arg {
             .default_missing_value("true")
             .overrides_with(id)
     }
+}
+
+/// Returns the value that the arguments of another command give to a switch, such as `--enforce-iam`.
+pub fn last_value(arguments: &[OsString], flag: &str) -> Option<bool> {
+    arguments.iter().rev().find_map(|argument| match argument.to_str()?.strip_prefix(flag)? {
+        "" => Some(true),
+        rest => BoolishValueParser::new().parse_ref(&Command::default(), None, rest.strip_prefix('=')?.as_ref()).ok(),
+    })
 }

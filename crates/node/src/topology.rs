@@ -15,6 +15,7 @@ use std::time::Duration;
 use keyrum_audit::{AuditSettings, Rotation};
 use keyrum_consensus::{ReadMode, Timing, TimingError};
 use keyrum_endpoint::console::ConsoleHandler;
+use keyrum_endpoint::forward::localstack_enforces_iam;
 use keyrum_peers::SimulatedLink;
 use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::http::WebOrigin;
@@ -22,6 +23,7 @@ use keyrum_types::{AccountId, NodeId, Region, text};
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 use toml::Spanned;
+use toml::de::DeTable;
 
 mod address;
 mod flags;
@@ -31,7 +33,7 @@ mod multi_host;
 mod node_list;
 mod protections;
 
-use crate::deployment::{ClientCondition, SeedParameter, SeedSource, default_account, seed_parameters, short_wait};
+use crate::deployment::{Emulation, SeedParameter, SeedSource, default_account, seed_parameters};
 use crate::key_stores::KeyStoresPlan;
 use crate::parse_errors;
 use link::LinkPlan;
@@ -63,10 +65,6 @@ pub struct Topology {
     /// Which access keys the cluster accepts. `"declared"` requires `identities`.
     #[serde(default)]
     pub credentials: Credentials,
-    /// Enforces every account, as `keyrum dev --enforce-iam` does. `ENFORCE_IAM=1` in a node's environment also sets
-    /// this.
-    #[serde(default)]
-    pub enforce_iam: bool,
     /// Confirms that anyone who can reach a node over the network may use and delete every key. A cluster with nodes on
     /// several hosts accepts `credentials = "any"` only if this is `true`.
     #[serde(default)]
@@ -105,26 +103,9 @@ pub struct Topology {
     /// are rejected. Clients that are not browsers are unaffected.
     #[serde(default, deserialize_with = "origins")]
     pub allow_origins: Vec<WebOrigin>,
-    /// The longest time for which `"eventual"` reads may miss a write, from `"0s"` to `"5m"`. Each node lags by a
-    /// different amount.
-    #[serde(default, deserialize_with = "wait")]
-    pub propagation_delay: Duration,
-    /// Whether `propagation_delay` hides earlier writes from writes too, so that a write to a new key can fail with
-    /// NotFoundException, as on AWS.
-    #[serde(default)]
-    pub propagation_affects_writes: bool,
-    /// The minimum time for which a multi-Region key stays in the state Creating or Updating, and a custom key store in
-    /// CONNECTING or DISCONNECTING. The range is `"0s"` to `"5m"`.
-    #[serde(default, deserialize_with = "wait")]
-    pub hold_transient: Duration,
-    /// A PEM file with the root certificates for the attestation documents in `Recipient` parameters. A node reads the
-    /// file when it starts. Default: the AWS Nitro Enclaves root.
-    #[serde(default)]
-    pub attestation_root: Option<PathBuf>,
-    /// The condition keys that say where clients are, each written as for `--client-context`. It requires
-    /// `credentials = "any"`.
-    #[serde(default)]
-    pub client_context: Vec<ClientCondition>,
+    /// The behavior of AWS to imitate, whose settings are keys of this table.
+    #[serde(skip)]
+    pub emulation: Emulation,
     /// The external key store (XKS) proxies and HSMs that custom key stores may connect to.
     #[serde(default)]
     pub key_stores: KeyStoresPlan,
@@ -140,12 +121,6 @@ pub struct Topology {
     /// Whether `keyrum dev` or `keyrum cluster up` runs the nodes.
     #[serde(skip)]
     pub is_supervised: bool,
-    /// Throttles each account at the default request quotas of AWS KMS.
-    #[serde(default)]
-    pub request_quotas: bool,
-    /// The factor by which `request_quotas` multiplies the AWS quotas. It must be greater than 0.
-    #[serde(default = "default_request_quota_factor")]
-    pub request_quota_factor: f64,
     /// Enables audit records in CloudTrail's format. Without this table, no records are written.
     #[serde(default)]
     pub audit: Option<AuditPlan>,
@@ -311,7 +286,7 @@ pub enum TopologyError {
 impl Topology {
     /// Returns whether clients can observe a seed file's replicas in the Creating state.
     pub fn holds_seeded_replicas(&self) -> bool {
-        !self.hold_transient.is_zero() && self.required_waits.is_none()
+        !self.emulation.hold_transient().is_zero() && self.required_waits.is_none()
     }
 
     /// Reads and checks a topology file.
@@ -342,15 +317,30 @@ impl Topology {
             line: location.line(text),
             what: problem,
         };
-        let topology: Self = toml::from_str(text).map_err(|error| {
-            let offset = error.span().map_or(0, |span| span.start);
+        let topology = Self::from_toml(text).map_err(|error| {
+            let (offset, message) = parse_errors::locate(&error);
             let location = ErrorLocation::Offset(offset);
             let line = location.line(text).unwrap_or(1);
-            let problem = parse_errors::simplify_message(&error.message().replace('\n', ", "), text, line);
-            invalid(location, problem)
+            let message = Emulation::complete_key_list(&message);
+            invalid(location, parse_errors::simplify_message(&message, text, line))
         })?;
         topology.check().map_err(|(location, problem)| invalid(location, problem))?;
         Ok(topology)
+    }
+
+    fn from_toml(text: &str) -> Result<Self, toml::de::Error> {
+        let mut table = DeTable::parse(text)?;
+        let emulation = Emulation::take_from(table.get_mut())?;
+        Ok(Self { emulation, ..Self::deserialize(toml::Deserializer::from(table))? })
+    }
+
+    /// Returns whether every account is enforced. Only a test cluster's setting can override `ENFORCE_IAM=1`.
+    pub fn enforces_iam(&self) -> bool {
+        match self.emulation.enforce_iam {
+            Some(true) => true,
+            Some(false) if self.test_clock => false,
+            _ => localstack_enforces_iam(),
+        }
     }
 
     /// Returns the topology for `keyrum dev`: the given Regions and nodes, with all node ports chosen automatically.
@@ -371,7 +361,7 @@ impl Topology {
             bind,
             account,
             credentials: Credentials::Any,
-            enforce_iam: false,
+            emulation: Emulation::default(),
             anybody_on_the_network: false,
             identities: None,
             seed_files: Vec::new(),
@@ -382,18 +372,11 @@ impl Topology {
             reads: None,
             weakest_reads: None,
             allow_origins: Vec::new(),
-            propagation_delay: Duration::ZERO,
-            propagation_affects_writes: false,
-            hold_transient: Duration::ZERO,
-            attestation_root: None,
-            client_context: Vec::new(),
             key_stores: KeyStoresPlan::default(),
             console: None,
             custom_tags: false,
             required_waits: None,
             is_supervised: true,
-            request_quotas: false,
-            request_quota_factor: default_request_quota_factor(),
             audit: None,
             history: HistoryLimit::default(),
             snapshot_entries: DEFAULT_SNAPSHOT_ENTRIES,
@@ -435,7 +418,9 @@ impl Topology {
     pub fn weakest_reads_at(&self, port_default: ReadMode) -> ReadMode {
         match self.weakest_reads {
             Some(weakest) => weakest,
-            None if self.credentials == Credentials::Any || !self.propagation_delay.is_zero() => ReadMode::Eventual,
+            None if self.credentials == Credentials::Any || !self.emulation.propagation_delay().is_zero() => {
+                ReadMode::Eventual
+            }
             None => ReadMode::Lease.max(self.reads()).max(port_default),
         }
     }
@@ -443,7 +428,7 @@ impl Topology {
     /// Returns the read mode for requests that do not select one. With a propagation delay, the default is `eventual`,
     /// because other modes would hide the delay.
     pub fn reads(&self) -> ReadMode {
-        self.reads.unwrap_or(match self.propagation_delay {
+        self.reads.unwrap_or(match self.emulation.propagation_delay() {
             Duration::ZERO => ReadMode::Linearizable,
             _ => ReadMode::Eventual,
         })
@@ -474,11 +459,8 @@ impl Topology {
 
     /// Fails if a default read mode is weaker than `weakest_reads`, or if there is no delay to apply to writes.
     fn check_reads(&self) -> Result<(), (ErrorLocation, String)> {
-        if self.propagation_affects_writes && self.propagation_delay.is_zero() {
-            let message =
-                "propagation_affects_writes has no effect without a propagation delay: set one, or remove this";
-            return Err((ErrorLocation::Field("propagation_affects_writes"), message.to_owned()));
-        }
+        let no_delay = |problem: &str| (ErrorLocation::Field("propagation_affects_writes"), problem.to_owned());
+        self.emulation.check_delay().map_err(no_delay)?;
 
         let Some(weakest) = self.weakest_reads else {
             return Ok(());
@@ -487,7 +469,7 @@ impl Topology {
         let mut nodes = nodes.map(|node| (node.get_ref().reads, ErrorLocation::Offset(node.span().start)));
         // `ReadMode` is ordered from strongest to weakest, so a greater mode is weaker.
         let weaker_node = nodes.find(|(reads, _)| reads.is_some_and(|reads| reads > weakest));
-        let delayed = self.reads.is_none() && self.propagation_delay > Duration::ZERO;
+        let delayed = self.reads.is_none() && self.emulation.propagation_delay() > Duration::ZERO;
         // Report a node's own default first, and otherwise the cluster's default.
         let (reads, location, qualifier) = match weaker_node {
             Some((Some(reads), location)) => (reads, location, ""),
@@ -513,13 +495,6 @@ impl Topology {
         if self.regions.is_empty() {
             return Err((ErrorLocation::Field("region"), "a cluster must have at least one Region".to_owned()));
         }
-        let factor = self.request_quota_factor;
-        if !factor.is_finite() || factor <= 0.0 {
-            return Err((
-                ErrorLocation::Field("request_quota_factor"),
-                "request_quota_factor must be greater than 0".to_owned(),
-            ));
-        }
         if self.snapshot_entries == 0 {
             return Err((ErrorLocation::Field("snapshot_entries"), "snapshot_entries must be at least 1".to_owned()));
         }
@@ -532,7 +507,7 @@ impl Topology {
                     .to_owned(),
             ));
         }
-        if self.credentials == Credentials::Declared && !self.client_context.is_empty() {
+        if self.credentials == Credentials::Declared && !self.emulation.client_context.is_empty() {
             let message = "client_context lets every caller pass conditions that nothing has verified, so only a test \
                            cluster can have it: remove it, or set credentials = \"any\"";
             return Err((ErrorLocation::Field("client_context"), message.to_owned()));
@@ -633,10 +608,6 @@ fn origins<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<WebOrigin>, D::Erro
     origins.collect::<Result<_, _>>().map_err(de::Error::custom)
 }
 
-fn default_request_quota_factor() -> f64 {
-    1.0
-}
-
 fn default_port() -> u16 {
     DEFAULT_PORT
 }
@@ -652,11 +623,6 @@ pub fn localhost() -> Address {
 
 fn default_snapshot_entries() -> u64 {
     DEFAULT_SNAPSHOT_ENTRIES
-}
-
-/// Deserializes a duration from 0 to 5 minutes.
-pub fn wait<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    short_wait(&String::deserialize(from)?).map_err(de::Error::custom)
 }
 
 /// Deserializes a duration such as `200ms` for an optional field.

@@ -92,7 +92,7 @@ impl Program {
             proxy = proxy.with_default_read_mode(mode);
         }
         let deployment = topology.deployment();
-        if deployment.request_quotas.is_some() {
+        if deployment.emulation.quota_factor().is_some() {
             proxy = proxy.with_single_node_routing();
         }
         let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data_dir.clone())));

@@ -14,8 +14,9 @@ use crate::source::{self, Definition, SourceFile, SourceTree};
 
 /// The types that appear in a file as a single value. Each row has the Rust name, the name on the page, and the
 /// `Default` value or an empty string.
-const SCALARS: [(&str, &str, &str); 28] = [
+const SCALARS: [(&str, &str, &str); 29] = [
     ("bool", "boolean", "false"),
+    ("Quotas", "boolean", ""),
     ("u16", "integer", "0"),
     ("u32", "integer", "0"),
     ("u64", "integer", "0"),
@@ -101,8 +102,7 @@ impl<'s> Schema<'s> {
             let heading = self.heading(item).expect("a pending struct has a heading");
             text += &format!("### {heading}\n\n");
             text += &paragraph(&source::doc(&item.attrs, file, &item.ident.to_string()));
-            let fields = item.fields.iter();
-            let rows: Vec<_> = fields.filter_map(|field| self.row(file, item, field, &path)).collect();
+            let rows = self.rows(file, item, &path);
             text += &table(&["Field", "Type", "Default", "Description"], &rows);
         }
         text
@@ -121,6 +121,20 @@ impl<'s> Schema<'s> {
         let mut headings = self.headings.iter();
         let entry = headings.find(|(known, _)| std::ptr::eq(*known, item));
         entry.map(|(_, heading)| heading.clone())
+    }
+
+    /// Returns the table rows of a struct. A field of the type `Emulation` stands for the fields of that type.
+    fn rows(&mut self, file: &'s SourceFile, item: &ItemStruct, path: &str) -> Vec<Vec<String>> {
+        let mut rows = Vec::new();
+        for field in &item.fields {
+            if name_and_arguments(&field.ty).0 == "Emulation"
+                && let Definition { file, item: Item::Struct(embedded) } = self.source.resolve("Emulation", file)
+            {
+                rows.extend(self.rows(file, embedded, path));
+            }
+            rows.extend(self.row(file, item, field, path));
+        }
+        rows
     }
 
     /// Returns the table row of a field, or `None` if files do not have the field.

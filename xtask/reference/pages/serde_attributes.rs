@@ -6,7 +6,7 @@ use syn::{Attribute, Ident, LitStr, Token};
 pub(crate) struct SerdeOptions(Vec<(String, String)>);
 
 /// The options that the generator supports, or that do not change the file format.
-const SUPPORTED: [&str; 10] = [
+const SUPPORTED: [&str; 11] = [
     "alias",
     "default",
     "deny_unknown_fields",
@@ -14,6 +14,7 @@ const SUPPORTED: [&str; 10] = [
     "expecting",
     "rename",
     "rename_all",
+    "serialize_with",
     "skip",
     "skip_serializing_if",
     "untagged",

@@ -193,7 +193,7 @@ impl NodeHost for InProcessHost {
     /// Makes past writes visible at once, if the topology delays them to emulate eventual consistency.
     fn end_propagation_delay(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if self.topology.propagation_delay.is_zero() {
+            if self.topology.emulation.propagation_delay().is_zero() {
                 return;
             }
             for (_, service) in self.services() {

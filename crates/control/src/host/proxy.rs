@@ -98,7 +98,7 @@ impl ProxyEndpoint {
         };
         // Each node enforces request quotas separately, so a quota holds only if one node receives all of a Region's
         // requests.
-        let proxy = if topology.request_quotas { proxy.with_single_node_routing() } else { proxy };
+        let proxy = if topology.emulation.quota_factor().is_some() { proxy.with_single_node_routing() } else { proxy };
 
         Server::start(world, &addr.to_string(), proxy, api_options(topology, tls))
             .await

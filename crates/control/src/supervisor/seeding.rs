@@ -47,8 +47,8 @@ impl Supervisor {
         let data_dir = DataDir::read(&root)?;
         let (mut topology, unlock) = self.host.startup_config()?;
         // Nobody can observe these delays yet.
-        topology.hold_transient = Duration::ZERO;
-        topology.propagation_delay = Duration::ZERO;
+        topology.emulation.hold_transient = None;
+        topology.emulation.propagation_delay = None;
         if topology.test_clock {
             topology.key_stores.mocks = MockKeyStores::start(&self.world, &root).await?;
         }

@@ -216,7 +216,7 @@ mod tests {
         assert!(parsed.bind.is_unspecified() && parsed.is_ephemeral());
         assert_eq!(parsed.allow_origin.len(), 2);
         assert_eq!(parsed.init, [Path::new("b"), Path::new("a")]);
-        assert_eq!(parsed.deployment.request_quotas, Some(0.5));
+        assert_eq!(parsed.deployment.emulation.quota_factor(), Some(0.5));
         // A flag overrides its own variable.
         assert_eq!(dev("keyrum dev --port 1", &[ports]).ports(), [1]);
         assert_eq!(dev("keyrum dev --port=1", &[ports]).ports(), [1]);

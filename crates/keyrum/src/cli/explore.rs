@@ -11,7 +11,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_explorer::{CRYPTOGRAPHIC, CallPattern, ExploreOptions, Fault};
 use keyrum_node::deployment::Deployment;
-use keyrum_node::switch::Switch;
+use keyrum_node::switch::{Switch, last_value};
 
 use super::headings::{CASES, CLUSTER, OUTPUT, RUNS};
 
@@ -140,6 +140,7 @@ impl From<LabExplore> for ExploreOptions {
             json: args.json_file,
             forward: args.forward,
             cluster_flags,
+            enforce_iam: last_value(&args.dev_args, "--enforce-iam").or(args.deployment.emulation.enforce_iam),
             account: args.deployment.account,
             dev_args: args.dev_args,
         }

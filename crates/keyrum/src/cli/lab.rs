@@ -15,7 +15,7 @@ use keyrum_lab::outputs::Outputs;
 use keyrum_lab::scenario::Override;
 use keyrum_lab::summary::Detail;
 use keyrum_lab::sweep::Axis;
-use keyrum_node::deployment::Deployment;
+use keyrum_node::deployment::{DEPLOYMENT, Deployment, EMULATION};
 use keyrum_runner::RunOptions;
 use keyrum_sim::{NODES_MAX, REGIONS_MAX};
 use keyrum_types::{Mechanism, NodeId};
@@ -227,7 +227,7 @@ pub(crate) struct LabSweep {
 }
 
 #[derive(Debug, Args)]
-#[command(mut_group("Deployment", |group| group.requires("without").conflicts_with("print_scenario")))]
+#[command(mut_args(require_mechanism))]
 pub(crate) struct LabCompare {
     /// The safety mechanism to switch off
     #[arg(long, value_parser = mechanism_parser(), value_name = "MECHANISM")]
@@ -400,6 +400,14 @@ impl LabSim {
 
 /// The number of seeds after which a search gives up.
 const SEARCH_SEEDS_MAX: u64 = 1_000;
+
+/// Lets `keyrum lab compare` accept a flag of the deployment only if it runs a comparison.
+fn require_mechanism(flag: clap::Arg) -> clap::Arg {
+    match flag.get_help_heading() {
+        Some(DEPLOYMENT | EMULATION) => flag.requires("without").conflicts_with("print_scenario"),
+        _ => flag,
+    }
+}
 
 /// The maximum length of a simulation in simulated minutes: 60 days, which already takes days to run.
 const MINUTES_MAX: f64 = 86_400.0;

@@ -46,7 +46,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let world = World::real();
     let Plan { topology, text, contents } = load_plan(&args)?;
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
-    let _ = attestation_roots(topology.attestation_root.as_deref())?;
+    let _ = attestation_roots(topology.emulation.attestation_root.as_deref())?;
     let _ = topology.key_stores.load_backends()?;
 
     let data_dir = prepare_data_dir(&args, &world, &topology, &text)?;

@@ -33,7 +33,7 @@ use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_crypto::Unlock;
 use keyrum_endpoint::api_faults::{ApiFaults, CallFilter};
-use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
+use keyrum_endpoint::forward::Upstream;
 use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
 use keyrum_node::assembly::{NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings};
 use keyrum_node::data::{DataDir, UnlistedRegions};
@@ -147,7 +147,7 @@ pub(crate) async fn with_private_cluster<T>(
     layout.contents.summary = SummaryOutput::Discard;
     let (mut topology, _) = build_topology(&args, &layout)?;
     // `work` examines the result of the deployment, not its progress.
-    topology.hold_transient = std::time::Duration::ZERO;
+    topology.emulation.hold_transient = None;
     topology.required_waits = None;
 
     let temp_dir = create_temp_dir(&args)?.expect("the cluster is ephemeral");
@@ -189,18 +189,17 @@ fn check_stdin_flags(args: &cli::Dev) -> Result<(), Failure> {
 fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<Tls>), Failure> {
     let port = args.ports()[0];
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
-    topology.emulate(&args.deployment);
-    let has_no_hold = args.deployment.hold_transient.is_some_and(|hold| hold.is_zero());
+    topology.emulation = args.deployment.emulation.clone();
+    let has_no_hold = args.deployment.emulation.hold_transient.is_some_and(|hold| hold.is_zero());
     if args.require_waits.unwrap_or(true) && !has_no_hold {
         topology.required_waits = Some(keyrum_service::RequiredWaits::default());
     }
-    topology.enforce_iam |= localstack_enforces_iam();
     topology.set_timing(keyrum_consensus::Timing::new(args.heartbeat, args.election_timeout)?);
     topology.allow_origins = args.allow_origin.clone();
     topology.set_weakest_reads(args.weakest_reads)?;
     topology.key_stores = args.key_stores.to_settings();
     // Validate the attestation roots once here. Otherwise every node would read the file and fail separately.
-    let _ = attestation_roots(topology.attestation_root.as_deref())?;
+    let _ = attestation_roots(topology.emulation.attestation_root.as_deref())?;
     // Let the tags of a CreateKey request choose the key's ID and material, as in LocalStack.
     topology.custom_tags = true;
 
@@ -334,8 +333,9 @@ impl<'a> Assembly<'a> {
             scripts_target: OnceLock::new(),
             upstream: args.forward.clone().map(|url| {
                 let upstream = Upstream::new(url, world.network.clone(), supervisor.data_dir().root());
-                let upstream =
-                    upstream.enforcing_iam(topology.enforce_iam).serving_tagging(args.serve_tagging.unwrap_or(false));
+                let upstream = upstream
+                    .enforcing_iam(topology.enforces_iam())
+                    .serving_tagging(args.serve_tagging.unwrap_or(false));
                 Arc::new(upstream.with_api_faults(self.api_faults.clone()))
             }),
             required_waits: topology.required_waits.clone(),
@@ -374,7 +374,11 @@ impl<'a> Assembly<'a> {
             .with_control(ControlServer::open(cluster))
             .with_console(console);
         // Each node enforces request quotas separately, so send all of a Region's requests to its leader.
-        Arc::new(if topology.request_quotas { endpoint.with_leader_only_routing() } else { endpoint })
+        Arc::new(if topology.emulation.quota_factor().is_some() {
+            endpoint.with_leader_only_routing()
+        } else {
+            endpoint
+        })
     }
 
     /// Opens the endpoint's ports, and warns if they expose the cluster. Also returns the address of the local-kms

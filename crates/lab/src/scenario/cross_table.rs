@@ -112,17 +112,16 @@ impl Scenario {
         if !self.has_audit() {
             return Err((offset, "`conformance` follows the final audit; add `audit = true`".to_owned()));
         }
-        let deployment = self.topology.deployment();
-        let is_delayed = |delay: Option<Duration>| delay.is_some_and(|delay| !delay.is_zero());
+        let emulation = &self.topology.emulation;
         let unsupported = [
             ("disaster", self.disaster.is_some()),
             ("[[link]]", !self.links.is_empty()),
             ("node_round_trip_ms", self.topology.node_round_trip_ms > 0),
-            ("enforce_iam", deployment.enforce_iam == Some(true)),
-            ("client_context", !deployment.client_context.is_empty()),
-            ("hold_transient", is_delayed(deployment.hold_transient)),
-            ("propagation_delay", is_delayed(deployment.propagation_delay)),
-            ("request_quotas", deployment.request_quotas.is_some()),
+            ("enforce_iam", emulation.enforce_iam == Some(true)),
+            ("client_context", !emulation.client_context.is_empty()),
+            ("hold_transient", !emulation.hold_transient().is_zero()),
+            ("propagation_delay", !emulation.propagation_delay().is_zero()),
+            ("request_quotas", emulation.quota_factor().is_some()),
         ];
         match unsupported.into_iter().find(|(_, is_set)| *is_set) {
             Some((name, _)) => Err((offset, format!("the reference models do not allow for `{name}`; remove one"))),

@@ -55,6 +55,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use keyrum_node::deployment::Emulation;
 use keyrum_node::topology::link::LinkPlan;
 use keyrum_types::{Mechanism, text};
 use serde::Deserialize;
@@ -342,7 +343,7 @@ impl Scenario {
         };
         let malformed = |error: toml::de::Error| {
             let offset = error.span().map(|span| span.start);
-            let mut message = error.message().replace('\n', ", ");
+            let mut message = Emulation::complete_key_list(&error.message().replace('\n', ", "));
             if message.starts_with("unknown field `script`") {
                 message = "`script` must come before the first [table] of the file".to_owned();
             }
@@ -361,7 +362,9 @@ impl Scenario {
             setting.apply(table.get_mut()).map_err(|message| invalid(None, message))?;
         }
         overrides::remove_zero_faults(table.get_mut(), overrides);
+        let emulation = topology::take_emulation(table.get_mut());
         let mut scenario = Self::deserialize(toml::Deserializer::from(table)).map_err(malformed)?;
+        scenario.topology.emulation = emulation.map_err(|(offset, message)| invalid(Some(offset), message))?;
         scenario.overrides = overrides.to_vec();
         // The text decides, because the runs of a batch read a copy.
         scenario.is_changed_built_in = !overrides.is_empty() && catalog::entries().any(|entry| entry.text == text);

@@ -8,7 +8,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use keyrum_node::deployment::Deployment;
-use keyrum_types::Region;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
@@ -79,10 +78,7 @@ impl fmt::Display for Override {
 impl Override {
     /// Returns the settings that a deployment's flags stand for, followed by `others`.
     pub fn with_deployment(deployment: &Deployment, others: &[Self]) -> Vec<Self> {
-        let names = Vec::from_iter(deployment.regions.iter().map(Region::as_str));
-        let regions = (!names.is_empty()).then(|| ("regions", serde_json::json!(names).to_string()));
-        let settings = regions.into_iter().chain(deployment.settings());
-        let settings = settings.map(|(name, value)| Self { name: name.to_owned(), value });
+        let settings = deployment.settings().into_iter().map(|(name, value)| Self { name, value: value.to_string() });
         settings.chain(others.iter().cloned()).collect()
     }
 

@@ -3,18 +3,19 @@
 //! For example, `regions = 2` and `nodes = 3` select us-east-1 and eu-west-1, each with the nodes 1 to 3. The table
 //! also has the Raft timing, and the *deployment*: the keys, identities and settings that `keyrum dev` takes as flags.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use keyrum_consensus::{Timing, TimingError};
 use keyrum_node::deployment::{
-    ClientCondition, Deployment, SeedParameter, SeedSource, default_account, seed_parameters,
+    Deployment, Emulation, SeedParameter, SeedSource, default_account, require_file, seed_parameters,
 };
-use keyrum_node::topology::{from_text, link, wait};
+use keyrum_node::topology::{from_text, link};
 use keyrum_types::{AccountId, NodeId, Region};
 use serde::Deserialize;
 use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 use super::NodeChoice;
 use super::{REGIONS, ValidationError, time};
@@ -41,13 +42,6 @@ pub struct Topology {
     /// otherwise as in a topology file.
     #[serde(default)]
     snapshot_every: Option<Spanned<u64>>,
-    /// The longest time for which `"eventual"` reads may miss a write, up to `"5m"`. Each node lags by a different amount.
-    #[serde(default, deserialize_with = "wait")]
-    pub propagation_delay: Duration,
-    /// The minimum time for which a multi-Region key stays in the state Creating or Updating, and a custom key store in
-    /// CONNECTING or DISCONNECTING. The range is `"0s"` to `"5m"`.
-    #[serde(default, deserialize_with = "wait")]
-    pub hold_transient: Duration,
     /// The round-trip time between the nodes of each Region, from 0 to 400 milliseconds. It is added to the 2 to 20 ms
     /// that a round trip takes in a simulation anyway.
     #[serde(default, deserialize_with = "link::round_trip_ms")]
@@ -66,27 +60,12 @@ pub struct Topology {
     /// The parameters of the templates, each as `"NAME=VALUE"`.
     #[serde(default, deserialize_with = "seed_parameters")]
     seed_parameters: Vec<SeedParameter>,
-    /// Enforces every account, as `--enforce-iam` does.
-    #[serde(default)]
-    enforce_iam: bool,
     /// The AWS account of the seed files, of the workloads, and of callers that name none.
     #[serde(default = "default_account", deserialize_with = "from_text")]
     account: AccountId,
-    /// Whether `propagation_delay` hides earlier writes from writes too.
-    #[serde(default)]
-    propagation_affects_writes: bool,
-    /// A PEM file with the root certificates for attestation documents. Default: the AWS Nitro Enclaves root.
-    #[serde(default)]
-    attestation_root: Option<Spanned<PathBuf>>,
-    /// The condition keys that say where clients are, each written as for `--client-context`.
-    #[serde(default)]
-    client_context: Vec<ClientCondition>,
-    /// Throttles each account at the default request quotas of AWS KMS.
-    #[serde(default)]
-    request_quotas: bool,
-    /// The factor by which `request_quotas` multiplies the AWS quotas. It must be greater than 0. Default: `1`.
-    #[serde(default)]
-    request_quota_factor: Option<Spanned<f64>>,
+    /// The behavior of AWS to imitate, whose settings are keys of this table.
+    #[serde(skip)]
+    pub(super) emulation: Emulation,
     /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
     /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
     #[serde(default)]
@@ -150,7 +129,7 @@ impl Topology {
     /// Returns the read mode of clients that specify none, or `None` if it is the nodes' default. As under
     /// `keyrum dev`, a propagation delay makes `eventual` the default.
     pub fn default_reads(&self) -> Option<ReadMode> {
-        (!self.propagation_delay.is_zero()).then_some(ReadMode::Eventual)
+        (!self.emulation.propagation_delay().is_zero()).then_some(ReadMode::Eventual)
     }
 
     /// Checks that `node` selects one of a Region's initial nodes.
@@ -165,47 +144,28 @@ impl Topology {
 
     /// Returns the deployment that this table describes.
     pub fn deployment(&self) -> Deployment {
-        let path = |file: &Option<Spanned<PathBuf>>| file.clone().map(Spanned::into_inner);
         let seeds = self.seed.iter().chain(&self.seed_files).cloned();
-        let factor = self.request_quota_factor.clone().map_or(1.0, Spanned::into_inner);
         let region = |name: &String| name.parse().expect("the names were validated when the scenario was parsed");
 
         Deployment {
             regions: self.regions().iter().map(region).collect(),
             seed_files: seeds.map(Spanned::into_inner).collect(),
             seed_parameters: self.seed_parameters.clone(),
-            identities: path(&self.identities),
-            enforce_iam: self.enforce_iam.then_some(true),
+            identities: self.identities.clone().map(Spanned::into_inner),
             account: Some(self.account),
-            propagation_delay: Some(self.propagation_delay),
-            propagation_affects_writes: self.propagation_affects_writes,
-            hold_transient: Some(self.hold_transient),
-            attestation_root: path(&self.attestation_root),
-            client_context: self.client_context.clone(),
-            request_quotas: self.request_quotas.then_some(factor),
+            emulation: self.emulation.clone(),
         }
     }
 
-    /// Checks that the deployment's files exist, and that its quota factor has an effect.
-    fn check_deployment(&self) -> Result<(), ValidationError> {
-        let seeds = self.seed.iter().chain(&self.seed_files);
-        let mut files = Vec::from_iter(seeds.map(|seed| ("seed", seed.span(), &seed.get_ref().path)));
-        for (name, file) in [("identities", &self.identities), ("attestation_root", &self.attestation_root)] {
-            files.extend(file.as_ref().map(|file| (name, file.span(), file.get_ref())));
+    /// Checks that the seed files and the identity file exist.
+    fn check_files(&self) -> Result<(), ValidationError> {
+        for seed in self.seed.iter().chain(&self.seed_files) {
+            require_file("seed", &seed.get_ref().path).map_err(|problem| (seed.span().start, problem))?;
         }
-        for (name, span, file) in files {
-            std::fs::metadata(file)
-                .map_err(|cause| (span.start, format!("cannot read the `{name}` file {}: {cause}", file.display())))?;
+        if let Some(file) = &self.identities {
+            require_file("identities", file.get_ref()).map_err(|problem| (file.span().start, problem))?;
         }
-
-        let is_usable = |factor: f64| self.request_quotas && factor > 0.0 && factor.is_finite();
-        match &self.request_quota_factor {
-            Some(factor) if !is_usable(*factor.get_ref()) => {
-                let message = "`request_quota_factor` must be greater than 0, and requires `request_quotas = true`";
-                Err((factor.span().start, message.to_owned()))
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Returns the Raft timing, or an error at the position of the invalid setting.
@@ -222,7 +182,7 @@ impl Topology {
 
     /// Validates the whole table.
     pub(super) fn check(&self) -> Result<(), ValidationError> {
-        self.check_deployment()?;
+        self.check_files()?;
         self.checked_timing()?;
 
         let offset = self.regions.span().start;
@@ -263,23 +223,24 @@ impl Default for Topology {
             regions: all_regions(),
             nodes: three(),
             snapshot_every: None,
-            propagation_delay: Duration::ZERO,
-            hold_transient: Duration::ZERO,
             node_round_trip_ms: 0,
             seed_parameters: Vec::new(),
             identities: None,
             seed: None,
             seed_files: Vec::new(),
-            enforce_iam: false,
+            emulation: Emulation::default(),
             account: default_account(),
-            propagation_affects_writes: false,
-            attestation_root: None,
-            client_context: Vec::new(),
-            request_quotas: false,
-            request_quota_factor: None,
             heartbeat: None,
             election_timeout: None,
         }
+    }
+}
+
+/// Removes the emulation's settings from the `[topology]` table of a parsed file, and checks them.
+pub(super) fn take_emulation(root: &mut DeTable<'_>) -> Result<Emulation, ValidationError> {
+    match root.get_mut("topology").map(Spanned::get_mut) {
+        Some(DeValue::Table(table)) => Emulation::take_checked_from(table, Path::new("")),
+        _ => Ok(Emulation::default()),
     }
 }
 

@@ -128,7 +128,7 @@ impl ClusterMap {
 
     /// Tells the clients which of AWS's behavior the cluster emulates.
     pub fn adopt(&self, deployment: &Deployment) {
-        self.has_quotas.set(deployment.request_quotas.is_some());
+        self.has_quotas.set(deployment.emulation.quota_factor().is_some());
         self.hold_allowance.set(deployment.hold_allowance());
     }
 

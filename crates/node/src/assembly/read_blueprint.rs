@@ -7,14 +7,10 @@ use std::sync::Arc;
 use keyrum_audit::AuditTarget;
 use keyrum_consensus::GroupConfig;
 use keyrum_crypto::{DomainKeyFile, RegionKey, RegionPublicKey, Unlock};
-use keyrum_endpoint::forward::localstack_enforces_iam;
 use keyrum_peers::{NodeName, TlsCredentials};
 use keyrum_runtime::World;
 use keyrum_server::http::{Options, ProxyToken, Tls};
-use keyrum_service::{
-    AttestationRoots, DiscoveredRegions, KeyStoreBackends, RemoteRegionConfig, RequestQuotas, Settings,
-};
-use keyrum_state::Enforcement;
+use keyrum_service::{AttestationRoots, DiscoveredRegions, KeyStoreBackends, RemoteRegionConfig, Settings};
 use keyrum_types::Region;
 
 use super::blueprint::Blueprint;
@@ -63,7 +59,7 @@ pub(super) fn read(
         key_file: data_dir.domain_key_file(&name.region),
         group: node.group_config(),
         links: files.links.with_simulated_latency(topology.simulated_links(&name.region), world.entropy.clone()),
-        propagation_delay: topology.propagation_delay,
+        propagation_delay: topology.emulation.propagation_delay(),
         remote_regions,
         service,
         audit: audit.map(|plan| AuditTarget::Files(plan.settings())),
@@ -121,9 +117,11 @@ impl<'a> ListedNode<'a> {
     ) -> Settings {
         let data_dir = self.data_dir;
         let topology = self.topology;
+        let mut emulation = topology.emulation.clone();
+        emulation.enforce_iam = Some(topology.enforces_iam());
+
         Settings {
             test_clock: topology.test_clock,
-            hold_transient: topology.hold_transient,
             required_waits: topology.required_waits.clone(),
             attestation_roots: Arc::new(attestation_roots),
             custom_tags: topology.custom_tags,
@@ -131,19 +129,10 @@ impl<'a> ListedNode<'a> {
             identity_home: data_dir.record().regions.first().map(|home| home.name.clone()),
             is_added_region: self.region.is_added_later,
             has_identity_file: topology.identities.is_some(),
-            propagation_affects_writes: topology.propagation_affects_writes,
-            enforcement: if topology.enforce_iam || localstack_enforces_iam() {
-                Enforcement::AllAccounts
-            } else {
-                Enforcement::DeclaredAccounts
-            },
-            request_quotas: topology.request_quotas.then(|| {
-                let factor = topology.request_quota_factor;
-                Arc::new(RequestQuotas::new(&self.name.region, factor))
-            }),
             domain_keys: Some(Arc::new(domain_keys)),
             key_stores: Arc::new(key_stores),
             faults: storage.faults.clone(),
+            ..emulation.service_settings(&self.name.region)
         }
     }
 

@@ -66,7 +66,7 @@ impl StartupFiles {
             region_key,
             pinned,
             links,
-            attestation_roots: attestation_roots(topology.attestation_root.as_deref())?,
+            attestation_roots: attestation_roots(topology.emulation.attestation_root.as_deref())?,
             key_stores: topology.key_stores.load_backends().map_err(NodeError::KeyStores)?,
             tls: api_tls(topology)?,
         })

@@ -34,27 +34,9 @@ impl Topology {
             seed_files: self.seed_files.clone(),
             seed_parameters: self.seed_parameters.clone(),
             identities: self.identities.clone(),
-            enforce_iam: Some(self.enforce_iam),
             account: Some(self.account),
-            propagation_delay: Some(self.propagation_delay),
-            propagation_affects_writes: self.propagation_affects_writes,
-            hold_transient: Some(self.hold_transient),
-            attestation_root: self.attestation_root.clone(),
-            client_context: self.client_context.clone(),
-            request_quotas: self.request_quotas.then_some(self.request_quota_factor),
+            emulation: self.emulation.clone(),
         }
-    }
-
-    /// Adopts a deployment's IAM enforcement and AWS emulation.
-    pub fn emulate(&mut self, deployment: &Deployment) {
-        self.enforce_iam = deployment.enforce_iam == Some(true);
-        self.propagation_delay = deployment.propagation_delay.unwrap_or_default();
-        self.propagation_affects_writes = deployment.propagation_affects_writes;
-        self.hold_transient = deployment.hold_transient.unwrap_or_default();
-        self.attestation_root = deployment.attestation_root.clone();
-        self.client_context = deployment.client_context.clone();
-        self.request_quotas = deployment.request_quotas.is_some();
-        self.request_quota_factor = deployment.request_quotas.unwrap_or(1.0);
     }
 }
 

@@ -62,7 +62,7 @@ fn read_modes_apply_per_cluster_and_per_node() {
             "{settings}"
         );
     }
-    assert_eq!(parse(delay).propagation_delay, Duration::from_secs(30));
+    assert_eq!(parse(delay).emulation.propagation_delay(), Duration::from_secs(30));
     // Both duration settings reject invalid values.
     for field in ["propagation_delay", "hold_transient"] {
         for (value, expected_message) in [

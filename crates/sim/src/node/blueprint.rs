@@ -19,8 +19,7 @@ use keyrum_peers::{Links, NodeName, ProcessDiskScheduler};
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::{Options, ProxyToken};
-use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RequestQuotas, Settings};
-use keyrum_state::Enforcement;
+use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Settings};
 use keyrum_types::{NodeId, Region};
 
 use super::{Machine, secret_entropy};
@@ -86,7 +85,7 @@ impl Machine {
             key_file: "domain-key".into(),
             group,
             links,
-            propagation_delay: self.cluster.deployment.propagation_delay.unwrap_or_default(),
+            propagation_delay: self.cluster.deployment.emulation.propagation_delay(),
             remote_regions,
             service: self.service_settings()?,
             audit: Some(AuditTarget::Memory(self.audit.borrow().clone())),
@@ -110,9 +109,8 @@ impl Machine {
     fn service_settings(&self) -> Result<Settings, String> {
         let deployment = &self.cluster.deployment;
         let key_stores = self.cluster.key_stores.as_ref();
-        let roots = attestation_roots(deployment.attestation_root.as_deref()).map_err(|error| error.to_string())?;
-        // The deployment's `request_quotas` is a factor that scales the quotas.
-        let quotas = |factor| Arc::new(RequestQuotas::new(&self.location.region_name.to_region(), factor));
+        let roots =
+            attestation_roots(deployment.emulation.attestation_root.as_deref()).map_err(|error| error.to_string())?;
         Ok(Settings {
             test_clock: true,
             faults: self.cluster.service_faults.get(self.location.region).cloned(),
@@ -121,16 +119,8 @@ impl Machine {
             // The first Region manages the users and roles of all Regions.
             identity_home: Some(self.cluster.inventory.region(0)),
             is_added_region: self.location.region >= deployment.regions.len(),
-            enforcement: if deployment.enforce_iam == Some(true) {
-                Enforcement::AllAccounts
-            } else {
-                Enforcement::DeclaredAccounts
-            },
-            hold_transient: deployment.hold_transient.unwrap_or_default(),
-            propagation_affects_writes: deployment.propagation_affects_writes,
             attestation_roots: Arc::new(roots),
-            request_quotas: deployment.request_quotas.map(quotas),
-            ..Settings::default()
+            ..deployment.emulation.service_settings(&self.location.region_name.to_region())
         })
     }
 
@@ -142,7 +132,7 @@ impl Machine {
             weakest_read_mode: ReadMode::Eventual,
             is_test_cluster: true,
             credentials: AcceptedCredentials::Any,
-            client_context: self.cluster.deployment.client_context.clone(),
+            client_context: self.cluster.deployment.emulation.client_context.clone(),
         }
     }
 

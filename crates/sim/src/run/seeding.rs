@@ -77,7 +77,7 @@ pub(super) fn deployment_of(options: &SimOptions) -> Deployment {
 /// the clients that call the cluster's endpoint are marked as reading eventually consistent data.
 pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec<Workload> {
     let mut workloads = Workload::standard(regions);
-    let has_delay = !deployment.propagation_delay.unwrap_or_default().is_zero();
+    let has_delay = !deployment.emulation.propagation_delay().is_zero();
     for workload in &mut workloads {
         if has_delay && workload.route == Route::Endpoint {
             workload.reads = Some(ReadMode::Eventual);
@@ -185,12 +185,10 @@ impl Installation {
         let time = SimTime::default();
         let effects = EffectCounts::default();
         let original = &run.machines[0].cluster;
+        let mut deployment = Deployment { account: original.deployment.account, ..Deployment::default() };
+        deployment.emulation.enforce_iam = original.deployment.emulation.enforce_iam;
         let cluster = ClusterContext {
-            deployment: Rc::new(Deployment {
-                account: original.deployment.account,
-                enforce_iam: original.deployment.enforce_iam,
-                ..Deployment::default()
-            }),
+            deployment: Rc::new(deployment),
             scenario: None,
             timing: Timing::default(),
             network: Arc::new(SharedNetwork::new(run.seed, time.clone(), effects.clone(), &original.inventory)),

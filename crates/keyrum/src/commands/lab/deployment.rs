@@ -103,11 +103,11 @@ fn read(deployment: &Deployment) -> Result<InitialContents, Failure> {
         let file = file.display();
         return Err(format!("{file} is not a regular file, and each run must read it; save it to a file").into());
     }
-    if deployment.propagation_affects_writes && deployment.propagation_delay.unwrap_or_default().is_zero() {
+    if deployment.emulation.check_delay().is_err() {
         return Err(
             "--propagation-affects-writes has no effect without a propagation delay; add --propagation-delay".into()
         );
     }
-    let _ = attestation_roots(deployment.attestation_root.as_deref())?;
+    let _ = attestation_roots(deployment.emulation.attestation_root.as_deref())?;
     InitialContents::read_for_any_region(deployment, None, SeedOptions::default())
 }

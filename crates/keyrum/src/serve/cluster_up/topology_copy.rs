@@ -7,6 +7,7 @@ use keyrum_node::data::{DataDir, TOPOLOGY, io_at, store_topology};
 use keyrum_node::deployment::Deployment;
 use keyrum_node::files;
 use keyrum_node::topology::Topology;
+use serde_json::Value;
 
 use super::plan::{GENERATED, without_marker};
 use crate::{Failure, cli};
@@ -16,9 +17,12 @@ fn is_config(copy: &Path, config: Option<&Path>) -> bool {
     config.is_some() && config == copy.canonicalize().ok()
 }
 
-/// Returns the settings of a deployment that the nodes need. The supervisor loads the seed files.
-fn for_nodes(topology: &Topology) -> Deployment {
-    Deployment { seed_files: Vec::new(), seed_parameters: Vec::new(), ..topology.deployment() }
+/// Returns the settings that the nodes need, without those that repeat a default. The supervisor loads the seed files.
+fn for_nodes(topology: &Topology) -> Vec<(String, Value)> {
+    let deployment = Deployment { seed_files: Vec::new(), seed_parameters: Vec::new(), ..topology.deployment() };
+    let mut settings = deployment.settings();
+    settings.retain(|(_, value)| *value != false && *value != "0s");
+    settings
 }
 
 /// Fails if the copy of `topology`, which is `text`, would replace the `--config` file or one that predates the cluster.
