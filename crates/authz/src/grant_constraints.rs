@@ -27,7 +27,7 @@ pub fn key_uses() -> impl Iterator<Item = GrantOperation> {
     GrantOperation::ALL.iter().copied().filter(|action| !matches!(action, CreateGrant | DescribeKey | RetireGrant))
 }
 
-/// Returns a service principal in the regional form in which a grant stores it, such as `sns.us-east-1.amazonaws.com`.
+/// Returns a service principal in its regional form, such as `sns.us-east-1.amazonaws.com`.
 pub fn regional_service_name(region: &Region, name: &str) -> String {
     match name.split_once('.') {
         Some((service, domain @ ("amazonaws.com" | "amazonaws.com.cn"))) => {
@@ -35,6 +35,13 @@ pub fn regional_service_name(region: &Region, name: &str) -> String {
         }
         _ => name.to_owned(),
     }
+}
+
+/// Reverses [`regional_service_name`]. Returns `None` unless `name` is the regional form of another name.
+pub fn global_service_name(region: &Region, name: &str) -> Option<String> {
+    let (service, rest) = name.split_once('.')?;
+    let domain = rest.strip_prefix(region.as_str())?;
+    matches!(domain, ".amazonaws.com" | ".amazonaws.com.cn").then(|| format!("{service}{domain}"))
 }
 
 /// Returns how `requester` matches a grant's principal, which is an ARN or a unique ID, possibly that of a session.

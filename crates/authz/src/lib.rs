@@ -49,8 +49,8 @@ pub use decide::{GrantMatch, IdentitySide, KeyPolicy, ResourceSide, decide, eval
 pub use decision::{Denied, DeniedReason, DeniedResource, Permit, Principal, authorize};
 pub use evidence::{EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence, gather_evidence};
 pub use grant_constraints::{
-    Constraints, allows_child_grant, at_least_as_strict, checks_encryption_context, constraints_met, key_uses,
-    match_grant_principal, regional_service_name,
+    Constraints, allows_child_grant, at_least_as_strict, checks_encryption_context, constraints_met,
+    global_service_name, key_uses, match_grant_principal, regional_service_name,
 };
 pub use legacy_validation::check_policy;
 pub use managed::{VIA_SERVICE, managed_key_allows, managed_key_policy};
@@ -58,7 +58,7 @@ pub use policy::error::MalformedPolicy;
 pub use policy::formatting::format_policy;
 pub use policy::iam_rules::{IamDocument, check_for_iam};
 pub use policy::raw::{Element, RawPolicy, RawStatement, one_or_many};
-pub use policy::rewrite::{normalize_policy, replace_principals};
+pub use policy::rewrite::{has_incomplete_principal, key_policy_size, normalize_policy, replace_principals};
 pub use policy::statement::Statement;
 pub use policy::statement::inspect::matches_wildcards;
 pub use policy::{Policy, PolicyKind, default_policy};

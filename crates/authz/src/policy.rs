@@ -161,6 +161,12 @@ impl Policy {
         (self.statements.iter()).try_for_each(Statement::check_strictly)
     }
 
+    /// Rejects a condition operator in the wrong case, as AWS KMS does. Parsing accepts it, because stored policies may
+    /// have one.
+    pub fn check_operator_case(&self) -> Result<(), MalformedPolicy> {
+        self.statements.iter().try_for_each(Statement::check_operator_case)
+    }
+
     /// Returns whether a principal is the unique ID of a role's session, which builds below feature level 13 cannot
     /// parse.
     pub fn names_session_id(&self) -> bool {

@@ -74,7 +74,7 @@ pub fn members(operation: Operation) -> Members {
         ListAliases => {
             &[(Modeled, "AliasName AliasArn TargetKeyId AliasCount"), PAGE, (CLOCK, "CreationDate LastUpdatedDate")]
         }
-        CreateGrant => &[(Modeled, "GrantId"), (Timeless, "GrantToken")],
+        CreateGrant => &[(Modeled, "GrantId"), (Timeless, "GrantToken KeyOrigin")],
         ListGrants | ListRetirableGrants => &[
             (Modeled, "KeyId GrantId GrantCount"),
             PAGE,
@@ -125,24 +125,26 @@ pub fn members(operation: Operation) -> Members {
             ),
         ],
         Encrypt => &[(Modeled, "KeyId CiphertextBlob"), (Timeless, "EncryptionAlgorithm")],
-        Decrypt => {
-            &[(Modeled, "KeyId"), (Timeless, "Plaintext CiphertextForRecipient EncryptionAlgorithm KeyMaterialId")]
-        }
+        Decrypt => &[
+            (Modeled, "KeyId"),
+            (Timeless, "Plaintext CiphertextForRecipient EncryptionAlgorithm KeyMaterialId KeyOrigin"),
+        ],
         ReEncrypt => &[
             (Modeled, "KeyId SourceKeyId CiphertextBlob DestinationKeyMaterialId"),
             (Timeless, "SourceEncryptionAlgorithm DestinationEncryptionAlgorithm SourceKeyMaterialId"),
+            (Timeless, "SourceKeyOrigin DestinationKeyOrigin"),
         ],
         GenerateDataKey | GenerateDataKeyWithoutPlaintext => {
-            &[(Modeled, "KeyId KeyMaterialId CiphertextBlob"), (Timeless, "Plaintext CiphertextForRecipient")]
+            &[(Modeled, "KeyId KeyMaterialId CiphertextBlob"), (Timeless, "Plaintext CiphertextForRecipient KeyOrigin")]
         }
         GenerateDataKeyPair | GenerateDataKeyPairWithoutPlaintext => &[
             (Modeled, "KeyId KeyMaterialId PrivateKeyCiphertextBlob"),
-            (Timeless, "PrivateKeyPlaintext PublicKey KeyPairSpec CiphertextForRecipient"),
+            (Timeless, "PrivateKeyPlaintext PublicKey KeyPairSpec CiphertextForRecipient KeyOrigin"),
         ],
         GenerateRandom => &[(Timeless, "Plaintext CiphertextForRecipient")],
-        GetPublicKey => &[(Modeled, "KeyId"), (Timeless, "PublicKey"), FIXED_METADATA],
-        Sign | Verify => &[(Modeled, "KeyId"), (Timeless, "Signature SignatureValid SigningAlgorithm")],
-        GenerateMac | VerifyMac => &[(Modeled, "KeyId"), (Timeless, "Mac MacValid MacAlgorithm")],
+        GetPublicKey => &[(Modeled, "KeyId"), (Timeless, "PublicKey KeyOrigin"), FIXED_METADATA],
+        Sign | Verify => &[(Modeled, "KeyId"), (Timeless, "Signature SignatureValid SigningAlgorithm KeyOrigin")],
+        GenerateMac | VerifyMac => &[(Modeled, "KeyId"), (Timeless, "Mac MacValid MacAlgorithm KeyOrigin")],
         DeriveSharedSecret => {
             &[(Modeled, "KeyId"), (Timeless, "SharedSecret CiphertextForRecipient KeyAgreementAlgorithm KeyOrigin")]
         }

@@ -7,9 +7,6 @@ import { copyButton } from './widgets.js';
 /** The pattern of an IAM user's, a role's or a session's ARN. */
 export const PRINCIPAL = 'arn:aws[a-z\\-]*:(iam|sts)::[0-9]{12}:.+';
 
-/** The longest key policy, in bytes. Source: AWS KMS API Reference, PutKeyPolicy. */
-const POLICY_BYTES_MAX = 32_768;
-
 /** Returns why a policy is not JSON, or an empty string. @param {string} text */
 export function jsonError(text) {
   try {
@@ -150,6 +147,5 @@ export function withUser(text, region, metadata, person) {
       same.Principal.AWS = [...list(same.Principal.AWS), statement.Principal.AWS];
     }
   }
-  const indented = JSON.stringify({ ...policy, Statement: own }, null, 2);
-  return new Blob([indented]).size <= POLICY_BYTES_MAX ? indented : JSON.stringify(JSON.parse(indented));
+  return JSON.stringify({ ...policy, Statement: own }, null, 2);
 }

@@ -42,10 +42,14 @@ use document::{Document, Payload};
 /// one in the AWS Nitro Enclaves User Guide, "Verifying the root of trust".
 const AWS_NITRO_ROOT_G1: &[u8] = include_bytes!("attestation/aws-nitro-root-g1.pem");
 
-/// The maximum difference, in either direction, between a document's timestamp and this machine's clock: 5 minutes.
+/// The maximum age of a document, by this machine's clock: 5 minutes.
 ///
 /// Deviation: AWS does not publish the maximum age of a document that AWS KMS accepts.
-const TIMESTAMP_SKEW_MS_MAX: u64 = 5 * 60 * 1000;
+const AGE_MS_MAX: u64 = 5 * 60 * 1000;
+
+/// How far a document's timestamp may be in the future. Source: AWS KMS Developer Guide, "Condition keys for all
+/// attestation types".
+const LEAD_MS_MAX: u64 = 150 * 1000;
 
 /// The trusted root certificates. A document's certificate chain must lead to one of them.
 pub struct AttestationRoots {
@@ -100,7 +104,7 @@ pub enum AttestationError {
     #[error("the document's signature does not verify")]
     WrongSignature,
     /// The document's timestamp is too far in the past or in the future.
-    #[error("the document's timestamp is more than 5 minutes from this server's time")]
+    #[error("the document's timestamp is more than 5 minutes before this server's time, or more than 150 s after it")]
     NotFresh,
     /// The document has no public key to encrypt the response to.
     #[error("the document has no public_key field")]
@@ -116,6 +120,8 @@ pub struct VerifiedAttestation {
     pub module_id: String,
     /// The sender's measurements, which supply the values of the `kms:RecipientAttestation` condition keys.
     pub pcrs: Pcrs,
+    /// The document's age when it was verified, in whole seconds. It is 0 for a timestamp in the future.
+    pub age_seconds: u64,
     key: OaepPublicEncryptingKey,
     key_id: [u8; KEY_ID_BYTES],
 }
@@ -203,7 +209,8 @@ impl AttestationRoots {
         let spki = signer.subject_public_key_info();
         let key = UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, spki.as_ref());
         key.verify(&document.signed_data(), document.signature).map_err(|_| AttestationError::WrongSignature)?;
-        if now.0.abs_diff(payload.timestamp) > TIMESTAMP_SKEW_MS_MAX {
+        let age_ms = now.0.saturating_sub(payload.timestamp);
+        if age_ms > AGE_MS_MAX || payload.timestamp.saturating_sub(now.0) > LEAD_MS_MAX {
             return Err(AttestationError::NotFresh);
         }
 
@@ -220,6 +227,7 @@ impl AttestationRoots {
         Ok(VerifiedAttestation {
             module_id: payload.module_id.to_owned(),
             pcrs: payload.pcrs,
+            age_seconds: age_ms / 1000,
             key: key.ok_or(AttestationError::InvalidPublicKey)?,
             key_id,
         })

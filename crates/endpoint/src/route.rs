@@ -173,8 +173,8 @@ pub(crate) fn post_only() -> ApiError {
 fn unknown_tagging_operation() -> ApiError {
     route_error(
         400,
-        "Keyrum has no tag policies. Of the tagging API, use GetResources, GetTagKeys, GetTagValues, TagResources or \
-         UntagResources.",
+        "Keyrum has no tag policies. Of the tagging API, use GetResources, GetTagKeys, GetTagValues, \
+         ListRequiredTags, TagResources or UntagResources.",
     )
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use keyrum_authz::{NamedPrincipal, PrincipalMatch, default_policy, match_grant_principal, regional_service_name};
+use keyrum_authz::{NamedPrincipal, PrincipalMatch, default_policy, match_grant_principal};
 use keyrum_state::{Caller, GrantPrincipal, Key};
 use keyrum_types::{AccountId, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, key_arn};
 
@@ -174,7 +174,7 @@ impl<'s> RegionalKey<'s> {
                     match_grant_principal(name, &actor.requester(), revised_rules)
                 }
                 GrantPrincipal::Service(name)
-                    if actor.is_service() && *name == regional_service_name(self.region(), &actor.name) =>
+                    if actor.is_service() && self.site.state.names_service(name, &actor.name) =>
                 {
                     PrincipalMatch::Direct
                 }

@@ -18,7 +18,7 @@ pub use search::Search;
 
 /// A request that has passed validation.
 pub enum Request {
-    /// GetResources, GetTagKeys or GetTagValues.
+    /// GetResources, GetTagKeys, GetTagValues or ListRequiredTags.
     Search(Search),
     /// TagResources or UntagResources.
     Change(Change),
@@ -32,6 +32,7 @@ impl Request {
             TaggingOperation::GetResources => Self::Search(Search::resources(input)?),
             TaggingOperation::GetTagKeys => Self::Search(Search::tag_keys(input)),
             TaggingOperation::GetTagValues => Self::Search(Search::tag_values(input)),
+            TaggingOperation::ListRequiredTags => Self::Search(Search::required_tags(input)),
             TaggingOperation::TagResources => Self::Change(Change::tag(input)?),
             TaggingOperation::UntagResources => Self::Change(Change::untag(input)?),
         })

@@ -104,7 +104,7 @@ pub enum ServiceError {
     /// The identifier starts like an ARN, but is not the ARN of a key or an alias. NotFoundException.
     #[error("{text:?} is not the ARN of a key or an alias")]
     MalformedArn {
-        /// The identifier from the request.
+        /// The ARN's service or partition if that is wrong, and otherwise the whole identifier.
         text: String,
     },
     /// The account in the ARN is not a number. AccessDeniedException, as for a key of another account.
@@ -157,8 +157,23 @@ pub enum ServiceError {
         /// The requested spec.
         spec: KeySpec,
     },
-    /// The origin, the custom key store and the external key ID are incompatible.
-    #[error("the origin is not compatible with the given custom key store or external key")]
+    /// The data key pair's spec is available only in other Regions. UnsupportedOperationException.
+    #[error("data key pair spec {spec} is not supported in this Region")]
+    PairSpecNotInRegion {
+        /// The requested spec.
+        spec: KeySpec,
+    },
+    /// The request has the origin EXTERNAL_KEY_STORE, but no external key ID.
+    #[error("the origin requires an external key")]
+    ExternalKeyRequired,
+    /// The request has an external key ID, but another origin.
+    #[error("the origin does not allow an external key")]
+    OriginNotForExternalKey,
+    /// The request has the origin of a custom key store, but names no store.
+    #[error("the origin requires a custom key store")]
+    KeyStoreRequired,
+    /// The request names a custom key store, but has another origin.
+    #[error("the origin is not compatible with the given custom key store")]
     OriginNotForStore,
     /// The waiting period is outside 7 to 30 days.
     #[error("the waiting period before key deletion must be 7 to 30 days")]
@@ -180,7 +195,7 @@ pub enum ServiceError {
     #[error("a ciphertext is required")]
     CiphertextRequired,
     /// The request asks to ignore the ciphertext, but is not a dry run.
-    #[error("DryRunModifiers can be used only with DryRun")]
+    #[error("DryRunModifiers can be specified only with DryRun")]
     IgnoreCiphertextWithoutDryRun,
     /// The encryption context has an empty key or value, or is too long.
     #[error("the encryption context has an empty key or value, or is too large")]
@@ -497,9 +512,12 @@ pub enum ServiceError {
     /// External key stores do not generate random bytes. UnsupportedOperationException.
     #[error("an external key store does not generate random bytes")]
     RandomFromExternalStore,
-    /// A multi-Region key cannot be in a custom key store. UnsupportedOperationException.
+    /// A multi-Region key cannot be in a custom key store. ValidationException.
     #[error("a multi-Region key cannot be in a custom key store")]
-    MultiRegionInStore,
+    MultiRegionInStore {
+        /// The requested origin.
+        origin: Origin,
+    },
 
     // The condition of the node or the Region.
     /// The Region's clock can be advanced only in test clusters.

@@ -68,7 +68,6 @@ pub use operations::import::{EXPIRY_DAYS_MAX, check_external_origin, check_impor
 pub use operations::key_store::{BACKING_KEYS_MAX, KEY_STORES_MAX};
 pub use operations::last_use::KEY_USES_MAX;
 pub use operations::lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
-pub use operations::policy::POLICY_BYTES_MAX;
 pub use operations::rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
 pub use operations::tag::{TAGS_PER_KEY_MAX, is_reserved_tag};
 pub use records::caller::{

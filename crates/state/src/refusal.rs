@@ -63,7 +63,7 @@ pub enum Refusal {
     /// The key would have more than 50 tags.
     #[error("too many tags")]
     TooManyTags,
-    /// The policy is longer than 32,768 bytes.
+    /// Below `Feature::CountedPolicySize`, the policy is longer than 32,768 bytes.
     #[error("the policy has more than {limit} bytes")]
     PolicyTooLong {
         /// The limit, in bytes.
@@ -460,5 +460,13 @@ pub enum Refusal {
     MergeInterrupted {
         /// The Region whose identities were being merged.
         from: Region,
+    },
+    /// The key policy's compact form is too long.
+    #[error("the policy counts as {size} characters, and the limit is {limit}")]
+    PolicyTooLarge {
+        /// The limit, in characters.
+        limit: u32,
+        /// The policy's size, as AWS KMS counts it.
+        size: u32,
     },
 }

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The maximum length of an alias name in characters, including `alias/`. Source: the service model, AliasNameType.
 pub const ALIAS_NAME_CHARS_MAX: usize = 256;
 
+/// The prefix of the aliases of AWS managed keys.
+const AWS_PREFIX: &str = "alias/aws/";
+
 /// A well-formed alias name: `alias/` followed by at least one character from `a-zA-Z0-9/_-`. A reserved name such as
 /// `alias/aws/...` is well-formed, and each operation decides whether to accept it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -43,7 +46,12 @@ impl AliasName {
 
     /// Returns whether the name is in the namespace that is reserved for AWS managed keys.
     pub fn is_aws_reserved(&self) -> bool {
-        self.0.starts_with("alias/aws/")
+        self.0.starts_with(AWS_PREFIX)
+    }
+
+    /// Returns whether the name is in that namespace if case is ignored. Such a name belongs to no AWS managed key.
+    pub fn resembles_aws_reserved(&self) -> bool {
+        self.0.get(..AWS_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(AWS_PREFIX))
     }
 }
 

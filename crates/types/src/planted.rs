@@ -87,7 +87,7 @@ pub enum Bug {
     SlowUnreachableError,
     /// A courier waits for a silent node until its call times out, although another node would respond.
     LateNodeAwaited,
-    /// An on-demand rotation is reported as in progress for only half of the documented time.
+    /// An on-demand rotation is still briefly reported as in progress once its material is current.
     RotationReportedBriefly,
     /// ReplicateKey waits for the number that its message had at first, although a later change has renumbered it.
     ReplicaWaitRenumbered,

@@ -17,6 +17,8 @@ wire_names! {
         TagResources = "TagResources",
         /// Removes tags from several resources.
         UntagResources = "UntagResources",
+        /// Lists the tags that tag policies require.
+        ListRequiredTags = "ListRequiredTags",
     }
 }
 
@@ -24,7 +26,7 @@ impl TaggingOperation {
     /// Returns whether the operation can change the state.
     pub fn is_write(self) -> bool {
         match self {
-            Self::GetResources | Self::GetTagKeys | Self::GetTagValues => false,
+            Self::GetResources | Self::GetTagKeys | Self::GetTagValues | Self::ListRequiredTags => false,
             Self::TagResources | Self::UntagResources => true,
         }
     }

@@ -1,8 +1,9 @@
-//! Checks the whole API against two documents of AWS KMS: the service model and the table of key states. Each check
-//! runs in both protocols, but only the one in JSON is part of the gate.
+//! Checks the whole API against the service model, the table of key states and recorded responses of AWS KMS. Each
+//! check runs in both protocols, but for the first two, only the one in JSON is part of the gate.
 
 mod client;
 mod coverage;
 mod key_states;
 mod prepared_keys;
+mod recorded;
 mod service_model;

@@ -57,6 +57,8 @@ async fn keys_are_found_by_their_tags() {
         assert_eq!(arns_in(&call(url, "GetResources", input.clone()).await), expected, "{input}");
     }
     assert_eq!(call(url, "GetTagValues", json!({ "Key": "team" })).await["TagValues"], json!(["a", "b"]));
+    assert_eq!(call(url, "ListRequiredTags", json!({ "MaxResults": 200 })).await, json!({ "RequiredTags": [] }));
+    assert_eq!(call(url, "ListRequiredTags", json!({ "NextToken": "x" })).await["__type"], "InvalidParameterException");
 
     // A full page has a token even if it is the last one with keys.
     let full = call(url, "GetResources", json!({ "ResourcesPerPage": 2, "PaginationToken": "" })).await;

@@ -87,6 +87,12 @@ pub(crate) struct ConditionOptions {
     pub(crate) is_key_policy: bool,
 }
 
+/// The names of the operators, without a set operator and `IfExists`.
+const OPERATORS: &str = "StringEquals StringNotEquals StringEqualsIgnoreCase StringNotEqualsIgnoreCase StringLike \
+    StringNotLike NumericEquals NumericNotEquals NumericLessThan NumericLessThanEquals NumericGreaterThan \
+    NumericGreaterThanEquals DateEquals DateNotEquals DateLessThan DateLessThanEquals DateGreaterThan \
+    DateGreaterThanEquals Bool BinaryEquals IpAddress NotIpAddress ArnEquals ArnLike ArnNotEquals ArnNotLike Null";
+
 /// Parses a statement's `Condition` element.
 pub(crate) fn parse(value: &Json, options: ConditionOptions) -> Result<Box<[Condition]>, MalformedPolicy> {
     let Json::Object(operators) = value else {
@@ -145,6 +151,16 @@ impl Condition {
             .ok_or_else(unknown)?
             .map_err(|text| invalid_value(&text))?;
         Ok(Self { operator: operator.into(), key: lower_key.into(), set_operator, negated, if_exists, test })
+    }
+
+    /// Rejects an operator that is written in another case than the IAM User Guide's.
+    pub(crate) fn check_operator_case(&self) -> Result<(), MalformedPolicy> {
+        let operator = &*self.operator;
+        let name = operator.trim_prefix("ForAllValues:").trim_prefix("ForAnyValue:").trim_suffix("IfExists");
+        if OPERATORS.split(' ').any(|known| known == name) {
+            return Ok(());
+        }
+        Err(syntax(format!("unknown condition operator {operator}; operators are case-sensitive")))
     }
 
     /// Returns whether the request meets the condition. `deny` is true in a Deny statement, where an undefined result

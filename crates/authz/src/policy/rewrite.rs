@@ -1,14 +1,15 @@
-//! Rewrites a policy's text as AWS does when it stores a policy.
+//! Rewrites and measures a policy's text as AWS does when it stores a policy.
 //!
 //! The results are replicated, so they cannot change without a feature level. A text that is not valid JSON is returned
 //! unchanged.
 
 use std::borrow::Cow;
 
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, ArnParts};
 
 use crate::policy::formatting::compact;
 use crate::policy::json::Json;
+use crate::principal::NamedPrincipal;
 
 /// Returns a policy without whitespace, in which each account ID among the principals is the ARN of the account's root,
 /// and each list of one value is that value. `Statement` stays a list.
@@ -38,6 +39,33 @@ pub fn replace_principals(text: &str, replace: impl Fn(&str) -> Option<String>) 
         }
     }
     if is_changed { compact(&document).into() } else { text.into() }
+}
+
+/// Returns the size of a key policy as AWS KMS counts it: the characters of its compact form, in which a root user's ARN
+/// among the principals is the account ID. The layout of GetKeyPolicy therefore adds nothing.
+pub fn key_policy_size(text: &str) -> usize {
+    let Ok(mut document) = Json::parse(text) else {
+        return text.chars().filter(|character| !character.is_ascii_whitespace()).count();
+    };
+    for principal in aws_principals(&mut document) {
+        if let Ok(NamedPrincipal::Root { account, .. }) = NamedPrincipal::parse(principal) {
+            *principal = account.to_string();
+        }
+    }
+    compact(&document).chars().count()
+}
+
+/// Returns whether a principal's ARN lacks a name that its type needs, such as the session of an assumed role.
+pub fn has_incomplete_principal(text: &str) -> bool {
+    let Ok(mut document) = Json::parse(text) else {
+        return false;
+    };
+    let is_incomplete = |arn: ArnParts<'_>| match (arn.service, arn.resource.split_once('/')) {
+        ("sts", Some(("assumed-role", names))) => names.split('/').filter(|name| !name.is_empty()).count() < 2,
+        ("sts", Some(("federated-user", name))) | ("iam", Some(("user" | "role", name))) => name.is_empty(),
+        _ => false,
+    };
+    aws_principals(&mut document).any(|principal| ArnParts::parse(principal).is_some_and(is_incomplete))
 }
 
 fn unwrap_single_values(value: &mut Json) {

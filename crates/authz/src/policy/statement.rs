@@ -181,6 +181,11 @@ impl Statement {
         })
     }
 
+    /// Implements [`Policy::check_operator_case`](crate::Policy::check_operator_case).
+    pub(crate) fn check_operator_case(&self) -> Result<(), MalformedPolicy> {
+        self.conditions.iter().try_for_each(Condition::check_operator_case)
+    }
+
     /// Returns the principals that the statement names.
     pub fn named_principals(&self) -> &[NamedPrincipal] {
         self.principals.as_ref().map_or(&[], |principals| &principals.named)

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::super::key_policy::{self, Caller, Match};
 use super::super::spec::{Effect, Spec};
-use super::call_fields::{array_field, is_complete_list, string_field};
+use super::call_fields::{array_field, is_complete_list, is_dry_run, string_field};
 use super::history_index::Key;
 use super::translator::Translator;
 use super::{ObjectId, Property};
@@ -51,6 +51,11 @@ impl Translator<'_> {
     }
 
     pub(super) fn remove_grant(&mut self) {
+        // This dry run passes whether or not the grant exists.
+        if self.call.is(Operation::RevokeGrant) && is_dry_run(self.call) {
+            return;
+        }
+
         let Some((key, id)) = self.index.removed_grant(self.call) else {
             return self.skip("GrantId");
         };

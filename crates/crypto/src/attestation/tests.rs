@@ -227,10 +227,12 @@ fn untrusted_documents_are_rejected() {
 fn stale_and_future_documents_are_rejected() {
     let at = |now: u64| roots(&HYPERVISOR).verify(&document(), UnixMillis(now)).err();
     let stale = Some(AttestationError::NotFresh);
-    assert_eq!(at(NOW.0 + TIMESTAMP_SKEW_MS_MAX), None);
-    assert_eq!(at(NOW.0 + TIMESTAMP_SKEW_MS_MAX + 1), stale);
-    assert_eq!(at(NOW.0 - TIMESTAMP_SKEW_MS_MAX), None);
-    assert_eq!(at(NOW.0 - TIMESTAMP_SKEW_MS_MAX - 1), stale);
+    assert_eq!(at(NOW.0 + 300_000), None);
+    assert_eq!(at(NOW.0 + 300_000 + 1), stale);
+    assert_eq!(at(NOW.0 - 150_000), None);
+    assert_eq!(at(NOW.0 - 150_000 - 1), stale);
+    let age = |now: u64| roots(&HYPERVISOR).verify(&document(), UnixMillis(now)).ok().unwrap().age_seconds;
+    assert_eq!([NOW.0 - 5_000, NOW.0 + 999, NOW.0 + 120_999].map(age), [0, 0, 120]);
     let far_future = Some(cbor_header(CBOR_UNSIGNED, u64::MAX));
     assert_eq!(verify_error_with("timestamp", far_future), stale);
 }

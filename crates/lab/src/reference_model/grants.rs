@@ -218,7 +218,9 @@ impl Model {
         let Grant { key, terms, is_removed, .. } = grant;
         let request = if self.rng.percent(35) {
             let mut request = self.admin_request(*key, RevokeGrant, json!({ "GrantId": grant.id }));
-            request.errors.when(*is_removed, NOT_FOUND);
+            // A dry run does not look the grant up.
+            let is_dry_run = self.draw_dry_run(&mut request);
+            request.errors.when(*is_removed && !is_dry_run, NOT_FOUND);
             request
         } else {
             let caller = if self.rng.percent(60) { Caller::Guest } else { Caller::Root };
@@ -235,10 +237,11 @@ impl Model {
             let mut request = Request { caller, ..Request::new(self.keys[*key].region, RetireGrant, input) };
             request.errors.when(*is_removed || !may_retire, DENIED);
             request.errors.tolerate(*is_removed && by_token, "InvalidGrantTokenException");
+            self.draw_dry_run(&mut request);
             request
         };
 
-        if self.send_or_dry_run(request).await?.is_some() {
+        if self.send(request).await?.is_some() {
             let same = self.grants.iter_mut().filter(|other| other.key == grant.key && other.id == grant.id);
             same.for_each(|other| other.is_removed = true);
         }

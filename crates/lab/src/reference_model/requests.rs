@@ -152,12 +152,19 @@ impl Model {
 
     /// Like [`Self::send`], but the request is sometimes a dry run, which must fail as the real one would.
     pub(super) async fn send_or_dry_run(&mut self, mut request: Request) -> Result<Option<Value>, Finding> {
-        if self.rng.percent(12) {
+        self.draw_dry_run(&mut request);
+        self.send(request).await
+    }
+
+    /// Sometimes turns a request into a dry run, and returns whether it did.
+    pub(super) fn draw_dry_run(&mut self, request: &mut Request) -> bool {
+        let is_dry_run = self.rng.percent(12);
+        if is_dry_run {
             request.input["DryRun"] = json!(true);
             let would_succeed = !request.errors.must_fail();
             request.errors.when(would_succeed, "DryRunOperationException");
         }
-        self.send(request).await
+        is_dry_run
     }
 
     /// Sends a request of the root user that must succeed.

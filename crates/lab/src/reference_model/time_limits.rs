@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyrum_types::Operation::{self, *};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::access::Caller;
 use super::expectation::{Errors, text};
@@ -20,9 +20,6 @@ const REGION_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a courier waits for one silent node of a Region, before it turns to another.
 const NODE_WAIT: Duration = Duration::from_millis(250);
-
-/// How long GetKeyRotationStatus reports an on-demand rotation as in progress.
-const ROTATION_REPORTED_FOR: Duration = Duration::from_secs(2);
 
 /// The time for a call's own round trips and commits, in a cluster without latency.
 const CALL_TIME: Duration = Duration::from_millis(250);
@@ -43,28 +40,18 @@ impl Model {
         }
     }
 
-    /// A rotation without replicas has happened when its response arrives, and is reported for 2 seconds.
+    /// A rotation without replicas has happened when its response arrives, and is not reported as in progress.
     async fn check_rotation_report(&mut self) -> Step {
         let created = self.call_as_guest(RegionIndex::FIRST, CreateKey, json!({}), Errors::default()).await?;
         let key = json!({ "KeyId": created["KeyMetadata"]["KeyId"] });
-        let sent = Instant::now();
         self.call_as_guest(RegionIndex::FIRST, RotateKeyOnDemand, key.clone(), Errors::default()).await?;
-        let answered = Instant::now();
 
         let described = self.call_as_guest(RegionIndex::FIRST, DescribeKey, key.clone(), Errors::default()).await?;
         let [old, new] = [created, described].map(|response| text(&response["KeyMetadata"]["CurrentKeyMaterialId"]));
         self.require(old != new, "the key has not been rotated")?;
 
-        for (at, is_reported, otherwise) in [
-            (sent + ROTATION_REPORTED_FOR - CALL_TIME, true, "the rotation is reported for less than 2 seconds"),
-            (answered + ROTATION_REPORTED_FOR, false, "the rotation is reported for more than 2 seconds"),
-        ] {
-            sleep_until(at).await;
-            let status =
-                self.call_as_guest(RegionIndex::FIRST, GetKeyRotationStatus, key.clone(), Errors::default()).await?;
-            self.require(status["OnDemandRotationStartDate"].is_null() != is_reported, otherwise)?;
-        }
-        Ok(())
+        let status = self.call_as_guest(RegionIndex::FIRST, GetKeyRotationStatus, key, Errors::default()).await?;
+        self.require(status["OnDemandRotationStartDate"].is_null(), "the finished rotation is reported as in progress")
     }
 
     /// After 3 seconds without an answer from a Region, an IAM write succeeds, and a change of a family fails without any

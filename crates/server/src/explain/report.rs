@@ -399,9 +399,7 @@ impl ExplanationContext<'_> {
                 match_grant_principal(name, &requester.requester(), self.state.has(Feature::CorrectedEvaluation))
                     != PrincipalMatch::NoMatch
             }
-            GrantPrincipal::Service(name) => {
-                keyrum_authz::regional_service_name(self.state.region(), &self.caller.arn) == *name
-            }
+            GrantPrincipal::Service(name) => self.state.names_service(name, &self.caller.arn),
         });
         // Skip a grant that did match. The request is then cross-account, and lacks only the permission of the caller's
         // own account.

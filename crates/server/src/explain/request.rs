@@ -12,9 +12,10 @@ use super::{Question, SESSION_POLICIES};
 use crate::protocol::model::{Model, OperationModel, ShapeId, ShapeKind};
 
 /// The condition keys whose values come from a request member, each with the name of that member.
-const MEMBER_CONDITION_KEYS: [(&str, &str); 20] = [
+const MEMBER_CONDITION_KEYS: [(&str, &str); 21] = [
     ("kms:bypasspolicylockoutsafetycheck", "BypassPolicyLockoutSafetyCheck"),
     ("kms:datakeypairspec", "KeyPairSpec"),
+    ("kms:encapsulationalgorithm", "EncapsulationAlgorithm"),
     ("kms:encryptionalgorithm", "EncryptionAlgorithm"),
     ("kms:expirationmodel", "ExpirationModel"),
     ("kms:granteeprincipal", "GranteePrincipal"),

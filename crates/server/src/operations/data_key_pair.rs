@@ -60,5 +60,6 @@ fn pair_response(output: &GenerateDataKeyPairOutput, with_plaintext: bool) -> Ve
         write_secret_for_recipient(&mut response, &output.private_key);
     }
     response.text("KeyMaterialId", &output.material.to_string());
+    response.text("KeyOrigin", output.origin.name());
     response.finish()
 }

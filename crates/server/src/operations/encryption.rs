@@ -51,6 +51,7 @@ pub(super) async fn decrypt(service: &Operations, ctx: &RequestContext, input: &
     response.text("EncryptionAlgorithm", decrypted.algorithm.name());
     write_secret_for_recipient(&mut response, &decrypted.plaintext);
     write_material_id(&mut response, "KeyMaterialId", decrypted.material);
+    response.text("KeyOrigin", decrypted.origin.name());
     Ok(response.finish())
 }
 
@@ -78,6 +79,9 @@ pub(super) async fn re_encrypt(service: &Operations, ctx: &RequestContext, input
         .text("DestinationEncryptionAlgorithm", output.destination_algorithm.name());
     write_material_id(&mut response, "SourceKeyMaterialId", output.source_material);
     write_material_id(&mut response, "DestinationKeyMaterialId", output.destination_material);
+    response
+        .text("SourceKeyOrigin", output.source_origin.name())
+        .text("DestinationKeyOrigin", output.destination_origin.name());
     Ok(response.finish())
 }
 
@@ -95,6 +99,7 @@ pub(super) async fn generate_data_key(
     response.text("KeyId", &output.key_arn);
     write_secret_for_recipient(&mut response, &output.plaintext);
     write_material_id(&mut response, "KeyMaterialId", output.material);
+    response.text("KeyOrigin", output.origin.name());
     Ok(response.finish())
 }
 
@@ -108,6 +113,7 @@ pub(super) async fn generate_data_key_without_plaintext(
     let mut response = writer_for(output.ciphertext.len());
     response.blob("CiphertextBlob", &output.ciphertext).text("KeyId", &output.key_arn);
     write_material_id(&mut response, "KeyMaterialId", output.material);
+    response.text("KeyOrigin", output.origin.name());
     Ok(response.finish())
 }
 

@@ -102,10 +102,22 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::SpecNotInRegion { spec } => {
             unsupported(format!("KeySpec {spec} is not supported in this Region"))
         }
-        // Keyrum's own message.
-        ServiceError::OriginNotForStore => {
-            ApiError::validation("The combination of Origin, CustomKeyStoreId and XksKeyId is not valid.")
+        ServiceError::PairSpecNotInRegion { spec } => {
+            unsupported(format!("DataKeyPairSpec {spec} is not supported in this Region"))
         }
+        ServiceError::ExternalKeyRequired => {
+            ApiError::validation("An XksKeyId is required to create a KMS key in an external key store.")
+        }
+        ServiceError::OriginNotForExternalKey => {
+            ApiError::validation("If you specify an XksKeyId, the value of Origin must be EXTERNAL_KEY_STORE")
+        }
+        ServiceError::KeyStoreRequired => ApiError::validation("Please specify Custom Key Store ID"),
+        ServiceError::OriginNotForStore => ApiError::validation(
+            "If you specify a CustomKeyStoreId, the value of Origin must be AWS_CLOUDHSM or EXTERNAL_KEY_STORE",
+        ),
+        ServiceError::MultiRegionInStore { origin } => ApiError::validation(format!(
+            "Multi-Region keys are not supported in custom key stores. ORIGIN is {origin}"
+        )),
         ServiceError::WaitingDaysOutOfRange => ApiError::validation("PendingWindowInDays must be between 7 and 30"),
         ServiceError::DataKeySize => ApiError::validation("Please specify either number of bytes or key spec."),
         ServiceError::NumberOfBytesRequired => ApiError::validation("NumberOfBytes is required."),
@@ -115,9 +127,8 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
             "1 validation error detected: Value null at 'ciphertextBlob' failed to satisfy \
              constraint: Member must not be null",
         ),
-        // Keyrum's own message.
         ServiceError::IgnoreCiphertextWithoutDryRun => {
-            ApiError::validation("DryRunModifiers can be used only with DryRun.")
+            ApiError::validation("DryRunModifiers can only be specified when DryRun is true")
         }
         ServiceError::InvalidContext => ApiError::validation("Invalid EncryptionContext"),
         ServiceError::IncludeMaterialOfAsymmetric => {
@@ -287,9 +298,6 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         // The following messages are Keyrum's own.
         ServiceError::RandomFromExternalStore => {
             unsupported("An external key store does not generate random bytes.".to_owned())
-        }
-        ServiceError::MultiRegionInStore => {
-            unsupported("Multi-Region keys cannot be in a custom key store.".to_owned())
         }
 
         ServiceError::ClockNotForTests => {

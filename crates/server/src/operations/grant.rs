@@ -42,6 +42,7 @@ pub(super) async fn create_grant(
 
     let mut response = ObjectWriter::new();
     response.text("GrantToken", &created.token).text("GrantId", &created.id.to_string());
+    response.text("KeyOrigin", created.origin.name());
     Ok(response.finish())
 }
 

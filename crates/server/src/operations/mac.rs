@@ -17,6 +17,7 @@ pub(super) async fn generate_mac(
     let output = service.generate_mac(ctx, mac_input(input)).await?;
     let mut response = writer_for(output.mac.len());
     response.blob("Mac", &output.mac).text("MacAlgorithm", output.algorithm.name()).text("KeyId", &output.key_arn);
+    response.text("KeyOrigin", output.origin.name());
     Ok(response.finish())
 }
 
@@ -25,6 +26,7 @@ pub(super) async fn verify_mac(service: &Operations, ctx: &RequestContext, input
     let verified = service.verify_mac(ctx, request).await?;
     let mut response = ObjectWriter::new();
     response.text("KeyId", &verified.key_arn).boolean("MacValid", true).text("MacAlgorithm", verified.algorithm.name());
+    response.text("KeyOrigin", verified.origin.name());
     Ok(response.finish())
 }
 

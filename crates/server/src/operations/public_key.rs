@@ -23,5 +23,6 @@ pub(super) async fn get_public_key(
         .text("KeySpec", output.spec.name())
         .text("KeyUsage", output.usage.name());
     write_algorithms(&mut response, output.algorithms);
+    response.text("KeyOrigin", output.origin.name());
     Ok(response.finish())
 }

@@ -16,6 +16,7 @@ pub(super) async fn sign(service: &Operations, ctx: &RequestContext, input: &mut
         .text("KeyId", &signed.key_arn)
         .blob("Signature", &signed.signature)
         .text("SigningAlgorithm", signed.algorithm.name());
+    response.text("KeyOrigin", signed.origin.name());
     Ok(response.finish())
 }
 
@@ -28,6 +29,7 @@ pub(super) async fn verify(service: &Operations, ctx: &RequestContext, input: &m
         .text("KeyId", &verified.key_arn)
         .boolean("SignatureValid", true)
         .text("SigningAlgorithm", verified.algorithm.name());
+    response.text("KeyOrigin", verified.origin.name());
     Ok(response.finish())
 }
 

@@ -128,8 +128,9 @@ impl ApiError {
 
     /// Returns the JSON body of the error response.
     pub fn body(&self) -> Vec<u8> {
-        // AWS KMS capitalizes the member for this error. In JSON, SDKs accept both spellings.
-        self.to_json(self.code, if self.code == "AccessDeniedException" { "Message" } else { self.message_member() })
+        // AWS KMS capitalizes the member for these errors. In JSON, SDKs accept both spellings.
+        let is_denial = matches!(self.code, "AccessDeniedException" | "NotAuthorizedException");
+        self.to_json(self.code, if is_denial { "Message" } else { self.message_member() })
     }
 
     /// Returns the CBOR body of the error response. `namespace` qualifies the error's name.
@@ -192,6 +193,10 @@ mod tests {
         assert_eq!(
             body(ApiError::client("AccessDeniedException", "no")),
             r#"{"__type":"AccessDeniedException","Message":"no"}"#
+        );
+        assert_eq!(
+            body(ApiError::client("NotAuthorizedException", "no")),
+            r#"{"__type":"NotAuthorizedException","Message":"no"}"#
         );
         assert_eq!(
             body(ApiError::client("InvalidCiphertextException", "")),

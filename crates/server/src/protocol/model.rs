@@ -142,10 +142,35 @@ pub(crate) struct Pattern {
     compiled: OnceLock<Regex>,
 }
 
-/// The pattern that every key identifier must match, although the model omits it.
+/// The pattern of identifiers.
+const ASCII_PATTERN: &str = r"^\p{ASCII}+$";
+
+/// The patterns that AWS KMS checks although the model omits them, by shape.
 ///
 /// Source: responses of AWS KMS.
-const ASCII_PATTERN: &str = r"^\p{ASCII}+$";
+const OMITTED_PATTERNS: &[(&str, &str)] =
+    &[("KeyIdType", ASCII_PATTERN), ("CustomKeyStoreIdType", ASCII_PATTERN), ("CustomKeyStoreNameType", "[ -~]+")];
+
+/// The key specs as AWS KMS lists them in error messages, which omit ML-KEM.
+const SHOWN_KEY_SPECS: &[&str] = &[
+    "RSA_2048",
+    "RSA_3072",
+    "RSA_4096",
+    "ECC_NIST_P256",
+    "ECC_NIST_P384",
+    "ECC_NIST_P521",
+    "ECC_SECG_P256K1",
+    "ECC_NIST_EDWARDS25519",
+    "SYMMETRIC_DEFAULT",
+    "HMAC_224",
+    "HMAC_256",
+    "HMAC_384",
+    "HMAC_512",
+    "SM2",
+    "ML_DSA_44",
+    "ML_DSA_65",
+    "ML_DSA_87",
+];
 
 /// The enumerations whose values AWS KMS lists differently in error messages than the model does, by shape.
 ///
@@ -171,9 +196,12 @@ const SHOWN_VALUES: &[(&str, &[&str])] = &[
     ),
     ("EncryptionAlgorithmSpec", &["RSAES_OAEP_SHA_1", "RSAES_OAEP_SHA_256", "SM2PKE", "SYMMETRIC_DEFAULT"]),
     ("MacAlgorithmSpec", &["HMAC_SHA_384", "HMAC_SHA_256", "HMAC_SHA_224", "HMAC_SHA_512"]),
+    ("KeySpec", SHOWN_KEY_SPECS),
+    // AWS KMS lists the key specs here, not the data key specs.
+    ("DataKeySpec", SHOWN_KEY_SPECS),
+    // Deviation: this order is inferred from that of the key specs.
     (
-        // AWS KMS lists the key specs here, not the data key specs.
-        "DataKeySpec",
+        "DataKeyPairSpec",
         &[
             "RSA_2048",
             "RSA_3072",
@@ -183,17 +211,20 @@ const SHOWN_VALUES: &[(&str, &[&str])] = &[
             "ECC_NIST_P521",
             "ECC_SECG_P256K1",
             "ECC_NIST_EDWARDS25519",
-            "SYMMETRIC_DEFAULT",
-            "HMAC_224",
-            "HMAC_256",
-            "HMAC_384",
-            "HMAC_512",
             "SM2",
+            "ML_KEM_512",
+            "ML_KEM_768",
+            "ML_KEM_1024",
             "ML_DSA_44",
             "ML_DSA_65",
             "ML_DSA_87",
         ],
     ),
+    ("KeyUsageType", &["SIGN_VERIFY", "ENCRYPT_DECRYPT", "GENERATE_VERIFY_MAC", "KEY_AGREEMENT"]),
+    ("WrappingKeySpec", &["RSA_2048", "RSA_3072", "RSA_4096"]),
+    ("ExpirationModelType", &["KEY_MATERIAL_DOES_NOT_EXPIRE", "KEY_MATERIAL_EXPIRES"]),
+    ("CustomKeyStoreType", &["EXTERNAL_KEY_STORE", "AWS_CLOUDHSM"]),
+    ("XksProxyConnectivityType", &["VPC_ENDPOINT_SERVICE", "PUBLIC_ENDPOINT"]),
 ];
 
 /// The values that pass validation although the model does not list them, by shape. The operation itself rejects them
@@ -339,10 +370,8 @@ impl Shape {
             Some(Value::Number(number)) => number.as_integer().and_then(|n| i64::try_from(n).ok()),
             _ => None,
         };
-        let pattern = match (name, text_member(shape, "pattern")) {
-            ("KeyIdType", None) => Some(ASCII_PATTERN),
-            (_, pattern) => pattern,
-        };
+        let omitted_pattern = OMITTED_PATTERNS.iter().find(|(shape_name, _)| *shape_name == name);
+        let pattern = text_member(shape, "pattern").or(omitted_pattern.map(|(_, pattern)| *pattern));
         let mut accepted = text_list_member(shape, "enum");
         let values = (!accepted.is_empty()).then(|| {
             let shown = SHOWN_VALUES.iter().find(|(shape_name, _)| *shape_name == name);
@@ -503,7 +532,14 @@ mod tests {
         let first_member = |id: &TaggingOperation| model.members(model.tagging_operation(*id).input)[0].name;
         assert_eq!(
             Vec::from_iter(TaggingOperation::ALL.iter().map(first_member)),
-            ["PaginationToken", "PaginationToken", "PaginationToken", "ResourceARNList", "ResourceARNList"]
+            [
+                "PaginationToken",
+                "PaginationToken",
+                "PaginationToken",
+                "ResourceARNList",
+                "ResourceARNList",
+                "NextToken"
+            ]
         );
     }
 

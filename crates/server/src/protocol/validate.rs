@@ -92,7 +92,7 @@ impl Path<'_> {
                 let _ = write!(out, "{}.member", index + 1);
             }
             Step::Key(key) => {
-                push_as_ascii(key, out);
+                out.push_str(key);
                 out.push_str(".member");
             }
         }
@@ -165,7 +165,7 @@ impl Validator {
         Ok(())
     }
 
-    /// Validates a value against its shape, and replaces a blob's Base64 text with the decoded bytes. Constraint
+    /// Validates a value against its shape, and replaces the text of a blob or a Boolean with its value. Constraint
     /// violations are recorded; only a wrong type returns an error.
     fn check_value(&mut self, id: ShapeId, value: &mut Value<'_>, path: &Path<'_>) -> Result<(), WrongType> {
         let shape = self.model.shape(id);
@@ -181,6 +181,11 @@ impl Validator {
                 *value = Value::Blob(blob);
             }
             (ShapeKind::Boolean, Value::Bool(_)) | (ShapeKind::Timestamp, Value::Number(_)) => {}
+            (ShapeKind::Boolean, Value::Text(text))
+                if self.protocol == Protocol::Json && text.parse::<bool>().is_ok() =>
+            {
+                *value = Value::Bool(text == "true");
+            }
             (ShapeKind::Integer, Value::Number(number)) => {
                 let Some(integer) = number.as_integer() else {
                     return Err(cannot_convert(value, "an Integer"));
@@ -278,7 +283,7 @@ impl Validator {
                 out.push_str("Value");
             } else {
                 out.push_str("Value '");
-                push_as_ascii(text, out);
+                out.push_str(text);
                 out.push('\'');
             }
         };
@@ -363,7 +368,7 @@ fn show_list(values: &[Value<'_>], out: &mut String) {
     for (index, value) in values.iter().enumerate() {
         out.push_str(if index > 0 { ", " } else { "" });
         match value {
-            Value::Text(text) => push_as_ascii(text, out),
+            Value::Text(text) => out.push_str(text),
             Value::Null => out.push_str("null"),
             _ => {}
         }
@@ -385,11 +390,6 @@ fn entry_constraints(entry: &Shape) -> Vec<String> {
         format!("Member must satisfy enum value set: {shown}")
     });
     [max, min, pattern, values].into_iter().flatten().collect()
-}
-
-/// Appends a caller's value as error messages show it, with `?` for each character that is not ASCII.
-fn push_as_ascii(text: &str, out: &mut String) {
-    out.extend(text.chars().map(|c| if c.is_ascii() { c } else { '?' }));
 }
 
 /// Returns the error for a value of the wrong type, worded as by AWS services that use the same protocol.

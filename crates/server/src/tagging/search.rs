@@ -1,4 +1,4 @@
-//! GetResources, GetTagKeys and GetTagValues.
+//! GetResources, GetTagKeys, GetTagValues and ListRequiredTags.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -28,6 +28,7 @@ enum Subject {
     Resources { selection: Selection, with_compliance: bool },
     TagKeys,
     TagValues(String),
+    RequiredTags,
 }
 
 /// The keys that GetResources asks for.
@@ -44,6 +45,10 @@ impl Search {
 
     pub(super) fn tag_values(input: &mut Fields<'_>) -> Self {
         Self { subject: Subject::TagValues(input.required_text("Key")), token: token(input) }
+    }
+
+    pub(super) fn required_tags(input: &mut Fields<'_>) -> Self {
+        Self { subject: Subject::RequiredTags, token: input.text("NextToken").filter(|token| !token.is_empty()) }
     }
 
     /// Parses GetResources. The messages about combinations of parameters are Keyrum's own.
@@ -86,6 +91,7 @@ impl Search {
             Subject::Resources { .. } => TaggingOperation::GetResources,
             Subject::TagKeys => TaggingOperation::GetTagKeys,
             Subject::TagValues(_) => TaggingOperation::GetTagValues,
+            Subject::RequiredTags => TaggingOperation::ListRequiredTags,
         }
     }
 
@@ -103,6 +109,9 @@ impl Search {
             Subject::TagValues(name) => {
                 let page = service.tag_names(context, Some(name.clone()), token).await;
                 page.map(|page| write_names("TagValues", &page))
+            }
+            Subject::RequiredTags => {
+                service.check_required_tags(context, token).await.map(|()| br#"{"RequiredTags":[]}"#.to_vec())
             }
             Subject::Resources { selection, with_compliance } => {
                 let page = match selection {

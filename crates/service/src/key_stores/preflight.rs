@@ -21,10 +21,11 @@ impl KeyStoreClients {
                 return self.preflight_vpc_service(proxy);
             }
             KeyStoreBackend::Proxy(_) => self.preflight_proxy(ctx, operation, store).await,
-            KeyStoreBackend::Cluster(cluster) => {
-                self.check_trust_anchor(operation, cluster)?;
-                self.preflight_cluster(ctx, operation, store, cluster).await
-            }
+            KeyStoreBackend::Cluster(cluster) => match self.preflight_cluster(ctx, operation, store, cluster).await {
+                // Only a cluster that exists has a trust anchor.
+                missing @ Err(ServiceError::ClusterNotFound { .. }) => missing,
+                result => self.check_trust_anchor(operation, cluster).and(result),
+            },
         };
         // Drop the client, because the store may never be created.
         self.backend_clients.retain(|other| other != store.reference());

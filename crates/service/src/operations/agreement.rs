@@ -134,7 +134,7 @@ impl Operations {
         let key_use = KeyUseRequest {
             operation: CryptographicOperation::Encapsulate,
             key_id: &input.key_id,
-            conditions: [NO_CONDITION; 2],
+            conditions: [("kms:encapsulationalgorithm", input.algorithm.name()), NO_CONDITION],
             recipient: None,
             usage: KeyUsage::EncapsulateDecapsulate,
         };
@@ -167,7 +167,7 @@ impl Operations {
         let key_use = KeyUseRequest {
             operation: CryptographicOperation::Decapsulate,
             key_id: &input.key_id,
-            conditions: [NO_CONDITION; 2],
+            conditions: [("kms:encapsulationalgorithm", input.algorithm.name()), NO_CONDITION],
             recipient: None,
             usage: KeyUsage::EncapsulateDecapsulate,
         };

@@ -125,14 +125,17 @@ fn list_aliases(
         return Err(Refusal::NoSuchKey { key }.into());
     }
 
-    // A marker holds the last alias name of the previous page, and is valid only with the same key filter.
+    // A marker holds the last alias name of the previous page. With a key filter, AWS KMS also accepts any other text,
+    // as a position among the names.
     markers.filter = key.map_or_default(|key| key.id.to_string());
-    let after = match markers.position(&input.page)? {
-        None => None,
-        Some(name) => {
+    let (after, made_up) = match markers.position(&input.page) {
+        Ok(None) => (None, None),
+        Ok(Some(name)) => {
             let name = String::from_utf8(name).map_err(|_| ServiceError::InvalidMarker)?;
-            Some(resolve::alias_name(&name).map_err(|_| ServiceError::InvalidMarker)?)
+            (Some(resolve::alias_name(&name).map_err(|_| ServiceError::InvalidMarker)?), None)
         }
+        Err(_) if key.is_some() => (None, input.page.marker.as_deref()),
+        Err(error) => return Err(error),
     };
 
     let entry = |name: &AliasName, alias: Option<&Alias>| AliasEntry {
@@ -152,6 +155,7 @@ fn list_aliases(
         }
         Some(key) => {
             let entries = state.aliases_of(key, after.as_ref());
+            let entries = entries.filter(|(name, _)| made_up.is_none_or(|position| name.as_str() > position));
             markers.page(entries.map(|(name, alias)| entry(name, Some(alias))), limit, position)
         }
     })

@@ -2,7 +2,9 @@
 
 use keyrum_crypto::{CiphertextOrigin, EncryptionContext, UsableKey};
 use keyrum_state::Refusal;
-use keyrum_types::{CryptographicOperation, DataKeyPairSpec, EncryptionAlgorithm, KeyState, MaterialId, key_arn};
+use keyrum_types::{
+    CryptographicOperation, DataKeyPairSpec, EncryptionAlgorithm, KeyState, MaterialId, Origin, key_arn,
+};
 
 use super::key_use_checks::EncryptionTarget;
 use crate::request::resolve::KeyAccessRequest;
@@ -39,6 +41,8 @@ pub struct GenerateDataKeyPairOutput {
     pub spec: DataKeyPairSpec,
     /// The version of that key's material.
     pub material: MaterialId,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 impl Operations {
@@ -90,7 +94,7 @@ impl Operations {
         let kms_key = destination.look_up(&state, &ctx.caller)?;
         let spec = input.spec.key_spec();
         if !input.spec.is_offered_in(state.region().partition()) {
-            return Err(ServiceError::SpecNotInRegion { spec });
+            return Err(ServiceError::PairSpecNotInRegion { spec });
         }
         destination.check_parameters(&state, kms_key)?;
         // Keys in a custom key store never support this operation. Report that even while the store is disconnected.
@@ -130,6 +134,7 @@ impl Operations {
             key_arn: key_arn(state.region(), kms_key.account, kms_key.id),
             spec: input.spec,
             material: material.id,
+            origin: kms_key.origin,
         })
     }
 }

@@ -21,7 +21,7 @@ use keyrum_crypto::{
     UnsealError, UsableKey, encrypt, parse_ciphertext,
 };
 use keyrum_state::{Key, MaterialVersion, State, permit_account};
-use keyrum_types::{CodeProbe, CryptographicOperation, EncryptionAlgorithm, KeySpec, MaterialId, key_arn};
+use keyrum_types::{CodeProbe, CryptographicOperation, EncryptionAlgorithm, KeySpec, MaterialId, Origin, key_arn};
 use zeroize::Zeroizing;
 
 use crate::operations::key_store::BackendKey;
@@ -93,6 +93,8 @@ pub struct DecryptOutput {
     /// The material version that produced the ciphertext. It is present only for symmetric keys, and only without a
     /// recipient.
     pub material: Option<MaterialId>,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 /// The parameters of ReEncrypt.
@@ -137,6 +139,10 @@ pub struct ReEncryptOutput {
     pub source_material: Option<MaterialId>,
     /// The material version that produced the new ciphertext, for symmetric keys only.
     pub destination_material: Option<MaterialId>,
+    /// The origin of the source key's material.
+    pub source_origin: Origin,
+    /// The origin of the destination key's material.
+    pub destination_origin: Origin,
 }
 
 /// The parameters of GenerateDataKey and GenerateDataKeyWithoutPlaintext.
@@ -168,6 +174,8 @@ pub struct GenerateDataKeyOutput {
     pub key_arn: String,
     /// The version of that key's material. It is absent if there is a recipient.
     pub material: Option<MaterialId>,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 /// The parameters of GenerateRandom.
@@ -308,6 +316,7 @@ impl Operations {
             plaintext,
             algorithm: input.algorithm,
             material: material.filter(|_| recipient.is_none()),
+            origin: checked.key.origin,
         })
     }
 
@@ -366,6 +375,8 @@ impl Operations {
             destination_algorithm: input.destination_algorithm,
             source_material: reported_material_id(checked_source.key, checked_source.material),
             destination_material: reported_material_id(destination_key, destination_material),
+            source_origin: checked_source.key.origin,
+            destination_origin: destination_key.origin,
         })
     }
 
@@ -440,6 +451,7 @@ impl Operations {
             plaintext,
             key_arn,
             material: reported_material_id(key, material).filter(|_| recipient.is_none()),
+            origin: key.origin,
         })
     }
 

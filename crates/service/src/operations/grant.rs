@@ -16,7 +16,7 @@ use keyrum_state::{
     Command, Event, Feature, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State, command,
     cross_account_denial, permit_account, permit_key,
 };
-use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn, root_arn};
+use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, Origin, key_arn, root_arn};
 
 use crate::request::pagination::{LIST_GRANTS, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, invisible_resource};
@@ -63,6 +63,8 @@ pub struct CreateGrantOutput {
     pub token: String,
     /// The grant's permanent ID.
     pub id: GrantId,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 /// The parameters of ListGrants.
@@ -152,7 +154,7 @@ impl Operations {
 
         let logged = if state.has(Feature::RequestedServiceNames) { requested } else { terms.clone() };
         let command = Command::CreateGrant(command::CreateGrant { key, grant, terms: logged });
-        permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?;
+        let origin = permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?.key().origin;
         if dry_run {
             return Err(self.log().dry_run(ctx, command).await);
         }
@@ -173,7 +175,7 @@ impl Operations {
             };
             if let Some(id) = id {
                 let token = new_token(self.secrets().token_key(), &*self.world.entropy, key, id);
-                return Ok(CreateGrantOutput { token, id });
+                return Ok(CreateGrantOutput { token, id, origin });
             }
         }
         Err(ServiceError::Internal)
@@ -291,7 +293,11 @@ impl Operations {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let grant = grant_id(&input.grant_id)?;
         let command = Command::RevokeGrant(command::RevokeGrant { key, grant });
-        self.remove_grant(ctx, command, input.dry_run).await
+        self.remove_grant(ctx, command, input.dry_run).await.map_err(|error| match error {
+            // A dry run does not look the grant up.
+            ServiceError::Refused(Refusal::NoSuchGrant { .. }) if input.dry_run => ServiceError::DryRun,
+            error => error,
+        })
     }
 
     async fn remove_grant(&self, ctx: &RequestContext, command: Command, dry_run: bool) -> Result<(), ServiceError> {
@@ -342,9 +348,10 @@ fn list_grants(
         None => Box::new(state.grants_on(key, after)),
     };
     let grantee_id = input.grantee.as_ref().and_then(|arn| state.principal_id(arn)).map(GrantPrincipal::Aws);
-    let has_requested_grantee = |grant: &&Arc<Grant>| {
-        grantee.iter().chain(&service).all(|principal| *principal == grant.terms.grantee)
-            || grantee_id.as_ref() == Some(&grant.terms.grantee)
+    let has_requested_grantee = |grant: &&Arc<Grant>| match (&grant.terms.grantee, &input.grantee_service) {
+        (GrantPrincipal::Service(stored), Some(service)) => state.names_service(stored, service),
+        (GrantPrincipal::Aws(_), Some(_)) => false,
+        (stored, None) => grantee.as_ref().is_none_or(|arn| arn == stored) || grantee_id.as_ref() == Some(stored),
     };
     let page = markers.page(grants.filter(has_requested_grantee), limit, |grant| grant.id.0.to_vec());
     Ok(page.map(|grant| grant_entry(state, grant)))

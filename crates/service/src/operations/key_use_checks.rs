@@ -146,8 +146,7 @@ fn is_key_invisible(refusal: &Refusal) -> bool {
     }
 }
 
-/// A raw ciphertext, with the result of parsing it as a symmetric ciphertext. Whether it is symmetric is known only
-/// after the key lookup.
+/// A raw ciphertext, with the result of parsing it as a symmetric ciphertext.
 #[derive(Clone, Copy)]
 pub(super) struct RawCiphertext<'a> {
     bytes: &'a [u8],
@@ -247,6 +246,15 @@ impl<'a> DecryptionSource<'a> {
         (key.account == caller.account && state.key(key).is_some()).then_some(key)
     }
 
+    /// Rejects a malformed ciphertext for the symmetric algorithm. AWS KMS parses it before it resolves the key ID.
+    fn check_format(&self) -> Result<(), ServiceError> {
+        let is_malformed = self.blob.is_some_and(|blob| blob.parsed.is_err());
+        if !is_malformed || self.algorithm != EncryptionAlgorithm::SymmetricDefault {
+            return Ok(());
+        }
+        Err(if has_empty_entry(self.context) { ServiceError::InvalidContext } else { ServiceError::InvalidCiphertext })
+    }
+
     /// Finds the key to decrypt with, and authorizes the caller. `extra_condition` is an additional condition key with
     /// its value.
     fn look_up<'s>(
@@ -255,6 +263,7 @@ impl<'a> DecryptionSource<'a> {
         caller: &Caller,
         extra_condition: (&'static str, &'static str),
     ) -> Result<&'s Arc<Key>, ServiceError> {
+        self.check_format()?;
         let mut access = self.access;
         access.conditions[EXTRA_CONDITION_SLOT] = extra_condition;
         let named_key = self.named_key(state, caller)?;
@@ -294,7 +303,9 @@ impl<'a> DecryptionSource<'a> {
             {
                 return Err(hide_key(refusal));
             }
-            if self.key_id.is_some_and(|key_id| is_related_key_arn(state, key_id, name)) {
+            let names_missing_key =
+                named_key.is_some_and(|key| key.account == caller.account && state.key(key).is_none());
+            if names_missing_key || self.key_id.is_some_and(|key_id| is_related_key_arn(state, key_id, name)) {
                 return Err(ServiceError::IncorrectKey);
             }
         }

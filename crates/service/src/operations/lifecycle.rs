@@ -418,16 +418,21 @@ fn kind_of_new_key(input: &CreateKeyInput, region: &Region) -> Result<NewKeyKind
     check_spec_in_region(spec, region)?;
 
     let in_store = matches!(origin, Origin::AwsCloudhsm | Origin::ExternalKeyStore);
-    if in_store != input.custom_key_store_id.is_some()
-        || input.xks_key_id.is_some() != (origin == Origin::ExternalKeyStore)
-    {
-        return Err(ServiceError::OriginNotForStore);
+    match (origin == Origin::ExternalKeyStore, &input.xks_key_id) {
+        (true, None) => return Err(ServiceError::ExternalKeyRequired),
+        (false, Some(_)) => return Err(ServiceError::OriginNotForExternalKey),
+        _ => {}
+    }
+    match (in_store, &input.custom_key_store_id) {
+        (true, None) => return Err(ServiceError::KeyStoreRequired),
+        (false, Some(_)) => return Err(ServiceError::OriginNotForStore),
+        _ => {}
     }
     if in_store && spec != KeySpec::SymmetricDefault {
         return Err(ServiceError::SpecNotForOrigin { spec, origin });
     }
     if in_store && input.multi_region {
-        return Err(ServiceError::MultiRegionInStore);
+        return Err(ServiceError::MultiRegionInStore { origin });
     }
     Ok(NewKeyKind { spec, usage, origin })
 }

@@ -1,7 +1,7 @@
 //! Implements GenerateMac and VerifyMac.
 
 use keyrum_state::{Key, MaterialVersion, State};
-use keyrum_types::{CryptographicOperation, KeyUsage, MacAlgorithm, key_arn};
+use keyrum_types::{CryptographicOperation, KeyUsage, MacAlgorithm, Origin, key_arn};
 use zeroize::Zeroizing;
 
 use super::key_use_checks::{KeyUseRequest, check_algorithm};
@@ -39,6 +39,8 @@ pub struct MacOutput {
     pub mac: Vec<u8>,
     /// The algorithm that was used.
     pub algorithm: MacAlgorithm,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 impl GenerateMacInput {
@@ -75,7 +77,12 @@ impl Operations {
         }
         let mac = self.use_key(key, material, |usable| usable.mac(input.algorithm, &input.message))?;
         self.uses().record_use(ctx, &state, key, operation);
-        Ok(MacOutput { key_arn: key_arn(state.region(), key.account, key.id), mac, algorithm: input.algorithm })
+        Ok(MacOutput {
+            key_arn: key_arn(state.region(), key.account, key.id),
+            mac,
+            algorithm: input.algorithm,
+            origin: key.origin,
+        })
     }
 
     /// Verifies a MAC. An invalid MAC is an error.
@@ -98,6 +105,7 @@ impl Operations {
             key_arn: key_arn(state.region(), key.account, key.id),
             algorithm: params.algorithm,
             mac: input.mac,
+            origin: key.origin,
         })
     }
 }

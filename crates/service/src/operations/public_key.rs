@@ -1,7 +1,7 @@
 //! Implements GetPublicKey.
 
 use keyrum_state::{Key, Refusal, State};
-use keyrum_types::{KeySpec, KeyState, KeyUsage, key_arn};
+use keyrum_types::{KeySpec, KeyState, KeyUsage, Origin, key_arn};
 
 use super::key_use_checks::{check_state, current_material};
 use crate::request::resolve::KeyAccessRequest;
@@ -30,6 +30,8 @@ pub struct GetPublicKeyOutput {
     pub usage: KeyUsage,
     /// The algorithms that the key supports.
     pub algorithms: Algorithms,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 impl Operations {
@@ -59,6 +61,7 @@ impl Operations {
             spec: key.spec,
             usage: key.usage,
             algorithms: Algorithms::of(key.spec, key.usage),
+            origin: key.origin,
         })
     }
 }

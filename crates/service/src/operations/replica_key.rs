@@ -98,20 +98,19 @@ impl Operations {
             None => false,
         };
         let Some(to) = region.as_ref().filter(|_| is_valid_target) else {
-            // Errors about the key take precedence. To find them, try replicating to this Region, which fails with
-            // `ReplicaInPrimaryRegion` only if nothing else is wrong.
-            let preview = self.log().preview(ctx, &mut command(self.region())).await;
+            // AWS rejects a Region that does not exist before it looks for the key. For its other Regions, errors about
+            // the key come first. Replicating to this Region fails with `ReplicaInPrimaryRegion` only if there is none.
             let is_other_partition = region.is_some_and(|region| region.partition() != own_partition);
-            return Err(match preview {
-                Err(ServiceError::Refused(Refusal::ReplicaInPrimaryRegion { .. })) => {
-                    if is_other_partition {
-                        ServiceError::OtherPartition
-                    } else {
-                        ServiceError::RegionNotInCluster { region: input.region }
-                    }
-                }
-                Err(error) => error,
-                Ok(_) => ServiceError::Internal,
+            if (is_other_partition || Region::from_aws_name(&input.region).is_some())
+                && let Err(error) = self.log().preview(ctx, &mut command(self.region())).await
+                && !matches!(error, ServiceError::Refused(Refusal::ReplicaInPrimaryRegion { .. }))
+            {
+                return Err(error);
+            }
+            return Err(if is_other_partition {
+                ServiceError::OtherPartition
+            } else {
+                ServiceError::RegionNotInCluster { region: input.region }
             });
         };
 

@@ -4,12 +4,12 @@
 //! terms for a multi-Region key.
 //!
 //! A rotation takes effect immediately, unless it waits for replicas or is
-//! [kept pending](crate::clock::held_rotations). So that tests can observe one in progress, a completed rotation is
-//! still reported as in progress in two cases:
+//! [kept pending](crate::clock::held_rotations). As on AWS, it is no longer reported as in progress once its material
+//! is current, except in two cases:
 //!
-//! - It is *recent*: on demand, and younger than two seconds or the `hold_transient` setting. A test can end this early
-//!   with the `settle` control operation. With [required waits](crate::RequiredWaits), the rotation has already been
-//!   pending for that long, so this ends as soon as the replicas use the new material.
+//! - It is *recent*: on demand, and younger than two seconds or the `hold_transient` setting. It is then reported until
+//!   the replicas use the new material. With that setting, and without [required waits](crate::RequiredWaits), it is
+//!   reported for the whole time. A test can end this early with the `settle` control operation.
 //! - It is *held*: it happened after the `hold` fault was injected, and that fault is still active.
 
 use std::collections::BTreeMap;
@@ -31,13 +31,11 @@ use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest}
 use crate::request::resolve::AccountScope;
 use crate::{KeyInput, Operations, RequestContext, ServiceError};
 
-/// How long GetKeyRotationStatus waits for a completed rotation to reach the replicas, with required waits.
+/// How long GetKeyRotationStatus waits for a completed rotation to reach the replicas.
 const REPLICAS_WAIT: Duration = Duration::from_millis(500);
 
-/// How long an on-demand rotation is reported as in progress, unless `hold_transient` is longer.
-///
-/// Deviation: the rotation takes effect immediately, where AWS KMS needs a few minutes.
-const ON_DEMAND_REPORTED_FOR: Duration = Duration::from_secs(2);
+/// How long a completed on-demand rotation is recent, unless `hold_transient` is longer.
+const RECENT_FOR: Duration = Duration::from_secs(2);
 
 /// The parameters of EnableKeyRotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -192,7 +190,10 @@ impl Operations {
             rotation.rotations.iter().skip(count_before_hold).find(|completed| completed.kind == RotationKind::OnDemand)
         });
         let mut recent = status.on_demand_started.filter(|at| *at > settled_at);
-        if recent.is_some() && self.faults().required_waits().is_some() && self.reaches_replicas(&state, key).await {
+        // With required waits, the rotation has already been pending for the duration of the setting.
+        let is_prolonged = planted::is(Bug::RotationReportedBriefly)
+            || !self.faults().hold().setting.is_zero() && self.faults().required_waits().is_none();
+        if recent.is_some() && !is_prolonged && self.reaches_replicas(&state, key).await {
             recent = None;
         }
         status.on_demand_started = held.map(|completed| completed.at).or(recent);
@@ -295,16 +296,14 @@ fn rotation_status(
     })
 }
 
-/// Returns the start of the on-demand rotation that is reported as in progress, if any.
+/// Returns the start of the on-demand rotation that is pending or recent, if any.
 fn on_demand_started(rotation: &Rotation, now: UnixMillis, hold_duration: Duration) -> Option<UnixMillis> {
     let mut completed = rotation.rotations.iter().rev();
     let completed = completed.find(|completed| completed.kind == RotationKind::OnDemand);
     let completed = completed.map(|completed| completed.at);
     // A replica's rotation date is by the primary Region's clock, which may be far ahead.
     let age = |at: &UnixMillis| Duration::from_millis(now.0.abs_diff(at.0));
-    let reported_for =
-        if planted::is(Bug::RotationReportedBriefly) { ON_DEMAND_REPORTED_FOR / 2 } else { ON_DEMAND_REPORTED_FOR };
-    let recent = completed.filter(|at| age(at) < hold_duration.max(reported_for));
+    let recent = completed.filter(|at| age(at) < hold_duration.max(RECENT_FOR));
     rotation.on_demand_pending_since().or(recent)
 }
 

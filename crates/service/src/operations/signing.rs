@@ -1,7 +1,7 @@
 //! Implements Sign and Verify.
 
 use keyrum_state::{Key, MaterialVersion, State};
-use keyrum_types::{CryptographicOperation, KeyUsage, MessageType, SigningAlgorithm, key_arn};
+use keyrum_types::{CryptographicOperation, KeyUsage, MessageType, Origin, SigningAlgorithm, key_arn};
 use zeroize::Zeroizing;
 
 use super::key_use_checks::{KeyUseRequest, check_algorithm, check_message};
@@ -34,6 +34,8 @@ pub struct SignOutput {
     pub signature: Vec<u8>,
     /// The algorithm that was used.
     pub algorithm: SigningAlgorithm,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 /// The parameters of Verify.
@@ -51,6 +53,8 @@ pub struct VerifyOutput {
     pub key_arn: String,
     /// The algorithm that was used.
     pub algorithm: SigningAlgorithm,
+    /// The origin of the key's material.
+    pub origin: Origin,
 }
 
 impl SignInput {
@@ -101,7 +105,12 @@ impl Operations {
             })
             .await?;
         self.uses().record_use(ctx, &state, key, operation);
-        Ok(SignOutput { key_arn: key_arn(state.region(), key.account, key.id), signature, algorithm })
+        Ok(SignOutput {
+            key_arn: key_arn(state.region(), key.account, key.id),
+            signature,
+            algorithm,
+            origin: key.origin,
+        })
     }
 
     /// Verifies a signature. An invalid signature is an error.
@@ -122,6 +131,6 @@ impl Operations {
             return Err(ServiceError::DryRun);
         }
         self.uses().record_use(ctx, &state, key, operation);
-        Ok(VerifyOutput { key_arn: key_arn(state.region(), key.account, key.id), algorithm })
+        Ok(VerifyOutput { key_arn: key_arn(state.region(), key.account, key.id), algorithm, origin: key.origin })
     }
 }

@@ -82,7 +82,7 @@ impl Operations {
 
 /// The characters that are allowed in tag keys and values: letters, digits and spaces of any script, and a few symbols.
 /// Source: AWS General Reference, "Tag naming limits and requirements".
-static VALID_TAG_TEXT: LazyLock<Regex> = LazyLock::new(|| {
+pub(super) static VALID_TAG_TEXT: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = Regex::new(r"\A[\p{L}\p{N}\p{Z}+\-=._:/@]*\z");
     pattern.expect("the pattern is a valid regular expression")
 });

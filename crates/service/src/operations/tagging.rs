@@ -115,6 +115,12 @@ impl Operations {
         Ok(markers.page(names.into_iter(), NAMES_PER_PAGE, |name| name.clone().into_bytes()))
     }
 
+    /// Checks a ListRequiredTags request. Without tag policies its list is empty, so no token is valid.
+    pub async fn check_required_tags(&self, ctx: &RequestContext, token: Option<String>) -> Result<(), ServiceError> {
+        self.view_for_search(ctx, TaggingOperation::ListRequiredTags).await?;
+        if token.is_some() { Err(ServiceError::InvalidMarker) } else { Ok(()) }
+    }
+
     /// Returns a view in which the caller may search. No key policy and no KMS action has a say in that.
     async fn view_for_search(
         &self,

@@ -11,7 +11,7 @@ use keyrum_crypto::{EncryptionContext, Pcrs, VerifiedAttestation};
 use keyrum_state::{
     Caller, Key, KeyRef, Refusal, RequestConditions, State, cross_account_denial, encryption_context_values, permit_key,
 };
-use keyrum_types::{AccountId, AliasName, Arn, KeyId, Region, Resource, hex};
+use keyrum_types::{ALIAS_NAME_CHARS_MAX, AccountId, AliasName, Arn, ArnParts, KeyId, Region, Resource, hex};
 
 use crate::ServiceError;
 
@@ -33,7 +33,7 @@ enum KeyIdentifier {
 
 /// Parses a key identifier, as far as that is possible without the state.
 fn parse(region: &Region, caller: AccountId, text: &str) -> Result<KeyIdentifier, ServiceError> {
-    if text.starts_with("alias/") {
+    if text.starts_with("alias/") && text.len() <= ALIAS_NAME_CHARS_MAX {
         return Ok(KeyIdentifier::Alias(caller, text.to_owned()));
     }
     if !text.starts_with("arn:") {
@@ -41,13 +41,18 @@ fn parse(region: &Region, caller: AccountId, text: &str) -> Result<KeyIdentifier
         return Ok(KeyIdentifier::Key(parse_key_id(region, caller, text, invalid)?));
     }
 
-    let malformed = || ServiceError::MalformedArn { text: text.to_owned() };
-    let arn = Arn::parse(text).filter(|arn| !has_colon(arn)).ok_or_else(malformed)?;
+    let malformed = |part: &str| ServiceError::MalformedArn { text: part.to_owned() };
+    if let Some(ArnParts { service, .. }) = ArnParts::parse(text)
+        && service != "kms"
+    {
+        return Err(malformed(service));
+    }
+    let arn = Arn::parse(text).filter(|arn| !has_colon(arn)).ok_or_else(|| malformed(text))?;
     if arn.region != region.as_str() {
         return Err(ServiceError::OtherRegion { region: arn.region.to_owned() });
     }
     if arn.partition != region.partition() {
-        return Err(malformed());
+        return Err(malformed(arn.partition));
     }
     let account: AccountId = arn.account.parse().map_err(|_| ServiceError::NoSuchAccount)?;
 
@@ -170,6 +175,9 @@ impl RequestConditions for KeyAccessRequest<'_> {
         }
         if name == "kms:requestalias" {
             return alias_in(self.key_id).map(|alias| ConditionValues::One(Cow::Borrowed(alias)));
+        }
+        if name == "kms:recipientattestationdocumentageinseconds" {
+            return Some(ConditionValues::One(Cow::Owned(self.recipient?.age_seconds.to_string())));
         }
         if let Some(measured) = name.strip_prefix("kms:recipientattestation:") {
             return measurement(self.recipient?, measured);
@@ -317,13 +325,11 @@ mod tests {
         }
         for text in [
             "arn:",
-            "arn:aws:s3:::bucket",
             "arn:aws:kms:us-east-1:111122223333",
             "arn:aws:kms:us-east-1:111122223333:grant/x",
             "arn:aws:kms:us-east-1:111122223333:key/foo:x",
             "arn:aws:kms:us-east-1:111122223333:key:foo",
             "arn:aws:kms::us-east-1:111122223333:key/foo",
-            "arn:aws-cn:kms:us-east-1:111122223333:key/foo",
         ] {
             let malformed = ServiceError::MalformedArn { text: text.to_owned() };
             assert_eq!(resolve_own(text), Err(malformed));

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use keyrum_authz::{
     GrantMatch, PrincipalKind, PrincipalMatch, Requester, checks_encryption_context, constraints_met,
-    match_grant_principal, regional_service_name,
+    match_grant_principal,
 };
-use keyrum_types::{AccountId, GrantOperation, Region, partition_of};
+use keyrum_types::{AccountId, GrantOperation, partition_of};
 
 use crate::Feature;
 use crate::authorization::condition_keys::RequestConditions;
@@ -49,7 +49,7 @@ pub(crate) fn matching_grants<'s>(
     // This is `None` if the key has no grants for this type of principal, or if no grant can allow the action. In that
     // case there are no grantees to look up, and the result is empty.
     let index_and_operation = by_grantee.zip(GrantOperation::from_name(action));
-    let grantees = index_and_operation.map(|_| grantee_names(state.region(), requester)).into_iter().flatten();
+    let grantees = index_and_operation.map(|_| grantee_names(state, requester)).into_iter().flatten();
 
     let context = conditions.encryption_context().unwrap_or(&EMPTY_CONTEXT);
     let source_arn = caller.conditions.get("aws:sourcearn").and_then(|values| values.first()).map(String::as_str);
@@ -79,12 +79,13 @@ pub(crate) fn matching_grants<'s>(
 }
 
 /// Returns every name by which a grant can refer to the caller.
-fn grantee_names<'a>(region: &Region, requester: &Requester<'a>) -> [Option<Cow<'a, str>>; 5] {
+fn grantee_names<'a>(state: &State, requester: &Requester<'a>) -> [Option<Cow<'a, str>>; 5] {
     // The unique ID of a role session has the form `ROLE_ID:SESSION_NAME`.
     let role_id = requester.unique_id.split_once(':').map(|(role, _)| role);
     let account_root_arn = match requester.kind {
         PrincipalKind::Service => {
-            return [Some(regional_service_name(region, requester.arn).into()), None, None, None, None];
+            let (regional, global) = state.service_spellings(requester.arn);
+            return [Some(regional.into()), global.map(Cow::Owned), None, None, None];
         }
         PrincipalKind::Root => None,
         // A grant to an account's root user applies to the whole account.

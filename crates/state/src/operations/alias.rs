@@ -8,7 +8,7 @@ use keyrum_types::{AccountId, AliasName, KeySpec};
 use crate::authorization::access::{Call, PermittedAlias};
 use crate::operations::key_state;
 use crate::records::row::{Row, RowName};
-use crate::{Alias, Event, Key, KeyRef, Outcome, Refusal, State};
+use crate::{Alias, Event, Feature, Key, KeyRef, Outcome, Refusal, SEED_FILE, State};
 
 /// The maximum number of aliases of a key. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const ALIASES_PER_KEY_MAX: u32 = 50;
@@ -49,10 +49,15 @@ pub(crate) fn delete(call: Call<'_>, name: &AliasName) -> Outcome {
     Ok(vec![Event::AliasDeleted { account: target.account, alias: alias.name.clone(), target }])
 }
 
-/// Authorizes the command on an alias, and rejects names under `alias/aws/`.
+/// Authorizes the command on an alias, and rejects names under `alias/aws/`. The same prefix in another case is
+/// allowed only for an alias that already exists, or that a seed file declares.
 fn permit_customer_alias<'c>(call: &Call<'_>, name: &'c AliasName) -> Result<PermittedAlias<'c>, Refusal> {
     let alias = call.permit_alias(name)?;
-    if name.is_aws_reserved() {
+    let is_new_lookalike = name.resembles_aws_reserved()
+        && call.state.has(Feature::ReservedAliasesIgnoreCase)
+        && !call.caller.conditions.contains_key(SEED_FILE)
+        && call.existing_alias(name).is_err();
+    if name.is_aws_reserved() || is_new_lookalike {
         return Err(Refusal::ReservedAlias { alias: name.clone() });
     }
     Ok(alias)

@@ -30,18 +30,18 @@ fn cryptographic_operations(spec: KeySpec, usage: KeyUsage) -> &'static [GrantOp
         KeyUsage::EncryptDecrypt if spec == KeySpec::SymmetricDefault => &[
             Decrypt,
             Encrypt,
-            GenerateDataKey,
-            GenerateDataKeyWithoutPlaintext,
             ReEncryptFrom,
             ReEncryptTo,
+            GenerateDataKey,
+            GenerateDataKeyWithoutPlaintext,
             GenerateDataKeyPair,
             GenerateDataKeyPairWithoutPlaintext,
         ],
-        KeyUsage::EncryptDecrypt => &[Decrypt, Encrypt, ReEncryptFrom, ReEncryptTo, GetPublicKey],
-        KeyUsage::SignVerify => &[Sign, Verify, GetPublicKey],
+        KeyUsage::EncryptDecrypt => &[GetPublicKey, Decrypt, Encrypt, ReEncryptFrom, ReEncryptTo],
+        KeyUsage::SignVerify => &[GetPublicKey, Sign, Verify],
         KeyUsage::GenerateVerifyMac => &[GenerateMac, VerifyMac],
-        KeyUsage::KeyAgreement => &[DeriveSharedSecret, GetPublicKey],
-        KeyUsage::EncapsulateDecapsulate => &[Encapsulate, Decapsulate, GetPublicKey],
+        KeyUsage::KeyAgreement => &[GetPublicKey, DeriveSharedSecret],
+        KeyUsage::EncapsulateDecapsulate => &[GetPublicKey, Encapsulate, Decapsulate],
     }
 }
 
@@ -134,8 +134,10 @@ pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTer
 
     let state = call.state;
     let issuer = call.caller.account;
-    // A seed file describes a grant as AWS lists it.
-    let needs_region = state.has(Feature::RequestedServiceNames) && !call.caller.conditions.contains_key(SEED_FILE);
+    // Two levels store the regional name of a service, except for the grants of a seed file.
+    let needs_region = state.has(Feature::RequestedServiceNames)
+        && !state.has(Feature::StoredServiceNames)
+        && !call.caller.conditions.contains_key(SEED_FILE);
     let terms = if needs_region { &terms.in_region(state.region()) } else { terms };
     if state.identical_grant(key, issuer, terms).is_some() {
         return Ok(vec![]);
@@ -195,7 +197,7 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
             match_grant_principal(arn, &requester, call.state.has(Feature::CorrectedEvaluation))
         }
         GrantPrincipal::Service(name) => {
-            if keyrum_authz::regional_service_name(call.state.region(), requester.arn) == *name {
+            if call.state.names_service(name, requester.arn) {
                 PrincipalMatch::Direct
             } else {
                 PrincipalMatch::NoMatch

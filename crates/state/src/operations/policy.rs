@@ -3,14 +3,17 @@
 //! The state stores a policy as text. `keyrum-authz` parses and evaluates it. The checks depend on the Region's
 //! *feature level*, the version of the state machine's rules, because old logs must replay with their original results.
 
-use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind, normalize_policy};
+use keyrum_authz::{
+    MalformedPolicy, NamedPrincipal, Policy, PolicyKind, has_incomplete_principal, key_policy_size, normalize_policy,
+};
 
 use crate::authorization::access::{Call, KeyInRegion};
 use crate::{Enforcement, Event, Feature, KeyRef, Outcome, Refusal, SEED_FILE, State, StoredPolicy};
 
-/// The maximum size of a key policy, in bytes. The API's parameter validation allows 131,072 characters.
+/// The maximum size of a key policy, as [`key_policy_size`] counts it. The API's parameter validation allows 131,072
+/// characters.
 /// Source: AWS KMS Developer Guide, "Resource quotas".
-pub const POLICY_BYTES_MAX: u32 = 32_768;
+const POLICY_SIZE_MAX: u32 = 32_768;
 
 /// Checks that `text` is a valid policy for `target`, and returns the text to store. Unless
 /// `bypass_lockout_check` is set, this includes the lockout safety check.
@@ -28,6 +31,9 @@ pub(crate) fn accept(
     let policy = parse(state, text, state.enforcement_for(caller))?;
     if state.has(Feature::StrictKeyPolicies) && !caller.conditions.contains_key(SEED_FILE) {
         policy.check_strictly().map_err(Refusal::MalformedPolicy)?;
+        if state.has(Feature::ExactPolicySpelling) {
+            policy.check_operator_case().map_err(Refusal::MalformedPolicy)?;
+        }
     }
     if !bypass_lockout_check && !call.may_put_policy(target, &policy) {
         return Err(Refusal::MalformedPolicy(MalformedPolicy::LocksCallerOut));
@@ -67,17 +73,21 @@ fn stored_text(state: &State, text: &str) -> String {
 
 /// Parses a key policy, and checks that its principals exist.
 fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, Refusal> {
-    check_length(text)?;
+    check_size(state, text)?;
     let parsed = if state.has(Feature::EmptyPrincipalLists) {
         Policy::parse(text, PolicyKind::Key)
     } else {
         Policy::parse_with_legacy_errors(text)
     };
     let policy = parsed.map_err(|malformed| {
-        Refusal::MalformedPolicy(if state.has(Feature::ParseErrorCauses) {
-            malformed
-        } else {
-            malformed.without_cause()
+        Refusal::MalformedPolicy(match malformed {
+            MalformedPolicy::InvalidPrincipals
+                if state.has(Feature::ExactPolicySpelling) && has_incomplete_principal(text) =>
+            {
+                MalformedPolicy::InvalidArn
+            }
+            malformed if state.has(Feature::ParseErrorCauses) => malformed,
+            malformed => malformed.without_cause(),
         })
     })?;
     if state.has(Feature::KeyPolicyConditionCheck) && policy.has_identity_only_condition() {
@@ -105,12 +115,18 @@ pub(crate) fn check_principals(
     if all_exist { Ok(()) } else { Err(MalformedPolicy::InvalidPrincipals) }
 }
 
-fn check_length(text: &str) -> Result<(), Refusal> {
-    if text.len() > POLICY_BYTES_MAX as usize {
-        Err(Refusal::PolicyTooLong { limit: POLICY_BYTES_MAX })
-    } else {
-        Ok(())
+/// Checks a key policy's size.
+///
+/// Deviation: it is not known how AWS counts a user or a role. One that exists counts as its unique ID, because
+/// GetKeyPolicy shows its ARN even if the request had that ID.
+fn check_size(state: &State, text: &str) -> Result<(), Refusal> {
+    let limit = POLICY_SIZE_MAX;
+    if !state.has(Feature::CountedPolicySize) {
+        return if text.len() > limit as usize { Err(Refusal::PolicyTooLong { limit }) } else { Ok(()) };
     }
+
+    let size = u32::try_from(key_policy_size(&state.bind_policy(text))).unwrap_or(u32::MAX);
+    if size > limit { Err(Refusal::PolicyTooLarge { limit, size }) } else { Ok(()) }
 }
 
 /// Checks a key policy by the rules below [`Feature::Authorization`].
@@ -121,7 +137,7 @@ fn check_legacy(
     text: &str,
     bypass_lockout_check: bool,
 ) -> Result<(), Refusal> {
-    check_length(text)?;
+    check_size(state, text)?;
     let arn = state.key_arn(key);
     keyrum_authz::check_policy(text, caller, key.account, &arn, bypass_lockout_check).map_err(Refusal::MalformedPolicy)
 }

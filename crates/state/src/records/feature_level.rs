@@ -126,6 +126,14 @@ pub enum Feature {
     DomainKeyRenumbering,
     /// An organization can have restricted targets, at which a request needs the Allow of a service control policy.
     AllowLists,
+    /// A key policy's size is that of its compact form, in characters, and not the number of bytes in the request.
+    CountedPolicySize,
+    /// A key policy is rejected for a condition operator in the wrong case, and an incomplete ARN is an invalid ARN.
+    ExactPolicySpelling,
+    /// No new alias may start with `alias/aws/` in any case.
+    ReservedAliasesIgnoreCase,
+    /// A grant stores service principals as the request names them, and a name matches with or without the Region.
+    StoredServiceNames,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -192,7 +200,12 @@ impl Feature {
             | Self::PartialVpcServiceUpdates
             | Self::ControlPolicies
             | Self::StoredDeletionTimes => const { supported(19) },
-            Self::DomainKeyRenumbering | Self::AllowLists => const { supported(20) },
+            Self::DomainKeyRenumbering
+            | Self::AllowLists
+            | Self::CountedPolicySize
+            | Self::ExactPolicySpelling
+            | Self::ReservedAliasesIgnoreCase
+            | Self::StoredServiceNames => const { supported(20) },
         }
     }
 

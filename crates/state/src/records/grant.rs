@@ -16,7 +16,7 @@ pub enum GrantPrincipal {
     /// A user, role, session, federated user or an account's root, by its ARN or by the unique ID that it is bound
     /// to.
     Aws(String),
-    /// An AWS service, such as `sqs.us-east-1.amazonaws.com`.
+    /// An AWS service, such as `sqs.amazonaws.com` or `sqs.us-east-1.amazonaws.com`.
     Service(String),
 }
 
@@ -62,7 +62,7 @@ pub struct GrantTerms {
 }
 
 impl GrantTerms {
-    /// Returns the terms with each service principal in the regional form that a grant stores and lists.
+    /// Returns the terms with each service principal in its regional form, in which names can be compared.
     #[must_use]
     pub fn in_region(&self, region: &Region) -> Self {
         let regional = |principal: &GrantPrincipal| match principal {

@@ -36,7 +36,7 @@ pub struct Key {
     pub deletion: Option<Deletion>,
     /// The description, at most 8192 characters.
     pub description: Box<str>,
-    /// The key policy as the caller sent it, at most 32,768 bytes, or `None` for the default policy.
+    /// The key policy, or `None` for the default policy.
     pub policy: Option<StoredPolicy>,
     /// The tags, at most 50.
     pub tags: BTreeMap<String, String>,

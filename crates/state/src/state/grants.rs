@@ -12,9 +12,11 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use keyrum_authz::{global_service_name, regional_service_name};
 use keyrum_types::{AccountId, GrantId};
 use rpds::RedBlackTreeMapSync as Map;
 
+use crate::Feature;
 use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
 use crate::records::key::KeyRef;
 use crate::state::State;
@@ -121,6 +123,21 @@ impl State {
         range.map(|(_, grant)| grant).take_while(move |grant| grant.key == key)
     }
 
+    /// Returns the names under which a grant can refer to a service: with this Region, and without one. Below
+    /// [`Feature::StoredServiceNames`], only the first counts.
+    pub(crate) fn service_spellings(&self, service: &str) -> (String, Option<String>) {
+        let regional = regional_service_name(self.region(), service);
+        let global =
+            if self.has(Feature::StoredServiceNames) { global_service_name(self.region(), &regional) } else { None };
+        (regional, global)
+    }
+
+    /// Returns whether the service principal that a grant stores refers to `service`.
+    pub fn names_service(&self, stored: &str, service: &str) -> bool {
+        let (regional, global) = self.service_spellings(service);
+        stored == regional || Some(stored) == global.as_deref()
+    }
+
     /// Returns the grants whose retiring principal is `principal`, in ID order, starting after `after`.
     pub fn grants_retirable_by(
         &self,
@@ -134,15 +151,18 @@ impl State {
             rest.into_iter().flatten().map(|(id, ())| id).peekable()
         };
 
-        // Grants can name one principal both by its ARN and by its unique ID, so merge the two lists.
-        let id = match principal {
-            GrantPrincipal::Aws(arn) => self.principal_id(arn).map(GrantPrincipal::Aws),
-            GrantPrincipal::Service(_) => None,
+        // Grants can name one principal in two ways, so merge the two lists.
+        let (name, other_name) = match principal {
+            GrantPrincipal::Aws(arn) => (principal.clone(), self.principal_id(arn).map(GrantPrincipal::Aws)),
+            GrantPrincipal::Service(service) => {
+                let (regional, global) = self.service_spellings(service);
+                (GrantPrincipal::Service(regional), global.map(GrantPrincipal::Service))
+            }
         };
-        let (mut by_name, mut by_id) = (under(Some(principal)), under(id.as_ref()));
+        let (mut first, mut second) = (under(Some(&name)), under(other_name.as_ref()));
         let merged = std::iter::from_fn(move || {
-            let earlier = by_name.next_if(|next| by_id.peek().is_none_or(|other| next < other));
-            earlier.or_else(|| by_id.next())
+            let earlier = first.next_if(|next| second.peek().is_none_or(|other| next < other));
+            earlier.or_else(|| second.next())
         });
 
         merged.map(|(id, key)| self.grant(*key, *id).expect("the index lists only grants that exist"))
@@ -151,13 +171,21 @@ impl State {
     /// Returns the existing grant with the same issuer, name and terms. A grant without a name never matches.
     pub fn identical_grant(&self, key: KeyRef, issuer: AccountId, terms: &GrantTerms) -> Option<&Arc<Grant>> {
         let name = terms.name.as_ref()?;
-        let bound = self.bind_grant(terms);
+        let comparable = |terms: &GrantTerms| {
+            if self.has(Feature::StoredServiceNames) { terms.in_region(self.region()) } else { terms.clone() }
+        };
+        let terms = comparable(terms);
+        let bound = self.bind_grant(&terms);
+
         let start = (key, name.clone(), GrantId([0; 32]));
         let range = self.grant_table().by_name.range(start..);
         range
             .take_while(|((grant_key, grant_name, _), ())| *grant_key == key && grant_name == name)
             .filter_map(|((_, _, id), ())| self.grant(key, *id))
             .filter(|grant| grant.issuer == issuer)
-            .find(|grant| grant.terms.same_as(terms) || grant.terms.same_as(&bound))
+            .find(|grant| {
+                let stored = comparable(&grant.terms);
+                stored.same_as(&terms) || stored.same_as(&bound)
+            })
     }
 }

@@ -204,7 +204,7 @@ impl<'a> Line<'a> {
             "locking" => r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"kms:Get*","Resource":"*"}}"#.to_owned(),
             "nobody" => r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"arn:aws:iam::000000000001:user/nobody"},"Action":"kms:*","Resource":"*"}}"#.to_owned(),
             // One byte more than a key policy may have.
-            "long" => " ".repeat(32_769),
+            "long" => "x".repeat(32_769),
             text => text.to_owned(),
         })
     }

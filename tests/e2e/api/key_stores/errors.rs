@@ -125,6 +125,12 @@ async fn every_key_store_error_is_returned() {
     }
     fixture.set_faults("cluster", &json!({}));
     let unknown = fixture.cluster_store_request("cluster", "cluster-abcdefghijk");
+    assert_error(
+        create,
+        with_field(unknown.clone(), "TrustAnchorCertificate", "none".into()),
+        "CloudHsmClusterNotFound",
+    )
+    .await;
     assert_error(create, unknown, "CloudHsmClusterNotFound").await;
     let invalid_anchor = with_field(cluster.clone(), "TrustAnchorCertificate", "none".into());
     assert_error(create, invalid_anchor, "IncorrectTrustAnchor").await;

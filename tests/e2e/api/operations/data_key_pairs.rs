@@ -30,7 +30,7 @@ async fn every_key_pair_spec_can_be_generated() {
         let call = call.key_pair_spec(spec.clone());
         let call = call.encryption_context("purpose", "pair");
         if spec == DataKeyPairSpec::Sm2 {
-            let text = "KeySpec SM2 is not supported in this Region";
+            let text = "DataKeyPairSpec SM2 is not supported in this Region";
             assert_api_error(call.send().await, "UnsupportedOperationException", text);
             continue;
         }

@@ -47,6 +47,9 @@ async fn invalid_identifiers_return_the_errors_of_aws() {
         (&arn(SECOND_REGION, &account.id, &format!("key/{}", key.id)), format!("Invalid arn {SECOND_REGION}")),
         (&arn_without_resource, format!("Invalid arn {arn_without_resource}")),
         (&arn_with_extra_field, format!("Invalid arn {arn_with_extra_field}")),
+        (&account.principal("role/app"), "Invalid arn iam".to_owned()),
+        ("arn:aws:s3:::bucket", "Invalid arn s3".to_owned()),
+        (&key.arn.replace(":aws:", ":aws-cn:"), "Invalid arn aws-cn".to_owned()),
     ] {
         let code = "NotFoundException";
         assert_api_error(account.kms.describe_key().key_id(name).send().await, code, &message);

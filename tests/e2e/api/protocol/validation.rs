@@ -46,8 +46,8 @@ async fn string_lengths_are_limited() {
     let call = account.kms.update_key_description().key_id(&key.id).description(&text);
     call.send().await.unwrap();
     assert_eq!(account.describe(&key.id).await.description(), Some(text.as_str()));
-    // An error message shows `?` for a non-ASCII character.
-    let message = "1 validation error detected: Value '?' at 'keyId' failed to satisfy constraint: \
+    // An error message repeats a non-ASCII character.
+    let message = "1 validation error detected: Value 'é' at 'keyId' failed to satisfy constraint: \
         Member must satisfy regular expression pattern: ^\\p{ASCII}+$";
     assert_api_error(account.kms.describe_key().key_id("é").send().await, VALIDATION, message);
 }

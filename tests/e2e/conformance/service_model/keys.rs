@@ -11,7 +11,7 @@ use super::CHINA;
 use crate::conformance::client::KmsClient;
 use crate::conformance::prepared_keys::{SINGLE_REGION, new_key};
 
-/// A size above the limit of 32,768 bytes for a key policy.
+/// A size above the limit of 32,768 characters for a key policy.
 pub(super) const OVERSIZED_POLICY_BYTES: usize = 33_000;
 /// A well-formed key ID that no key has.
 pub(super) const UNKNOWN_KEY_ID: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";

@@ -25,6 +25,11 @@ pub(super) async fn cover_pagination(kms: &KmsClient, operation: &str, body: Val
     let choices = [Value::Null, first["NextMarker"].clone()];
     kms.vary(operation, &body, "/Marker", &choices, page).await;
     body["Marker"] = "nonsense".into();
+    if operation == "ListAliases" {
+        // With a key, a made-up marker is a position among the names.
+        assert_eq!(kms.ok(operation, body.clone()).await["Aliases"], json!([]));
+        body["KeyId"] = Value::Null;
+    }
     kms.assert_error(operation, body, "InvalidMarkerException").await;
 }
 

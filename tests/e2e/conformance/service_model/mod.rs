@@ -212,13 +212,23 @@ fn assert_fully_covered(coverage: &Coverage) {
         println!("not covered: {element}");
     }
     assert!(missing.is_empty(), "{} model elements are not covered", missing.len());
-    // AWS KMS also returns these, although the model lacks them: the item counts of lists, and newer key specs in the
-    // deprecated `CustomerMasterKeySpec`.
-    let counts = ["ListKeysResponse.KeyCount", "ListAliasesResponse.AliasCount", "ListGrantsResponse.GrantCount"];
-    let known = |unexpected: &&String| {
-        counts.contains(&unexpected.as_str()) || unexpected.starts_with("CustomerMasterKeySpec ")
-    };
-    assert_eq!(coverage.unexpected.iter().find(|unexpected| !known(unexpected)), None);
+    // AWS KMS also returns these, although the model lacks them: the item counts of lists, the origins of keys, and
+    // newer key specs in the deprecated `CustomerMasterKeySpec`.
+    let with_origin = "CreateGrant Decrypt GenerateDataKey GenerateDataKeyWithoutPlaintext GenerateDataKeyPair \
+        GenerateDataKeyPairWithoutPlaintext GenerateMac GetPublicKey Sign Verify VerifyMac";
+    let mut expected: BTreeSet<_> = with_origin.split(' ').map(|name| format!("{name}Response.KeyOrigin")).collect();
+    expected.extend(
+        [
+            "ListKeysResponse.KeyCount",
+            "ListAliasesResponse.AliasCount",
+            "ListGrantsResponse.GrantCount",
+            "ReEncryptResponse.SourceKeyOrigin",
+            "ReEncryptResponse.DestinationKeyOrigin",
+        ]
+        .map(str::to_owned),
+    );
+    let members = coverage.unexpected.iter().filter(|unexpected| !unexpected.starts_with("CustomerMasterKeySpec "));
+    assert_eq!(members.cloned().collect::<BTreeSet<_>>(), expected);
 }
 
 /// Catches an operation, member, enum value or error of the service model that Keyrum lacks, ignores, or returns with

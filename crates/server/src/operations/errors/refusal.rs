@@ -64,6 +64,10 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         Refusal::PolicyTooLong { limit } => {
             limit_exceeded(format!("A key policy must have at most {limit} bytes."))
         }
+        Refusal::PolicyTooLarge { limit, size } => limit_exceeded(format!(
+            "Keys support only policies up to {limit} characters long in this region. The supplied policy was {size} \
+             characters long."
+        )),
         Refusal::MalformedPolicy(malformed) => malformed_policy(&malformed),
         Refusal::ClockUnconfirmed { .. } => ApiError::server(
             "KMSInternalException",

@@ -48,7 +48,7 @@ fn messages_match_aws() {
         (
             "DescribeKey",
             json!({"KeyId": "cl\u{e9} \u{1f511}"}),
-            r"ValidationException: 1 validation error detected: Value 'cl? ?' at 'keyId' failed to satisfy constraint: Member must satisfy regular expression pattern: ^\p{ASCII}+$",
+            r"ValidationException: 1 validation error detected: Value 'clé 🔑' at 'keyId' failed to satisfy constraint: Member must satisfy regular expression pattern: ^\p{ASCII}+$",
         ),
         (
             "DescribeKey",

@@ -164,7 +164,7 @@ pub(super) fn principal_account(
     check_grant_principal(arn).map_err(|_| ServiceError::PrincipalMalformed { arn: arn.to_owned() })
 }
 
-/// Returns a service principal in the regional form that list responses show.
+/// Returns a service principal in its regional form, so that a marker fits both spellings.
 pub(super) fn service_principal(region: &Region, name: &str) -> GrantPrincipal {
     GrantPrincipal::Service(keyrum_authz::regional_service_name(region, name))
 }

@@ -53,12 +53,13 @@ fn parameters_of_a_new_key_must_be_compatible() {
     });
     assert_eq!(sm2, Err(ServiceError::SpecNotInRegion { spec: KeySpec::Sm2 }));
     // None of the parameters for a custom key store is valid on its own.
-    for incompatible in [
-        validate(|input| input.custom_key_store_id = Some("cks-1".to_owned())),
-        validate(|input| input.xks_key_id = Some("key".to_owned())),
-        validate(|input| input.origin = Some(Origin::AwsCloudhsm)),
+    for (result, error) in [
+        (validate(|input| input.custom_key_store_id = Some("cks-1".to_owned())), ServiceError::OriginNotForStore),
+        (validate(|input| input.xks_key_id = Some("key".to_owned())), ServiceError::OriginNotForExternalKey),
+        (validate(|input| input.origin = Some(Origin::AwsCloudhsm)), ServiceError::KeyStoreRequired),
+        (validate(|input| input.origin = Some(Origin::ExternalKeyStore)), ServiceError::ExternalKeyRequired),
     ] {
-        assert_eq!(incompatible, Err(ServiceError::OriginNotForStore));
+        assert_eq!(result, Err(error));
     }
 }
 

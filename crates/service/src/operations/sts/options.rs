@@ -8,6 +8,7 @@ use keyrum_types::{AccountId, account_of};
 
 use super::{AssumeRoleInput, StsError, check_length, check_name_characters, constraint_violation};
 use crate::identities::SessionOptions;
+use crate::operations::tag::VALID_TAG_TEXT;
 
 /// The maximum length of a session policy, in characters.
 const POLICY_CHARS_MAX: usize = 2_048;
@@ -121,9 +122,8 @@ fn checked_tags(tags: &[(String, String)]) -> Result<Vec<(String, String)>, StsE
         check_length(&member("key"), name, 1..=TAG_NAME_CHARS_MAX)?;
         check_length(&member("value"), value, 0..=TAG_VALUE_CHARS_MAX)?;
 
-        let allowed = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_.:/=+-@".contains(c);
         for (part, text) in [("key", name), ("value", value)] {
-            if !text.chars().all(allowed) {
+            if !VALID_TAG_TEXT.is_match(text) {
                 let constraint = "satisfy regular expression pattern: [\\p{L}\\p{Z}\\p{N}_.:/=+\\-@]*";
                 return Err(constraint_violation(text, &member(part), constraint));
             }
@@ -161,5 +161,19 @@ pub(super) fn packed_percent(options: &SessionOptions) -> Result<Option<u32>, St
         _ => Err(StsError::TooLarge(format!(
             "Packed size of session policy and session tags consumes {percent}% of allotted space."
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a session tag with a character outside AWS's pattern, such as a combining mark or a line break.
+    #[test]
+    fn session_tags_follow_the_pattern_of_aws() {
+        for (value, is_valid) in [("é 鍵\u{a0}٣", true), ("e\u{301}", false), ("\u{915}\u{93f}", false), ("a\n", false)]
+        {
+            assert_eq!(checked_tags(&[("team".to_owned(), value.to_owned())]).is_ok(), is_valid, "{value:?}");
+        }
     }
 }

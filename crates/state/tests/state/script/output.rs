@@ -519,6 +519,7 @@ variant_names!(
         DuplicateTags,
         TooManyTags,
         PolicyTooLong,
+        PolicyTooLarge,
         MalformedPolicy,
         ClockUnconfirmed,
         FeatureLevelNotHigher,
