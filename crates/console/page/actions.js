@@ -8,6 +8,7 @@ import { date } from './format.js';
 import { deleteMaterial, importMaterial } from './material.js';
 import { freeRegions, replicate } from './replicate.js';
 import { RequestError, kms, listAll, requestError } from './server.js';
+import { tagKeyInput } from './tags.js';
 import { check, field } from './widgets.js';
 
 /**
@@ -52,7 +53,7 @@ const inQuotes = (text) => (text === undefined ? 'absent' : `“${text}”`);
 
 /** @param {Subject} subject */
 export function addTag(subject) {
-  const [name, value] = [h('input', { required: true, maxLength: 128 }), h('input', { maxLength: 256 })];
+  const [name, value] = [tagKeyInput({ required: true }), h('input', { maxLength: 256 })];
   let confirmed = '';
   openKmsDialog({
     region: subject.region, title: 'Add a tag', verb: 'Add', done: 'Tag saved', operation: 'TagResource',
@@ -122,14 +123,16 @@ export const revokeGrant = ({ region, key: KeyId }, GrantId) => openKmsDialog({
 });
 
 /** @param {Subject} subject */
-async function scheduleDeletion({ region, key: KeyId }) {
+async function scheduleDeletion({ region, key: KeyId, metadata: { MultiRegionConfiguration: family } }) {
+  const waitsForReplicas = family?.MultiRegionKeyType === 'PRIMARY' && family.ReplicaKeys?.length > 0;
+  const start = waitsForReplicas ? 'The waiting period starts after the last replica is deleted' : 'The waiting period starts now';
   const days = h('input', { type: 'number', min: '7', max: '30', required: true, value: '30' });
   const lastUse = h('span', null, 'Looking up the key’s last use…');
   openKmsDialog({
-    region, title: 'Schedule key deletion', verb: 'Schedule', danger: true, done: 'Deletion scheduled. The key cannot be used during the waiting period',
+    region, title: 'Schedule key deletion', verb: 'Schedule', danger: true, done: `Deletion scheduled, and the key cannot be used. ${start}`,
     words: h('span', null, 'After the key is deleted, data encrypted with it can never be decrypted. ', lastUse),
     body: [
-      field('Waiting period in days', days, '7 to 30. You can cancel the deletion during this period'),
+      field('Waiting period in days', days, `7 to 30. ${start}. You can cancel the deletion until it ends`),
       check(h('input', { type: 'checkbox', required: true }), 'I confirm that this key is no longer needed'),
     ],
     operation: 'ScheduleKeyDeletion', input: () => ({ KeyId, PendingWindowInDays: Number(days.value) }),

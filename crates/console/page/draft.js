@@ -38,7 +38,7 @@ export const isStored = (origin) => origin in KINDS;
 export const originsOf = (spec) => ORIGINS.filter(([origin]) => (isStored(origin) ? spec === 'SYMMETRIC_DEFAULT' : !spec.startsWith('ML_') || origin === 'AWS_KMS'));
 
 const blank = () => ({
-  type: 'symmetric', usage: 'ENCRYPT_DECRYPT', spec: 'SYMMETRIC_DEFAULT', origin: 'AWS_KMS', multiRegion: false, store: '', externalKey: '',
+  type: 'symmetric', usage: 'ENCRYPT_DECRYPT', spec: 'SYMMETRIC_DEFAULT', origin: 'AWS_KMS', multiRegion: false, region: '', store: '', externalKey: '',
   alias: '', description: '', tags: /** @type {[string, string][]} */ ([]), typedTag: /** @type {[string, string]} */ (['', '']),
   administrators: /** @type {string[]} */ ([]), mayDelete: true, users: /** @type {string[]} */ ([]), accounts: /** @type {string[]} */ ([]),
   /** The user's version of the policy. It counts only while the form still generates `base`. */
@@ -49,8 +49,16 @@ const blank = () => ({
 
 const itemName = (/** @type {string} */ id) => `keyrum-draft-${id}`;
 
-/** @param {string} id @returns {Draft} */
-export const loadDraft = (id) => ({ ...blank(), ...JSON.parse(sessionStorage.getItem(itemName(id)) ?? '{}') });
+/**
+ * Returns a draft for a Region, without the key store that was chosen in another one.
+ * @param {string} id
+ * @param {string} region
+ * @returns {Draft}
+ */
+export function loadDraft(id, region) {
+  const saved = JSON.parse(sessionStorage.getItem(itemName(id)) ?? '{}');
+  return { ...blank(), ...saved, ...(saved.region !== region && { region, store: '' }) };
+}
 
 /** @param {string} id @param {Draft} draft */
 export const saveDraft = (id, draft) => sessionStorage.setItem(itemName(id), JSON.stringify(draft));

@@ -50,6 +50,7 @@ export function encryptAndDecrypt({ region: own, metadata }) {
     fill(command);
     try {
       if (!source.value) throw new RequestError(`Enter a ${encrypts ? 'plaintext' : 'ciphertext'} first.`);
+      if (!encrypts) plaintext.value = '';
       const given = pairs(context.value);
       const settings = {
         KeyId: members.find(({ Region }) => Region === name)?.Arn,

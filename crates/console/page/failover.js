@@ -217,6 +217,6 @@ export function failoverView(main, { parameters, signal }) {
     h('header', null, h('h2', null, 'What breaks if a Region is lost?'), progress, h('button', { type: 'submit', class: 'small' }, 'Check again')),
     summary, keys.elements, notes,
     h('details', { open: inputs.some(({ value }) => value) }, h('summary', null, 'Options and command'),
-      h('div', { class: 'adding' }, inputs.map((input, nth) => field(OPTIONS[nth][1], input))),
+      h('div', { class: 'adding' }, inputs.map((input, nth) => field(OPTIONS[nth][1], input, `--${OPTIONS[nth][0]}`))),
       h('small', null, 'Separate several values with spaces, and press Enter.'), command)));
 }

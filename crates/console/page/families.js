@@ -2,6 +2,7 @@
 
 import { fill, h, redraw } from './dom.js';
 import { hasFailoverSettings } from './failover.js';
+import { many } from './format.js';
 import { address, keyAddress } from './route.js';
 import { emptyRow, searchBar, table } from './search.js';
 import { show } from './server.js';
@@ -30,6 +31,7 @@ function nextSteps(members, unknown) {
     if (unknown.includes(region)) return [`${region} is unavailable, so the state of its key is unknown`];
     if (!member) return [`${region} has not created its replica yet`];
     if (member.state === 'Creating') return [`${region} is waiting for the key material`];
+    if (member.needs_import.length) return [`${region} needs an import of ${many(member.needs_import.length, 'version')} of the key material`];
     if (member.family && older(member.family.record, newest.family.record)) return [`${region} has not received the latest update yet`];
     return lacks && region !== newest.family.primary ? [`${region} has not confirmed receipt of the key material yet`] : [];
   });

@@ -37,7 +37,7 @@ function rolePicker(chosen = '') {
   offer([], chosen);
   show('people').then(({ people }) => {
     offer(people, select.value);
-    if (select.length === 1) setText(hint, 'This cluster has no roles');
+    if (select.length === 1) setText(hint, 'This cluster has no roles. Create one with “aws iam create-role”, or start the cluster with a seed file that has roles');
   }, (error) => setText(hint, requestError(error).message));
   return { select, element: h('label', null, 'Role', select, hint) };
 }

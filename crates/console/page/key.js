@@ -9,12 +9,12 @@ import { date } from './format.js';
 import { keyHistory, newestEntry } from './history.js';
 import { grantInWords, rotationInWords, tagInWords } from './key-details.js';
 import { deleteMaterial, importMaterial } from './material.js';
-import { addUser, editPolicy } from './policy-edit.js';
+import { addUser, editPolicy, readPolicy } from './policy-edit.js';
 import { policyInWords } from './policy.js';
 import { protocolCard } from './protocol.js';
 import { partition } from './regions.js';
 import { address, keyAddress } from './route.js';
-import { kms, listAll } from './server.js';
+import { kms, listAll, show } from './server.js';
 import { watch } from './store.js';
 import { KINDS } from './store-form.js';
 import { USAGES, badge, card, copyButton, copyable, facts, live, queryError, rows, smallAction } from './widgets.js';
@@ -109,15 +109,18 @@ const downloadPublicKey = ({ region, key: KeyId, metadata }, format) => perform(
  * Returns one version of a key's material. Imported versions can be deleted and reimported one by one.
  * @param {Subject} subject
  * @param {any} version
+ * @param {string[]} absent the IDs of the versions whose bytes the Region lacks
  */
-function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportState: imported, ValidTo: until, RotationDate: at, RotationType: type }) {
+function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportState: imported, ValidTo: until, RotationDate: at, RotationType: type }, absent) {
+  // The API still calls expired material imported.
+  const isExpired = imported === 'IMPORTED' && absent.includes(id);
   const short = id?.slice(0, 16) ?? '';
   const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'on demand' : 'automatic'}` : state?.startsWith('PENDING') ? '' : 'original';
   return [
-    h('span', null, h('code', null, short), ` ${imported === 'PENDING_IMPORT' ? 'must be reimported' : MATERIALS[state] ?? ''}`,
-      h('small', null, since, until && `; expires ${date(until)}`)),
-    imported === 'PENDING_IMPORT' && smallAction('Reimport', short, () => importMaterial(subject, id)),
-    imported === 'IMPORTED' && smallAction('Delete', short, () => deleteMaterial(subject, id)),
+    h('span', null, h('code', null, short), ` ${isExpired ? 'expired' : imported === 'PENDING_IMPORT' ? 'must be reimported' : MATERIALS[state] ?? ''}`,
+      h('small', null, since, until && `; ${isExpired ? 'expired' : 'expires'} ${date(until)}`)),
+    (isExpired || imported === 'PENDING_IMPORT') && smallAction('Reimport', short, () => importMaterial(subject, id)),
+    !isExpired && imported === 'IMPORTED' && smallAction('Delete', short, () => deleteMaterial(subject, id)),
   ];
 }
 
@@ -143,12 +146,13 @@ function detailCards(subject, onAlias, signal) {
   const rotation = async (/** @type {AbortSignal} */ abort) => ({
     status: await kms(region, 'GetKeyRotationStatus', { KeyId }, abort),
     versions: isOwn ? await listAll(region, 'ListKeyRotations', { KeyId, IncludeKeyMaterial: 'ALL_KEY_MATERIAL' }, 'Rotations', abort) : [],
+    listed: metadata.Origin === 'EXTERNAL' ? (await show('keys', { region, ids: metadata.KeyId }, abort)).keys : [],
   });
   const download = (/** @type {'PEM' | 'DER'} */ format) => h('button', {
     type: 'button', class: 'small', 'aria-label': `Download ${format} of the public key`, onclick: () => downloadPublicKey(subject, format),
   }, `Download ${format}`);
   return [
-    card('Policy', section(async (abort) => (await kms(region, 'GetKeyPolicy', { KeyId }, abort)).Policy, policyInWords),
+    card('Policy', section((abort) => readPolicy(subject, abort), policyInWords),
       isOwn && smallAction('Add a user', '', () => addUser(subject)), isOwn && smallAction('Edit', 'the policy', () => editPolicy(subject))),
     metadata.CustomKeyStoreId && storeCard(subject, signal),
     /^(RSA|ECC|SM2|ML)/.test(metadata.KeySpec) && card('Public key',
@@ -161,10 +165,10 @@ function detailCards(subject, onAlias, signal) {
     isOwn && card('Tags', section(list('ListResourceTags', 'Tags'), (tags) => rows(tags, (tag) => [
       tagInWords(tag), smallAction('Remove', tag.TagKey, () => removeTag(subject, tag.TagKey, tag.TagValue)),
     ])), smallAction('Add', 'a tag', () => addTag(subject))),
-    metadata.KeySpec === 'SYMMETRIC_DEFAULT' && !metadata.CustomKeyStoreId && card('Rotation', section(rotation, ({ status, versions }) => [
+    metadata.KeySpec === 'SYMMETRIC_DEFAULT' && !metadata.CustomKeyStoreId && card('Rotation', section(rotation, ({ status, versions, listed }) => [
       h('p', null, rotationInWords(status)),
       status.OnDemandRotationStartDate && h('p', { class: 'pending' }, `An on-demand rotation has been in progress since ${date(status.OnDemandRotationStartDate)}`),
-      versions.length > 0 && rows(versions.toReversed(), (version) => material(subject, version)),
+      versions.length > 0 && rows(versions.toReversed(), (version) => material(subject, version, listed[0]?.needs_import ?? [])),
     ], ({ status }) => Boolean(status.OnDemandRotationStartDate)),
     isOwn && metadata.Origin === 'AWS_KMS' && h('span', { class: 'not-on-replica' }, smallAction('Change', 'the rotation settings', () => editRotation(subject)))),
     card('Grants', section(list('ListGrants', 'Grants'), (grants) => rows(grants, (grant) => [grantInWords(grant),
@@ -173,6 +177,16 @@ function detailCards(subject, onAlias, signal) {
     ]))),
   ];
 }
+
+/**
+ * Shows the policy's card while the identity may read the policy, so that a denial of DescribeKey can be undone.
+ * @param {Subject} subject
+ * @param {HTMLElement} parts
+ * @param {AbortSignal} signal
+ */
+const showPolicyAlone = (subject, parts, signal) => watch({ regions: [subject.region], needsQuorum: true, load: (abort) => readPolicy(subject, abort) }, ({ value }) => {
+  redraw(parts, value !== undefined && card('Policy', policyInWords(value), smallAction('Edit', 'the policy', () => editPolicy(subject))));
+}, signal);
 
 /**
  * @param {HTMLElement} main
@@ -190,6 +204,7 @@ export function keyView(main, route) {
   const history = keyHistory(route, id);
   /** Ends the queries of the cards. @type {AbortController | undefined} */
   let details;
+  let policyAlone = new AbortController();
   let memberQueries = new AbortController();
   let memberRegions = '';
 
@@ -201,8 +216,9 @@ export function keyView(main, route) {
     const metadata = result.value;
     const isDenied = result.error?.code === 'AccessDeniedException';
     fill(failure, queryError(result), isDenied && h('p', { class: 'about' },
-      `This key belongs to account ${account}. To see its details, choose “Acting as” above, and enter an identity that its policy allows.`));
+      `This key belongs to account ${account}. To see all its details, choose “Acting as” above, and enter an identity that its policy allows.`));
     fill(state, metadata && badge(metadata.KeyState));
+    policyAlone.abort();
     if (!metadata) {
       details?.abort();
       [details, memberRegions] = [undefined, ''];
@@ -210,6 +226,8 @@ export function keyView(main, route) {
       redraw(actions, isDenied && h('button', { type: 'button', onclick: () => encryptWithoutMetadata(subject) }, 'Encrypt and decrypt…'));
       redraw(parts);
       redraw(moreParts);
+      policyAlone = new AbortController();
+      if (isDenied) showPolicyAlone(subject, parts, AbortSignal.any([signal, policyAlone.signal]));
       return;
     }
     subject.metadata = metadata;

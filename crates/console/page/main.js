@@ -126,10 +126,28 @@ selector.addEventListener('change', () => {
   location.hash = address([name, selector.value, ...(keepsPath ? path : [])], Object.fromEntries(parameters));
 });
 
-addEventListener('hashchange', () => {
+/** The scroll position at which each address was left. @type {Map<string, number>} */
+const positions = new Map();
+history.scrollRestoration = 'manual';
+
+/** Scrolls to a position, and again as the view grows, until it is reached or the user acts. @param {number} top */
+function restorePosition(top) {
+  const observer = new ResizeObserver(() => {
+    scrollTo(0, top);
+    if (scrollY >= top - 1) observer.disconnect();
+  });
+  scrollTo(0, top);
+  if (top > 0) observer.observe(document.body);
+  for (const event of ['wheel', 'pointerdown', 'keydown']) addEventListener(event, () => observer.disconnect(), { signal: view.signal });
+  view.signal.addEventListener('abort', () => observer.disconnect());
+}
+
+addEventListener('hashchange', ({ oldURL }) => {
+  positions.set(oldURL, scrollY);
   // The arrow keys change a closed selector, so it must keep the focus.
   const keepsFocus = document.activeElement === selector;
   open();
+  restorePosition(positions.get(location.href) ?? 0);
   if (!keepsFocus) /** @type {HTMLElement | null} */ (byId('main').querySelector('[data-start]') ?? byId('main').querySelector('h1'))?.focus({ preventScroll: true });
 });
 byId('skip').addEventListener('click', (event) => {

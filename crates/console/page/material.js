@@ -3,6 +3,7 @@
 import { Variable, aws, awsOptions } from './commands.js';
 import { openDialog, openKmsDialog, unchanged } from './dialog.js';
 import { h } from './dom.js';
+import { many } from './format.js';
 import { RequestError, kms } from './server.js';
 import { field } from './widgets.js';
 
@@ -74,6 +75,9 @@ async function wrap(publicKey, plain, isPair) {
 /** The bytes of a secret that is made here; private keys may have others. @type {Record<string, number>} */
 const SECRETS = { SYMMETRIC_DEFAULT: 32, HMAC_224: 28, HMAC_256: 32, HMAC_384: 48, HMAC_512: 64 };
 
+/** @param {string} spec @param {string} region @returns {number | undefined} */
+const secretSize = (spec, region) => (spec === 'SYMMETRIC_DEFAULT' && region.startsWith('cn-') ? 16 : SECRETS[spec]);
+
 const CURVES = /** @type {Record<string, string>} */ ({ ECC_NIST_P256: 'P-256', ECC_NIST_P384: 'P-384', ECC_NIST_P521: 'P-521' });
 
 /**
@@ -83,7 +87,7 @@ const CURVES = /** @type {Record<string, string>} */ ({ ECC_NIST_P256: 'P-256', 
  * @returns {(() => Promise<Bytes>) | undefined}
  */
 function maker(spec, region) {
-  const secret = spec === 'SYMMETRIC_DEFAULT' && region.startsWith('cn-') ? 16 : SECRETS[spec];
+  const secret = secretSize(spec, region);
   if (secret) return async () => crypto.getRandomValues(new Uint8Array(secret));
   const modulusLength = Number(/^RSA_(\d+)$/.exec(spec)?.[1]);
   if (!modulusLength && !CURVES[spec]) return undefined;
@@ -98,13 +102,36 @@ function maker(spec, region) {
 /**
  * Material as people have it: in base64, or a private key in PEM.
  * @param {string} text
+ * @param {string} spec
+ * @param {string} region
  */
-function read(text) {
+function read(text, spec, region) {
+  const rejected = (/** @type {string} */ cause) => new RequestError(`${cause} Nothing was sent.`);
+  const digits = text.replace(/-----(BEGIN|END) PRIVATE KEY-----/g, '').replace(/\s/g, '');
+  let bytes;
   try {
-    return fromBase64(text.replace(/-----(BEGIN|END) PRIVATE KEY-----/g, '').replace(/\s/g, ''));
+    bytes = fromBase64(digits);
   } catch {
-    throw new RequestError('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY. Nothing was sent.');
+    throw rejected('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY.');
   }
+  const [needed, isMinimum] = [secretSize(spec, region), spec.startsWith('HMAC')];
+  if (!needed) return bytes;
+  const requirement = `A key of type ${spec} needs ${isMinimum ? 'at least ' : ''}${needed} bytes`;
+  // Hexadecimal digits are also valid base64, for other bytes.
+  if (/^(0x)?([0-9a-f]{2}){16,}$/i.test(digits)) {
+    throw rejected(`${requirement} in base64, but this looks like hexadecimal, which would give ${bytes.length} other bytes. Convert it with “xxd -r -p | base64”.`);
+  }
+  if (isMinimum ? bytes.length < needed : bytes.length !== needed) throw rejected(`${requirement}, but the material has ${many(bytes.length, 'byte')}.`);
+  return bytes;
+}
+
+/**
+ * Returns a file's content as the user would paste it: a text as it is, and anything else in base64.
+ * @param {Bytes} bytes
+ */
+function asPasted(bytes) {
+  const text = new TextDecoder(bytes[0] === 0xff && bytes[1] === 0xfe ? 'utf-16le' : 'utf-8').decode(bytes);
+  return /^[ -~\t\r\n]*$/.test(text) ? text : inBase64(bytes);
 }
 
 /**
@@ -155,10 +182,7 @@ export function importMaterial({ region, key: KeyId, metadata }, named) {
     type: 'file',
     onchange: async () => {
       const chosen = file.files?.[0];
-      if (!chosen) return;
-      const bytes = new Uint8Array(await chosen.arrayBuffer());
-      const text = new TextDecoder().decode(bytes);
-      material.value = text.startsWith('-----BEGIN') ? text : inBase64(bytes);
+      if (chosen) material.value = asPasted(new Uint8Array(await chosen.arrayBuffer()));
     },
   });
   // A symmetric key can be rotated to new material; any other has one for good.
@@ -173,7 +197,7 @@ export function importMaterial({ region, key: KeyId, metadata }, named) {
     ...(kind && { ImportType: kind.value }),
     ...(named && { KeyMaterialId: named }),
   });
-  const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${SECRETS[spec]} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
+  const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${secretSize(spec, region)} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
   const parameters = { KeyId, WrappingAlgorithm: isPair ? 'RSA_AES_KEY_WRAP_SHA_256' : 'RSAES_OAEP_SHA_256', WrappingKeySpec: 'RSA_3072' };
   openDialog({
     title: named ? 'Reimport key material' : 'Import key material', verb: 'Import',
@@ -186,7 +210,7 @@ export function importMaterial({ region, key: KeyId, metadata }, named) {
     command: () => importScript(region, parameters, { KeyId, ...terms() }),
     run: async (canceled) => {
       if (!crypto.subtle) throw new RequestError('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
-      const plain = read(material.value);
+      const plain = read(material.value, spec, region);
       const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', parameters);
       const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair).catch(() => {
         throw new RequestError(`The key material is too long for a key of type ${spec}. Nothing was imported.`);

@@ -45,6 +45,9 @@ export const lanes = new Map();
 /** The description of each active fault, by its number. @type {Map<number, string>} */
 export const activeFaults = new Map();
 
+/** The greatest number of parts that each active fault has had. @type {Map<number, number>} */
+const mostHolders = new Map();
+
 /** The injected outages, oldest first. An active one has no end. @type {{ number: number, region: string, from: number, to?: number }[]} */
 export const outagePeriods = [];
 
@@ -77,7 +80,7 @@ const EVENTS = {
 
 /** Forgets what the page has seen: the server remembers it. */
 export function forget() {
-  for (const known of [lanes, led, activeFaults, logs]) known.clear();
+  for (const known of [lanes, led, activeFaults, mostHolders, logs]) known.clear();
   moments.length = seconds.length = outagePeriods.length = partitionPeriods.length = 0;
   began = 0;
 }
@@ -127,7 +130,7 @@ export function record(report, since) {
 function recordFaults(report, now) {
   for (const [number, words] of activeFaults) {
     if (report.some((fault) => fault.number === number)) continue;
-    activeFaults.delete(number);
+    for (const known of [activeFaults, mostHolders]) known.delete(number);
     for (const period of [...outagePeriods, ...partitionPeriods].filter((other) => other.number === number)) period.to ??= now;
     add(now, `${words}: cleared`, false);
   }
@@ -141,6 +144,10 @@ function recordFaults(report, now) {
     const outage = outageOf(number);
     const words = outage ? `Outage of ${outage.region}: ${summary}` : summary;
     if (!activeFaults.has(number)) add(now, words, true);
+    // A fault that is being cleared, or whose nodes are killed, is reported by fewer holders and so described differently.
+    const holders = report.filter((fault) => fault.number === number).length;
+    if (activeFaults.has(number) && holders < (mostHolders.get(number) ?? 0)) continue;
+    mostHolders.set(number, holders);
     activeFaults.set(number, words);
   }
 }

@@ -5,7 +5,7 @@ import { kmsCommand } from './commands.js';
 import { afterReading, openDialog } from './dialog.js';
 import { diff } from './diff.js';
 import { fill, h } from './dom.js';
-import { PRINCIPAL, jsonError, withUser } from './policy.js';
+import { PRINCIPAL, jsonError, restricts, withUser } from './policy.js';
 import { acceptShortNames } from './principal-input.js';
 import { RequestError, kms, requestError, show } from './server.js';
 import { check, field } from './widgets.js';
@@ -23,7 +23,7 @@ const putCall = ({ region, key }, Policy) => ({ region, operation: 'PutKeyPolicy
  * @param {Subject} subject
  * @returns {Promise<any[] | undefined>}
  */
-const latestWrites = ({ region, metadata }) => show('history', { region, key_id: metadata.KeyId, operation: 'PutKeyPolicy', limit: 2 })
+const latestWrites = ({ region, key }) => show('history', { region, key_id: key.split('/')[1], operation: 'PutKeyPolicy', limit: 2 })
   .then(({ entries }) => entries, (error) => void requestError(error));
 
 /**
@@ -75,13 +75,22 @@ export const editPolicy = (subject) => afterReading(async (signal) => {
     conflict.scrollIntoView({ block: 'nearest' });
     return 'Start again from the current policy, or confirm that your version replaces it.';
   };
+  let warnedOf = '';
+  const warn = () => {
+    if (warnedOf === editor.value || restricts(base, 'kms:DescribeKey') || !restricts(editor.value, 'kms:DescribeKey')) return;
+    warnedOf = editor.value;
+    throw new RequestError('Nothing was saved yet. This policy restricts DescribeKey, and callers without it see only the policy on this page. Choose Save again to apply it.');
+  };
   editor.addEventListener('input', compare);
   compare();
   const update = openDialog({
     title: 'Change the key policy', verb: 'Save', large: true, body: [field('Policy', editor), conflict, changes],
     words: 'The new policy takes effect on every node at the same position in the Region’s Raft log.',
     command: () => kmsCommand(putCall(subject, editor.value)),
-    run: (canceled) => writePolicy(subject, base, editor.value, canceled, onConflict),
+    run: (canceled) => {
+      warn();
+      return writePolicy(subject, base, editor.value, canceled, onConflict);
+    },
   });
 });
 

@@ -302,6 +302,7 @@ const sts = (region, parameters, signer) => call({
 
 /**
  * Calls a KMS operation. Reads are linearizable whatever the cluster's read mode is, because writes are based on them.
+ * Encrypt and Decrypt get what an application gets.
  * @param {string} region
  * @param {string} operation
  * @param {object} input
@@ -309,7 +310,10 @@ const sts = (region, parameters, signer) => call({
  */
 export const kms = (region, operation, input, signal) => call({
   region, service: 'kms', body: JSON.stringify(input), signer: identity, signal, writes: !/^(Describe|Get|List|Encrypt|Decrypt)/.test(operation),
-  headers: { 'content-type': 'application/x-amz-json-1.1', 'x-amz-target': `TrentService.${operation}`, 'x-keyrum-consistency': 'linearizable' },
+  headers: {
+    'content-type': 'application/x-amz-json-1.1', 'x-amz-target': `TrentService.${operation}`,
+    ...(!['Encrypt', 'Decrypt'].includes(operation) && { 'x-keyrum-consistency': 'linearizable' }),
+  },
 });
 
 /**

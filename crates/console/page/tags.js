@@ -3,6 +3,13 @@
 import { h, redraw } from './dom.js';
 import { field } from './widgets.js';
 
+/** Returns a field for a tag's key, which rejects the prefix that AWS reserves. @param {Record<string, any>} properties */
+export function tagKeyInput(properties) {
+  const input = h('input', { maxLength: 128, ...properties });
+  input.addEventListener('input', () => input.setCustomValidity(/^aws:/i.test(input.value) ? 'Tag keys that start with aws: are reserved for AWS.' : ''));
+  return input;
+}
+
 /**
  * Returns an editor for `state`. A tag that was typed but not yet added counts too.
  * @param {{ tags: [string, string][], typedTag?: [string, string] }} state
@@ -18,7 +25,7 @@ export function tagEditor(state, onChange) {
     state.typedTag = [name.value, value.value];
     name.required = value.value !== '';
   };
-  const name = h('input', { maxLength: 128, value: state.typedTag?.[0] ?? '', oninput, onkeydown });
+  const name = tagKeyInput({ value: state.typedTag?.[0] ?? '', oninput, onkeydown });
   const value = h('input', { maxLength: 256, value: state.typedTag?.[1] ?? '', oninput, onkeydown });
   const list = h('ul', { class: 'rows' });
   const draw = () => redraw(list, state.tags.map((tag) => h('li', null, h('span', null, h('b', null, tag[0]), ` ${tag[1]}`), h('button', {

@@ -10,6 +10,9 @@ import { commandBox, field, queryError } from './widgets.js';
 
 /** @import { Route } from './route.js' */
 
+/** The condition key that names the role of a session if the cluster does not know that role. */
+const UNDECLARED_ROLE = 'keyrum:undeclaredrole';
+
 /** @param {any} weighed */
 function statement(weighed) {
   const { who, what, when } = inWords(weighed.statement ?? {});
@@ -64,6 +67,20 @@ function parseRequest(text) {
     // Reported below.
   }
   throw new RequestError('The other request parameters must be a JSON object, such as {"KeySpec": "AES_256"}.');
+}
+
+/**
+ * Evaluates a question. A role that does not exist is evaluated as an undeclared one, for which `added` has the condition.
+ * @param {string} region
+ * @param {{ principal: string, conditions: Record<string, string[]> }} question
+ * @param {AbortSignal} signal
+ */
+async function explain(region, question, signal) {
+  const { principal, conditions } = question;
+  const mayBeUndeclared = /^arn:[\w-]+:iam::\d{12}:role\//.test(principal) && !(UNDECLARED_ROLE in conditions);
+  const isUndeclared = mayBeUndeclared && (await show('principal', { region, name: principal }, signal)).problem;
+  const sent = isUndeclared ? { ...question, conditions: { ...conditions, [UNDECLARED_ROLE]: [principal] } } : question;
+  return { explained: await act('explain', { region, question: sent }, signal), added: isUndeclared ? [[UNDECLARED_ROLE, principal]] : [] };
 }
 
 /** Request members that are evaluated, but never put into the address. */
@@ -129,14 +146,17 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
       via_service: service || null, source_arn: sourceArn || null,
       conditions: Object.fromEntries(wanted.map(([name]) => [name, wanted.filter(([same]) => same === name).map(([, value]) => value)])),
     };
-    const command = keyrumDataCommand('policy explain', operands.filter(Boolean), [
-      `--region=${region}`, ...given.map((pair) => `--encryption-context=${pair.join('=')}`), ...wanted.map((pair) => `--condition=${pair.join('=')}`),
+    const command = (/** @type {string[][]} */ added) => keyrumDataCommand('policy explain', operands.filter(Boolean), [
+      `--region=${region}`, ...given.map((pair) => `--encryption-context=${pair.join('=')}`), ...[...wanted, ...added].map((pair) => `--condition=${pair.join('=')}`),
       ...(service ? [`--via-service=${service}`] : []), ...(sourceArn ? [`--source-arn=${sourceArn}`] : []),
       ...(requestText(request) ? [`--request=${requestText(request)}`] : []),
     ]);
     fill(answer, h('p', { class: 'soft' }, 'Evaluating…'));
-    watch({ regions: [region], needsQuorum: true, load: (abort) => act('explain', { region, question }, abort) }, (result) => {
-      redraw(answer, queryError(result), result.value && [...verdict(result.value), commandBox(command)]);
+    watch({ regions: [region], needsQuorum: true, load: (abort) => explain(region, question, abort) }, (result) => {
+      const { explained, added = [] } = result.value ?? {};
+      redraw(answer, queryError(result), explained && [...verdict(explained),
+        added.length > 0 && h('p', { class: 'note' }, 'This role does not exist. It was evaluated as an undeclared role, so only the key policy and grants restrict it.'),
+        commandBox(command(added))]);
     }, AbortSignal.any([signal, running.signal]));
   }
 

@@ -22,7 +22,7 @@ const LABELS_STEP = 1;
  */
 export function wizardView(main, { region, path: [store = ''], parameters, signal }) {
   const id = parameters.get('draft') ?? Date.now().toString(36);
-  const draft = loadDraft(id);
+  const draft = loadDraft(id, region);
   const step = Math.max(0, Math.min(Math.floor(Number(parameters.get('step'))) - 1 || 0, STEPS.length - 1, firstIncompleteStep(draft)));
   const isLast = step === STEPS.length - 1;
   const addressOf = (/** @type {number} */ nth) => address(['create', region], { draft: id, step: nth + 1 });
@@ -42,7 +42,6 @@ export function wizardView(main, { region, path: [store = ''], parameters, signa
   const go = (/** @type {number} */ nth) => {
     history.pushState(null, '', addressOf(nth));
     dispatchEvent(new HashChangeEvent('hashchange'));
-    scrollTo(0, 0);
   };
 
   async function checkAlias() {

@@ -11,6 +11,7 @@ mod node_queries;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::api::ClockAdvance;
@@ -29,6 +30,7 @@ use keyrum_server::admin::identities::IdentityList;
 use keyrum_types::{PrincipalName, Region};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use crate::cluster_sample::ClusterSample;
 
@@ -43,6 +45,8 @@ pub(crate) struct Backend {
     cluster: LocalCluster,
     controller: Controller,
     mock_stores: Value,
+    /// The faults that the console has injected, with their numbers. Locked during an injection.
+    injected: Arc<Mutex<Vec<(FaultSpec, u64)>>>,
     /// The requests that the proxy in this process has failed itself.
     pub(crate) proxy_feed: RequestFeed,
 }
@@ -86,6 +90,7 @@ impl Backend {
             controller: Controller::Local(cluster.clone()),
             cluster,
             mock_stores,
+            injected: Arc::default(),
         }
     }
 
@@ -268,9 +273,19 @@ impl Backend {
         self.inject(spec).await
     }
 
+    /// Injects a fault, unless the same one is still active from an earlier click.
     async fn inject(&self, spec: FaultSpec) -> JsonResult {
-        let request = FaultRequest { spec, for_ms: None };
-        Ok(json!({ "number": self.controller.inject(request).await?.number }))
+        let mut injected = self.injected.lock().await;
+        if let Some(position) = injected.iter().position(|(earlier, _)| *earlier == spec) {
+            let number = injected[position].1;
+            if self.controller.faults().await?.faults.iter().any(|part| part.number == number) {
+                return Ok(json!({ "number": number }));
+            }
+            injected.swap_remove(position);
+        }
+        let number = self.controller.inject(FaultRequest { spec: spec.clone(), for_ms: None }).await?.number;
+        injected.push((spec, number));
+        Ok(json!({ "number": number }))
     }
 
     async fn throttle(&self, Throttle { region, share }: Throttle) -> JsonResult {

@@ -19,6 +19,7 @@ mod page;
 mod processes;
 mod roles;
 mod sequence_diagram;
+mod truth;
 
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;

@@ -6,7 +6,7 @@ mod messages;
 
 use keyrum_consensus::{Group, HistoryEntry, HistoryFilter, HistoryMatches, HistorySearch};
 use keyrum_service::Service;
-use keyrum_state::State;
+use keyrum_state::{Event, State};
 use keyrum_types::LogIndex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -127,21 +127,29 @@ async fn run_search(group: &Group, request: LogRequest) -> Result<HistoryMatches
 
 fn to_log_entry(state: &State, entry: &HistoryEntry, filter: &HistoryFilter, with_messages: bool) -> LogEntry {
     let shown = entry.events.iter().filter(|event| filter.matches_event(event));
+    let to_json = |event: &Event| match (event, filter.key_id) {
+        // One event records the uses of many keys.
+        (Event::KeyUsesRecorded { uses }, Some(id)) => {
+            let uses = uses.iter().filter(|key_use| key_use.key.id == id).cloned().collect();
+            event_json(state, &Event::KeyUsesRecorded { uses })
+        }
+        _ => event_json(state, event),
+    };
     let key = filter.key_id.filter(|_| with_messages);
     LogEntry {
         index: entry.index,
         at_ms: entry.at.0,
         caller: entry.caller.clone(),
         command: entry.command.clone(),
-        events: shown.map(|event| event_json(state, event)).collect(),
+        events: shown.map(to_json).collect(),
         exchanges: key.map_or_default(|key| messages::exchanges(entry, key)),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use keyrum_state::{Event, KeyRef};
-    use keyrum_types::{AliasName, KeyId, UnixMillis};
+    use keyrum_state::{KeyRef, KeyUse, LastUse};
+    use keyrum_types::{AliasName, CryptographicOperation, KeyId, UnixMillis};
 
     use super::*;
 
@@ -180,5 +188,21 @@ mod tests {
         assert_eq!(names(Some(one.id)).unwrap(), ["KeyEnabled", "AliasUpdated"]);
         assert_eq!(names(Some(other.id)).unwrap(), ["AliasUpdated", "KeyDisabled"]);
         assert_eq!(names(Some(key(3).id)), None);
+    }
+
+    /// Catches a key's history that shows the uses of other keys, which were recorded in the same event.
+    #[test]
+    fn a_search_shows_only_the_uses_of_its_key() {
+        let key = |byte| KeyRef { account: "000000000000".parse().unwrap(), id: KeyId::single_region([byte; 16]) };
+        let last = LastUse { at: UnixMillis(1), operation: CryptographicOperation::Encrypt, request: [0; 16] };
+        let uses = [1, 2].map(|byte| KeyUse { key: key(byte), last }).into();
+        let events = vec![Event::KeyUsesRecorded { uses }];
+        let entry =
+            HistoryEntry { index: 7, at: UnixMillis(1), caller: None, command: String::new(), events, origin: None };
+        let filter = HistoryFilter { key_id: Some(key(2).id), ..HistoryFilter::default() };
+
+        let state = State::new("us-east-1".parse().unwrap());
+        let shown = to_log_entry(&state, &entry, &filter, false).events[0]["uses"].to_string();
+        assert!(shown.contains(&key(2).id.to_string()) && !shown.contains(&key(1).id.to_string()), "{shown}");
     }
 }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::{Family, Key, KeyRef, State, Transition};
-use keyrum_types::{AliasName, UnixMillis, alias_arn, key_arn};
+use keyrum_types::{AliasName, Origin, UnixMillis, alias_arn, key_arn};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -159,11 +159,9 @@ fn matches_all_words(state: &State, key: &Key, words: &[String]) -> bool {
         return true;
     }
     let mut text = format!("{} {} {}", key.id, key.description, key.account);
-    let tags = key.tags.iter().flat_map(|(name, value)| [name.as_str(), value]);
-    for part in aliases(state, key).map(AliasName::as_str).chain(tags) {
-        text.push(' ');
-        text.push_str(part);
-    }
+    text.extend(aliases(state, key).flat_map(|alias| [" ", alias.as_str()]));
+    // People write a tag as `name=value` or `name: value`.
+    text.extend(key.tags.iter().flat_map(|(name, value)| [" ", name, "=", value, " ", name, ":", value]));
     let text = text.to_lowercase();
     words.iter().all(|word| text.contains(word) || matches_arn(state, key, word))
 }
@@ -186,6 +184,13 @@ fn rotation_days(state: &State, key: &Key) -> Option<u64> {
     Some(automatic.period.days().into())
 }
 
+/// Returns the IDs of the versions of a key's imported material whose bytes this Region lacks.
+fn needs_import(state: &State, key: &Key) -> Vec<String> {
+    let pending = state.imports(key.reference()).and_then(|imports| imports.pending.as_ref());
+    let absent = key.materials.iter().chain(pending).filter(|version| !version.has_bytes());
+    absent.filter(|_| key.origin == Origin::External).map(|version| version.id.to_string()).collect()
+}
+
 fn key_row(state: &State, key: &Key) -> KeyRow {
     let details = json!({
         "account": key.account.to_string(),
@@ -201,6 +206,7 @@ fn key_row(state: &State, key: &Key) -> KeyRow {
         "deletion_ms": key.deletion.map(|wait| wait.due.0),
         "rotation_days": rotation_days(state, key),
         "tags": key.tags.len(),
+        "needs_import": needs_import(state, key),
         "family": state.family(key.reference()).map(|family| family_json(key, family)),
     });
     let id = key.id.to_string();
