@@ -7,7 +7,6 @@ use keyrum_tests::requests::blob;
 use keyrum_tests::sdk::{FIRST_REGION, account_of};
 use serde_json::{Value, json};
 
-use crate::api::test_account::UNKNOWN_KEY_ID;
 use crate::conformance::client::{ApiError, KmsClient, Protocol};
 use crate::conformance::prepared_keys::{RSA_ENCRYPTION, SINGLE_REGION, UNKNOWN_GRANT_ID, new_key};
 
@@ -35,7 +34,7 @@ async fn recorded_responses_are_returned_in_both_protocols() {
 
 /// Sends requests that have two things to report.
 async fn check_order(kms: &KmsClient, key: &Value) {
-    let missing = UNKNOWN_KEY_ID;
+    let missing = "1234abcd-12ab-34cd-56ef-1234567890ab";
     let valid = kms.ok("Encrypt", json!({ "KeyId": key, "Plaintext": blob("x") })).await["CiphertextBlob"].take();
     let rsa = new_key(kms, RSA_ENCRYPTION, SINGLE_REGION).await;
     let oaep = "RSAES_OAEP_SHA_256";
