@@ -32,8 +32,8 @@ const OPENAPI: &str = include_str!("../openapi.json");
 const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET consistency, POST probe, \
                      GET, POST and DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, \
                      POST settle, POST step, GET calls, POST review, POST diagnosis, GET log, POST resolve, \
-                     POST failover/check, POST snapshots, POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and \
-                     POST reset";
+                     POST identities/lookup, POST failover/check, POST snapshots, POST snapshots/HANDLE/restore, \
+                     DELETE snapshots/HANDLE and POST reset";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
@@ -168,6 +168,9 @@ impl ControlServer {
                 report_response(&controller.history_from_parameters(form_pairs(query).collect::<Vec<_>>()).await?, None)
             }
             ("POST", "resolve") => report_response(&controller.resolve(&parse_body(body)?).await?, None),
+            ("POST", "identities/lookup") => {
+                report_response(&controller.look_up_identities(&parse_body(body)?).await?, None)
+            }
             ("POST", "failover/check") => {
                 report_response(&controller.check_failover(parse_optional_body(body)?).await?, None)
             }

@@ -24,6 +24,7 @@ use crate::api_client::EndpointUrl;
 use crate::clock::{self, ClockReport};
 use crate::command_lock::{CommandLock, next_reset};
 use crate::discovery::RunningCluster;
+use crate::discovery::identities::{FoundIdentities, IdentityLookup};
 use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
 use crate::failover;
@@ -386,6 +387,14 @@ impl Controller {
         match self {
             Self::Local(local) => lookup.run(&local.find().await?).await,
             Self::Remote(url) => url.call(Method::POST, "resolve", Some(json!(lookup))).await,
+        }
+    }
+
+    /// Returns which of some access keys, users and roles exist.
+    pub async fn look_up_identities(&self, lookup: &IdentityLookup) -> Result<FoundIdentities, ControlError> {
+        match self {
+            Self::Local(local) => lookup.run(&local.find().await?).await,
+            Self::Remote(url) => url.call(Method::POST, "identities/lookup", Some(json!(lookup))).await,
         }
     }
 

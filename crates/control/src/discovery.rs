@@ -5,12 +5,14 @@
 //! found through `cluster.json`. Nodes on other hosts are reached with the *operator certificate*, a TLS client
 //! certificate that every host has.
 
+mod aws_profiles;
 pub mod client_environment;
 pub mod confirm;
 pub mod ephemeral;
-mod identities;
+pub mod identities;
 pub mod leader;
 pub mod no_proxy;
+pub mod own_identity;
 pub mod run_file;
 
 use std::collections::BTreeMap;

@@ -15,18 +15,15 @@ use keyrum_server::{ApiError, ApiService, sts};
 
 use crate::route::is_form;
 
-/// The services that the endpoint provides, by their SigV4 signing names.
-pub const SERVICES: [&str; 4] = ["iam", "kms", "sts", "tagging"];
-
 /// The maximum length of a service name that is echoed in an error message.
 const SERVICE_NAME_BYTES_MAX: usize = 64;
 
 /// The content type of the older CBOR protocol, which the Java SDK uses for Kinesis.
 const AMZ_CBOR: &str = "application/x-amz-cbor-1.1";
 
-/// Returns the service that a request is for, unless it is one of [`SERVICES`] or cannot be determined.
+/// Returns the service that a request is for, unless it is an [`ApiService`] or cannot be determined.
 pub(crate) fn unsupported_service(parts: &Parts) -> Option<String> {
-    signed_service(parts).filter(|name| !SERVICES.contains(&name.as_str()))
+    signed_service(parts).filter(|name| !ApiService::ALL.map(ApiService::name).contains(&name.as_str()))
 }
 
 /// Returns the service that a request's signature names, or else the API in its target unless that is KMS.
@@ -50,7 +47,7 @@ pub(crate) fn signed_service(parts: &Parts) -> Option<String> {
 }
 
 fn unsupported_message(name: &str) -> String {
-    let own = SERVICES.join(", ");
+    let own = ApiService::ALL.map(ApiService::name).join(", ");
     format!(
         "This endpoint is Keyrum, which provides {own}, but not {name}. Configure a different endpoint for {name} \
          clients, or pass their requests to another emulator with `keyrum dev --forward URL` (KEYRUM_FORWARD)."

@@ -31,6 +31,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_control::Failure;
 use keyrum_control::discovery::client_environment::{ClientEnvironment, EXPLORE_VARIABLE};
+use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_control::http::{HttpError, respond};
 use keyrum_control::role_session::SessionRequest;
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
@@ -301,6 +302,7 @@ impl ExploreSession {
             endpoint: format!("http://{address}"),
             regions: cluster.address.regions()?,
             data: Some(cluster.address.data_dir.clone()),
+            identity: OwnIdentity::inspect(&cluster.address.controller()).await?,
             session: None,
         }
         .with_first_use(|name| cluster.first_use_region(name));
@@ -344,6 +346,8 @@ impl ExploreSession {
             tracker,
             setup_calls,
         };
+        // The set-up command may have created the identity that the environment selects.
+        self.environment.identity = OwnIdentity::inspect(&controller).await?;
         // The set-up command does not count among the exploration's runs.
         self.overheads.clear();
         Ok(())
@@ -457,6 +461,8 @@ impl ExploreSession {
         let mut prepared = program::prepare(command, environment)?;
         if rerun::is_rerun(command) {
             rerun::restore_variables(&mut prepared, environment);
+        } else if self.initial_state.saved_as.is_some() {
+            self.environment.check_identity()?;
         }
         prepared.env(EXPLORE_VARIABLE, &self.ready_file);
         prepared.env(JOB_VARIABLE, self.job.to_string());

@@ -115,8 +115,8 @@ pub(crate) enum CliCommand {
     /// Print shell commands that point AWS clients and `keyrum` at a running cluster
     ///
     /// The printed commands set the same environment variables as `keyrum dev -- COMMAND`, such as the URL for KMS. If
-    /// you already have AWS credentials, a Region or AWS_ENDPOINT_URL, they stay unchanged. If you select no cluster
-    /// and none is found, `keyrum env` tries 127.0.0.1:4599.
+    /// you already have a Region or AWS_ENDPOINT_URL, they stay unchanged. So do your credentials, unless they may be
+    /// real ones. If you select no cluster and none is found, `keyrum env` tries 127.0.0.1:4599.
     #[command(after_help = "Examples:
   # Configure bash, zsh or another POSIX shell
   eval \"$(keyrum env)\"

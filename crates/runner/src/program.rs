@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use keyrum_control::Failure;
 use keyrum_control::api::ControlServer;
-use keyrum_control::controller::LocalCluster;
+use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::discovery::client_environment::ClientEnvironment;
+use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_control::host::proxy::routes;
 use keyrum_control::supervisor::protocol::{ControlSocket, Request};
 use keyrum_endpoint::api_faults::ApiFaults;
@@ -121,8 +122,10 @@ impl Program {
             endpoint: url.clone(),
             regions: parsed_regions,
             data: Some(cluster.data_dir.clone()),
+            identity: OwnIdentity::inspect(&Controller::Local(LocalCluster::at(cluster.data_dir.clone()))).await?,
             session: None,
         };
+        environment.check_identity()?;
         let mut prepared = prepare(command, &environment)?;
         prepared
             .env_remove(namespace::ORIGINAL_NAMESPACE_VARIABLE)

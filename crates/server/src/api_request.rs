@@ -31,6 +31,24 @@ pub enum ApiService {
 }
 
 impl ApiService {
+    /// All services.
+    pub const ALL: [Self; 4] = [Self::Iam, Self::Kms, Self::Sts, Self::Tagging];
+
+    /// Returns the environment variable from which the service's clients read their endpoint.
+    pub fn endpoint_variable(self) -> &'static str {
+        match self {
+            Self::Kms => "AWS_ENDPOINT_URL_KMS",
+            Self::Sts => "AWS_ENDPOINT_URL_STS",
+            Self::Iam => "AWS_ENDPOINT_URL_IAM",
+            Self::Tagging => "AWS_ENDPOINT_URL_RESOURCE_GROUPS_TAGGING_API",
+        }
+    }
+
+    /// Returns whether the service's clients keep the endpoint of another emulator, whose own services need it too.
+    pub fn yields_to_other_emulator(self) -> bool {
+        matches!(self, Self::Iam | Self::Tagging)
+    }
+
     /// Returns the name that signatures use.
     pub fn name(self) -> &'static str {
         match self {

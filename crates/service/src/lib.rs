@@ -41,7 +41,7 @@ pub use error::ServiceError;
 pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, PropagationQuery};
 pub use identities::{
     AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityReplication,
-    IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, undeclared_role_of,
+    IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, is_issued_token, undeclared_role_of,
 };
 pub use key_stores::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub use keyrum_crypto::{AttestationError, AttestationRoots, EncryptionContext};

@@ -54,6 +54,35 @@ fn a_command_finds_its_cluster() {
     assert_eq!(stdout, expected, "{stderr}");
 }
 
+/// Catches a real secret that a command could sign with, a profile that ignores the endpoint, an identity of the
+/// cluster that is replaced by the root user, and a foreign one that runs as the root user although IAM is enforced.
+#[test]
+fn a_command_keeps_only_the_identities_of_the_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let identities = r#"account = [{ id = "000000000000", user = [
+        { name = "ada", access_keys = [{ id = "AKIAADA0000000000001", secret = "ada" }] }] }]"#;
+    let credentials = "[ada]\naws_access_key_id = AKIAADA0000000000001\n[real]\naws_access_key_id = AKIAREAL";
+    std::fs::write(directory.path().join("identities.toml"), identities).unwrap();
+    std::fs::write(directory.path().join("credentials"), credentials).unwrap();
+
+    let script = r#"secret() { (export "$@"; eval "$(keyrum env)" && echo "<$AWS_SECRET_ACCESS_KEY>"); }
+        echo $AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY $AWS_IGNORE_CONFIGURED_ENDPOINT_URLS
+        secret AWS_ACCESS_KEY_ID=AKIAADA0000000000001 AWS_SECRET_ACCESS_KEY=ada
+        secret AWS_ACCESS_KEY_ID=test AWS_PROFILE=ada
+        secret AWS_ACCESS_KEY_ID=test AWS_PROFILE=real"#;
+    let mut command = dev_with_script(&["--enforce-iam", "--identities", "identities.toml"], script);
+    command.current_dir(&directory).envs([
+        ("AWS_ACCESS_KEY_ID", "AKIAREAL"),
+        ("AWS_SECRET_ACCESS_KEY", "real"),
+        ("AWS_CONFIG_FILE", "/dev/null"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
+    ]);
+
+    let (stdout, stderr) = stdout_and_stderr(&command.output().unwrap());
+    assert_eq!(stdout, "AKIAREAL test false\n<ada>\n<>\n", "{stderr}");
+    assert!(stderr.contains("unset AWS_PROFILE, or pass --role"), "{stderr}");
+}
+
 /// Catches a command that is moved out of its Region although that Region starts on first use.
 #[test]
 fn a_command_keeps_a_first_use_region() {

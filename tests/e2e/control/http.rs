@@ -66,6 +66,7 @@ async fn every_documented_operation_responds_as_documented() {
         ("GET", "calls", ""),
         ("POST", "failover/check", ""),
         ("POST", "resolve", r#"{"name":"Key"}"#),
+        ("POST", "identities/lookup", r#"{"names":["AKIAUNKNOWN"]}"#),
         ("GET", "log", ""),
         ("POST", "faults", r#"{"fault":"delay","targets":["us-east-1/leader"],"by_ms":1}"#),
         ("POST", "faults", r#"{"fault":"answer","answer":{"error":"ThrottlingException"}}"#),

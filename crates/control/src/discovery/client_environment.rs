@@ -3,11 +3,15 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::Once;
 
+use keyrum_server::ApiService;
+use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::process::Command;
 
 use super::no_proxy::no_proxy_variables;
+use super::own_identity::{OwnIdentity, PROFILE_VARIABLES};
 use crate::role_session::RoleSession;
 
 /// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
@@ -22,7 +26,7 @@ pub const EXPLORE_VARIABLE: &str = "KEYRUM_EXPLORE_READY_FILE";
 
 /// The variable that holds the access key ID of a session that Keyrum has put into the environment. Unlike the user's own
 /// credentials, such a session is not kept for the next command or cluster.
-const SESSION_VARIABLE: &str = "KEYRUM_SESSION_KEY";
+pub(super) const SESSION_VARIABLE: &str = "KEYRUM_SESSION_KEY";
 
 /// The variables from which AWS clients read their Region. Some clients read only one of them.
 const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
@@ -36,6 +40,8 @@ pub struct ClientEnvironment {
     pub regions: Vec<Region>,
     /// The data directory, or `None` if `keyrum` commands should find the cluster by its endpoint.
     pub data: Option<PathBuf>,
+    /// The changes to the caller's own credentials.
+    pub identity: OwnIdentity,
     /// The session whose credentials replace the caller's own.
     pub session: Option<RoleSession>,
 }
@@ -48,14 +54,22 @@ impl ClientEnvironment {
         self
     }
 
-    /// Returns a warning if the environment selects a web identity that AWS clients will not use. The identity is not
-    /// kept like other credentials, because on a build machine it is that machine's real one.
-    pub fn warning(&self) -> Option<&'static str> {
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        (self.session.is_none() && is_set("AWS_WEB_IDENTITY_TOKEN_FILE")).then_some(
-            "warning: AWS clients prefer access keys to AWS_WEB_IDENTITY_TOKEN_FILE, and will not use that role; to test \
-             it, unset AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY afterwards",
-        )
+    /// Reports a selected profile or web identity that the root user replaces. That is an error under `--enforce-iam`,
+    /// and otherwise a note, which is printed once.
+    pub fn check_identity(&self) -> Result<(), String> {
+        static NOTE: Once = Once::new();
+
+        let (Some(variable), None) = (self.identity.overridden, &self.session) else {
+            return Ok(());
+        };
+        let cause = format!("{variable} selects an identity that this cluster does not have");
+        if self.identity.is_enforced {
+            return Err(format!(
+                "{cause}, and IAM is enforced; create that identity, unset {variable}, or pass --role"
+            ));
+        }
+        NOTE.call_once(|| output::print_stderr(&format!("note: {cause}, so AWS clients act as the root user")));
+        Ok(())
     }
 
     /// Sets the [variables](Self::variables) on `command`.
@@ -68,17 +82,20 @@ impl ClientEnvironment {
         }
     }
 
-    /// Returns the variables to change in this process's environment, with `None` for those to unset. The caller's own
-    /// credentials and other emulator are kept, and so is its Region if the cluster has that Region.
+    /// Returns the variables to change in this process's environment, with `None` for those to unset. The caller's
+    /// other emulator is kept, and so is its Region if the cluster has that Region.
     pub fn variables(&self) -> Vec<(&'static str, Option<OsString>)> {
         let value_of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
 
-        // The user may have pointed other AWS services, including IAM, at another emulator. The endpoint of a cluster
+        // The user may have pointed other AWS services, including IAM and tagging, at another emulator. The endpoint of a cluster
         // that was selected earlier is not one.
         let is_elsewhere = |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE);
-        let mut urls = vec!["AWS_ENDPOINT_URL_KMS", "AWS_ENDPOINT_URL_STS"];
-        if !is_elsewhere("AWS_ENDPOINT_URL") {
-            urls.extend(Some("AWS_ENDPOINT_URL_IAM").filter(|name| !is_elsewhere(name)));
+        let has_other_emulator = is_elsewhere("AWS_ENDPOINT_URL");
+        let is_served = |service: &ApiService| {
+            !service.yields_to_other_emulator() || !(has_other_emulator || is_elsewhere(service.endpoint_variable()))
+        };
+        let mut urls = Vec::from_iter(ApiService::ALL.into_iter().filter(is_served).map(ApiService::endpoint_variable));
+        if !has_other_emulator {
             urls.push("AWS_ENDPOINT_URL");
         }
         urls.push(ENDPOINT_VARIABLE);
@@ -97,20 +114,21 @@ impl ClientEnvironment {
             variables.push((name, Some(kept.unwrap_or(&self.regions[0]).as_str().into())));
         }
 
-        let credentials = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-        let has_earlier_session = value_of(SESSION_VARIABLE).is_some_and(|key| value_of(credentials[0]) == Some(key));
+        let own = self.identity.variables.iter().map(|(name, value)| (*name, value.map(OsString::from)));
         if let Some(session) = &self.session {
-            let names = [credentials[0], credentials[1], "AWS_SESSION_TOKEN", SESSION_VARIABLE];
+            variables.extend(own.filter(|(name, _)| PROFILE_VARIABLES.contains(name)));
+            let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", SESSION_VARIABLE];
             let values = [&session.access_key, &session.secret, &session.token, &session.access_key];
             variables.extend(names.into_iter().zip(values.map(|value| Some(value.into()))));
-        } else if has_earlier_session || credentials.iter().any(|name| value_of(name).is_none()) {
-            variables.extend(credentials.map(|name| (name, Some("test".into()))));
-            variables.push(("AWS_SESSION_TOKEN", None));
-            variables.extend(has_earlier_session.then_some((SESSION_VARIABLE, None)));
+        } else {
+            variables.extend(own);
+            if value_of(SESSION_VARIABLE).is_some() {
+                variables.push((SESSION_VARIABLE, None));
+            }
         }
 
-        // This variable would make AWS clients ignore the endpoint variables.
-        variables.push(("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", None));
+        // Unlike an unset variable, `false` also overrides a profile that ignores the endpoint variables.
+        variables.push(("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", Some("false".into())));
         variables
     }
 }

@@ -121,7 +121,7 @@ impl Upstream {
         self
     }
 
-    /// Returns whether the upstream provides one of Keyrum's [`SERVICES`](crate::SERVICES) in its place.
+    /// Returns whether the upstream provides one of Keyrum's services in its place.
     pub fn replaces(&self, service: &str) -> bool {
         service == ApiService::Iam.name() || service == ApiService::Tagging.name() && !self.serves_tagging
     }

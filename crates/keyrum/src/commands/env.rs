@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use keyrum_control::controller::{ClusterReport, Controller};
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
+use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_lab::formatting::shell_quote;
 use keyrum_terminal::output;
@@ -24,7 +25,6 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
             output::print_best_effort("false\n");
         }
     })?;
-    environment.warning().inspect(|warning| output::print_stderr(warning));
 
     let mut script = String::new();
     let mut values = Map::new();
@@ -90,6 +90,8 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
         return Err(format!("{endpoint} reports no nodes; check that it is a Keyrum endpoint").into());
     }
 
+    let identity = OwnIdentity::inspect(&controller).await?;
+
     // The shell outlives a temporary directory, and its next `keyrum dev` would create that directory again.
     let data = match controller {
         Controller::Local(local) => Some(std::path::absolute(local.directory)?),
@@ -101,6 +103,7 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
         Some(request) => Some(request.send(&endpoint).await?),
         None => None,
     };
-    let environment = ClientEnvironment { session, endpoint, regions, data };
+    let environment = ClientEnvironment { identity, session, endpoint, regions, data };
+    environment.check_identity()?;
     Ok(environment.with_first_use(|name| first_use(name).filter(|_| args.region.is_none())))
 }

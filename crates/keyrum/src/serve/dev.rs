@@ -21,9 +21,10 @@ use std::sync::{Arc, OnceLock};
 
 use keyrum_console::Access;
 use keyrum_control::api::ControlServer;
-use keyrum_control::controller::LocalCluster;
+use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
+use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_control::discovery::run_file::ClusterAddresses;
 use keyrum_control::host::NodeHost as _;
 use keyrum_control::host::in_process::InProcessHost;
@@ -469,13 +470,20 @@ impl Session<'_> {
             Some(request) => Some(request.send(&addresses.endpoint).await?),
             None => None,
         };
+        let data = self.supervisor.data_dir().root().to_owned();
+        let identity = match self.args.command[..] {
+            [] => OwnIdentity::default(),
+            _ => OwnIdentity::inspect(&Controller::Local(LocalCluster::at(data.clone()))).await?,
+        };
         let client_env = ClientEnvironment {
+            identity,
             session,
             endpoint: addresses.endpoint,
             regions: addresses.regions.into_iter().map(|(name, _)| name).collect(),
-            data: Some(self.supervisor.data_dir().root().to_owned()),
+            data: Some(data),
         }
         .with_first_use(|name| self.first_use.policy().admit(name).ok());
+        client_env.check_identity()?;
 
         let command = async {
             match &self.args.command[..] {

@@ -458,7 +458,8 @@ fn to_strings(items: impl IntoIterator<Item: ToString>) -> Vec<String> {
 pub(super) async fn list(service: &Service) -> Result<Value, AdminError> {
     let home = service.identities().identity_home();
     let state = service.log().latest_identities().await?;
-    Ok(json!(IdentityList::new(&home, &state)))
+    let enforces_iam = service.identities().enforcement() == keyrum_state::Enforcement::AllAccounts;
+    Ok(json!(IdentityList { enforces_iam, ..IdentityList::new(&home, &state) }))
 }
 
 impl From<IdentityError> for AdminError {

@@ -176,7 +176,7 @@ impl IdentityManager {
 
 /// Returns whether this or another Keyrum cluster has encrypted a session token. The token in AWS's documentation,
 /// which emulators return, starts with the same format byte, but its next bytes are no plausible version.
-fn is_issued_token(token: &str) -> bool {
+pub fn is_issued_token(token: &str) -> bool {
     session_key_version(token).is_some_and(|version| version <= u32::from(u16::MAX))
 }
 

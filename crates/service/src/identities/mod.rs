@@ -48,7 +48,7 @@ use crate::request::policy_errors::PolicyTexts;
 use crate::secrets::Secrets;
 use crate::{ServiceError, Settings};
 
-pub use credentials::{CredentialError, Credentials, Secret};
+pub use credentials::{CredentialError, Credentials, Secret, is_issued_token};
 pub(crate) use credentials::{UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user};
 pub(crate) use ids::generate_access_key_id;
 pub use plan::{AccessKeyPlan, AccountPlan, IdentityReport, RolePlan, UserPlan, check_identities};

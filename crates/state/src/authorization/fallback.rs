@@ -22,6 +22,12 @@ const ISSUED_PREFIXES: [&str; 4] = ["AKIA", "ASIA", "LKIA", "LSIA"];
 /// The access key ID in AWS's documentation, which many setups use as a placeholder.
 const EXAMPLE_ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 
+/// Returns whether an access key ID has the form of one that AWS or another emulator has issued.
+pub fn looks_issued(id: &str, has_token: bool) -> bool {
+    // With a token, the example key is a session that another emulator has issued.
+    (has_token || id != EXAMPLE_ACCESS_KEY) && ISSUED_PREFIXES.iter().any(|prefix| id.starts_with(prefix))
+}
+
 /// The accounts in which only existing users and roles count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Enforcement {
@@ -76,10 +82,7 @@ impl State {
                 self.access_key(id).is_some(),
                 is_issued || self.access_key_deletion(id).is_some(),
                 has_token && self.accounts().next().is_some(),
-                enforces_all
-                    // With a token, the example key is a session that another emulator has issued.
- && (has_token || id != EXAMPLE_ACCESS_KEY)
-                    && ISSUED_PREFIXES.iter().any(|prefix| id.starts_with(prefix)),
+                enforces_all && looks_issued(id, has_token),
             ),
             ClaimedName::User(account, name) | ClaimedName::Role(account, name) => {
                 let name = match claimed {

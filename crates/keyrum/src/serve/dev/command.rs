@@ -28,7 +28,6 @@ pub(super) async fn run(
 ) -> io::Result<ExitCode> {
     let mut process = Command::new(&command[0]);
     process.args(&command[1..]);
-    client_env.warning().inspect(|warning| output::print_stderr(warning));
     client_env.apply_to(&mut process);
 
     let mut child = match process.spawn() {

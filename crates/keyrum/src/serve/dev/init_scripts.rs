@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Mutex;
 
+use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::discovery::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE};
 use keyrum_control::discovery::no_proxy::no_proxy_variables;
+use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_runtime::lock;
+use keyrum_server::ApiService;
 use keyrum_terminal::output;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
@@ -156,16 +159,22 @@ fn collect_scripts(dir: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::Re
 
 /// Runs one script, and returns its exit status.
 async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) -> io::Result<ExitStatus> {
+    let cluster = Controller::Local(LocalCluster::at(data.to_owned()));
+    let identity = OwnIdentity::inspect(&cluster).await.map_err(io::Error::other)?;
+
     let command = |program: &Path, script: Option<&Path>| {
         let mut command = Command::new(program);
         // Give the script its own process group, which `ProcessGroupGuard` can kill.
         command.args(script).stdin(Stdio::null()).process_group(0);
-        for suffix in ["", "_KMS", "_STS"] {
-            command.env(format!("AWS_ENDPOINT_URL{suffix}"), endpoint);
-        }
-        // IAM may belong to another emulator, but not to a cluster that was selected earlier.
-        if std::env::var_os("AWS_ENDPOINT_URL_IAM") == std::env::var_os(ENDPOINT_VARIABLE) {
-            command.env_remove("AWS_ENDPOINT_URL_IAM");
+        command.env("AWS_ENDPOINT_URL", endpoint).env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false");
+        for service in ApiService::ALL {
+            // A service stays with another emulator, but not with a cluster that was selected earlier.
+            let own = std::env::var_os(service.endpoint_variable());
+            let is_shared =
+                [ENDPOINT_VARIABLE, "AWS_ENDPOINT_URL_KMS"].iter().any(|name| std::env::var_os(name) == own);
+            if !service.yields_to_other_emulator() || own.is_none() || is_shared {
+                command.env(service.endpoint_variable(), endpoint);
+            }
         }
         command.env(ENDPOINT_VARIABLE, endpoint);
         command.envs(no_proxy_variables(endpoint));
@@ -182,6 +191,8 @@ async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) ->
                 command.env(name, value);
             }
         }
+        // A script sets the cluster up, so it keeps no profile or web identity. A foreign key loses its secret.
+        command.envs(identity.variables.iter().filter_map(|(name, value)| value.map(|value| (name, value))));
         command
     };
 

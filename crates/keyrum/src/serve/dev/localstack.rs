@@ -4,7 +4,6 @@
 //!
 //! Source: LocalStack's `services/internal.py`.
 
-use keyrum_endpoint::SERVICES;
 use keyrum_endpoint::forward::Upstream;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -47,7 +46,8 @@ pub(crate) async fn health(is_ready: bool, upstream: Option<&Upstream>) -> Value
             Err(cause) => document["forward"]["error"] = cause.into(),
         }
     }
-    for service in SERVICES.into_iter().filter(|service| upstream.is_none_or(|upstream| !upstream.replaces(service))) {
+    let services = keyrum_server::ApiService::ALL.map(keyrum_server::ApiService::name);
+    for service in services.into_iter().filter(|service| upstream.is_none_or(|upstream| !upstream.replaces(service))) {
         // LocalStack names a service as the AWS CLI does.
         let name = if service == "tagging" { "resourcegroupstaggingapi" } else { service };
         document["services"][name] = if is_ready { "running" } else { "starting" }.into();

@@ -17,6 +17,9 @@ pub struct IdentityList {
     pub revision: u64,
     /// The declared accounts, and the other accounts in which IAM has created users, roles or policies.
     pub accounts: Vec<ListedAccount>,
+    /// Whether the node runs with `--enforce-iam`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enforces_iam: bool,
     /// The resources that templates have created, with their logical IDs.
     #[serde(default, skip_serializing_if = "Stacks::is_empty")]
     pub stacks: Stacks,
@@ -232,6 +235,7 @@ impl IdentityList {
             home: home.as_str().to_owned(),
             revision: state.identity_replication().map_or(0, |replication| replication.revision),
             accounts: accounts.collect(),
+            enforces_iam: false,
             stacks: state.stacks().clone(),
             organization: state.organization().map(ListedOrganization::new),
         }
