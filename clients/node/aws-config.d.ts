@@ -1,6 +1,7 @@
 declare const _exports: {
     SOURCE_VARIABLES: string[];
     configuredEndpoints: typeof configuredEndpoints;
+    hasProfileEndpoint: typeof hasProfileEndpoint;
     missingSettings: typeof missingSettings;
     profileSettings: typeof profileSettings;
     selectsIdentity: typeof selectsIdentity;
@@ -18,6 +19,11 @@ declare function missingSettings(env: Record<string, string | undefined>, defaul
  * @param {Record<string, string | undefined>} env
  */
 declare function selectsIdentity(env: Record<string, string | undefined>): boolean;
+/**
+ * Returns whether the active profile configures endpoints, which AWS_ENDPOINT_URL would override.
+ * @param {Record<string, string | undefined>} env
+ */
+declare function hasProfileEndpoint(env: Record<string, string | undefined>): boolean;
 /**
  * Returns the active profile's settings in the shared config and credentials files.
  * @param {Record<string, string | undefined>} env

@@ -52,6 +52,15 @@ function selectsIdentity(env) {
 }
 
 /**
+ * Returns whether the active profile configures endpoints, which AWS_ENDPOINT_URL would override.
+ * @param {Record<string, string | undefined>} env
+ */
+function hasProfileEndpoint(env) {
+  const profile = profileSettings(env);
+  return profile.has('endpoint_url') || profile.has('services');
+}
+
+/**
  * Returns the active profile's settings in the shared config and credentials files.
  * @param {Record<string, string | undefined>} env
  */
@@ -106,4 +115,11 @@ function settingsIn(text, sections) {
   return settings;
 }
 
-module.exports = { SOURCE_VARIABLES, configuredEndpoints, missingSettings, profileSettings, selectsIdentity };
+module.exports = {
+  SOURCE_VARIABLES,
+  configuredEndpoints,
+  hasProfileEndpoint,
+  missingSettings,
+  profileSettings,
+  selectsIdentity,
+};

@@ -1,12 +1,14 @@
 declare const _exports: {
+    EXACT: string;
     interceptChildren: typeof interceptChildren;
     latestChild: {
         startedAt: number;
     };
 };
 export = _exports;
+export type Environment = Record<string, string | undefined>;
 /**
  * Replaces the variables of each new child process, until the returned function is called.
- * @param {(pairs: string[]) => string[]} childVariables
+ * @param {(env: Environment) => Environment} childVariables
  */
-declare function interceptChildren(childVariables: (pairs: string[]) => string[]): () => void;
+declare function interceptChildren(childVariables: (env: Environment) => Environment): () => void;

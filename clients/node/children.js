@@ -6,12 +6,17 @@ const { performance } = require('node:perf_hooks');
 
 const { realProcess } = require('./variables.js');
 
+/** @typedef {Record<string, string | undefined>} Environment */
+
+/** The variable that marks an environment which must get no changes. */
+const EXACT = '_KEYRUM_EXACT_ENVIRONMENT';
+
 /** When the latest child process was started, on the clock of `performance`. */
 const latestChild = { startedAt: 0 };
 
 /**
  * Replaces the variables of each new child process, until the returned function is called.
- * @param {(pairs: string[]) => string[]} childVariables
+ * @param {(env: Environment) => Environment} childVariables
  */
 function interceptChildren(childVariables) {
   // All functions of `node:child_process` end in these two, even if the application has already imported them.
@@ -26,7 +31,11 @@ function interceptChildren(childVariables) {
     const { spawn } = owner;
     owner.spawn = function (/** @type {{ envPairs?: string[] }} */ options, /** @type {unknown[]} */ ...more) {
       latestChild.startedAt = performance.now();
-      if (options.envPairs) options.envPairs = childVariables(options.envPairs);
+      const env = options.envPairs && Object.fromEntries(options.envPairs.map((pair) => pair.split(/=(.*)/s)));
+      if (env && !env[EXACT]) {
+        const entries = Object.entries(childVariables(env));
+        options.envPairs = entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
+      }
       return spawn.call(this, options, ...more);
     };
     return () => void (owner.spawn = spawn);
@@ -34,4 +43,4 @@ function interceptChildren(childVariables) {
   return () => restorers.forEach((restore) => restore());
 }
 
-module.exports = { interceptChildren, latestChild };
+module.exports = { EXACT, interceptChildren, latestChild };

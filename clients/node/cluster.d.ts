@@ -9,7 +9,8 @@ import type { FailoverOptions, Session, Workload } from './index.js';
  * The private parts of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
  *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
- *   report: (causes: string[] | Promise<string[]>) => Promise<string>
+ *   report: (causes: string[] | Promise<string[]>) => Promise<string>,
+ *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
 declare const fixtureParts: WeakMap<Cluster, {
@@ -18,6 +19,7 @@ declare const fixtureParts: WeakMap<Cluster, {
     review: Review;
     diagnose: (errors: any[]) => Promise<string[]>;
     report: (causes: string[] | Promise<string[]>) => Promise<string>;
+    printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>;
 }>;
 /**
  * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed. Ctrl-C

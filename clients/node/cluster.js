@@ -8,7 +8,8 @@ const { setTimeout: sleep } = require('node:timers/promises');
 
 const { hasStatus, request } = require('./control.js');
 const { expireSessions } = require('./credentials.js');
-const { endpointVariables } = require('./environment.js');
+const { EXACT } = require('./children.js');
+const { childGetsAllServices, endpointVariables } = require('./environment.js');
 const { KeyrumError, forwardWarnings, warn } = require('./errors.js');
 const { assertFailover } = require('./failover.js');
 const { auditDirectory, extractRole, hasUpstream } = require('./flags.js');
@@ -46,7 +47,8 @@ const WITHOUT_CALLBACK = ['advance', 'heal', 'reset', 'restart', 'restore', 'res
  * The private parts of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
  *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
- *   report: (causes: string[] | Promise<string[]>) => Promise<string>
+ *   report: (causes: string[] | Promise<string[]>) => Promise<string>,
+ *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
 const fixtureParts = new WeakMap();
@@ -94,13 +96,15 @@ class Cluster {
     this.#options = options;
     const { role, sourceArn } = extractRole(options.flags ?? []);
     this.#roles = new Roles((name, arn) => this.#issue(name, arn, ['--survive-reset']), { role, sourceArn });
-    this.#review = new Review(options.strict ?? isOn('KEYRUM_STRICT'));
+    this.#review = new Review(options.strict ?? isOn('KEYRUM_STRICT', true));
     fixtureParts.set(this, {
       roles: this.#roles,
       tests: this.#tests,
       review: this.#review,
       diagnose: (errors) => this.#diagnose(errors),
       report: (causes) => this.#report(causes),
+      printEnvironment: (env) =>
+        this.#run(['env', '--json'], { ...env, KEYRUM_DATA: this.environment.KEYRUM_DATA, [EXACT]: '1' }),
     });
   }
 
@@ -214,7 +218,8 @@ class Cluster {
     const region = this.regions[0];
     // A node's directory is DATA/REGION/node-ID.
     const data = path.dirname(path.dirname(Object.values(this.facts.regions)[0].nodes[0].data));
-    const endpoints = endpointVariables(this.endpoint, hasUpstream(this.#options.flags ?? []));
+    const servesAll = hasUpstream(this.#options.flags ?? []) || childGetsAllServices(process.env);
+    const endpoints = endpointVariables(this.endpoint, servesAll);
     return {
       ...endpoints,
       AWS_REGION: region,
@@ -357,8 +362,16 @@ class Cluster {
    * @returns {Promise<string>} The command's standard output.
    */
   command(...args) {
+    return this.#run(args, { ...process.env, ...this.environment });
+  }
+
+  /**
+   * @param {string[]} args
+   * @param {NodeJS.ProcessEnv} env
+   * @returns {Promise<string>}
+   */
+  #run(args, env) {
     const program = findProgram(this.#options.program);
-    const env = { ...process.env, ...this.environment };
     return new Promise((resolve, reject) => {
       const child = execFile(program, args, { env, maxBuffer: Infinity }, (error, stdout, stderr) => {
         if (error) return reject(new KeyrumError(stderr.trim() || error.message));

@@ -1,8 +1,9 @@
 declare const _exports: {
     blockEnvironment: typeof blockEnvironment;
+    childGetsAllServices: typeof childGetsAllServices;
     endpointVariables: typeof endpointVariables;
+    overrideIdentity: typeof overrideIdentity;
     restoreEnvironment: typeof restoreEnvironment;
-    serverEnvironment: typeof serverEnvironment;
     setEnvironment: typeof setEnvironment;
 };
 export = _exports;
@@ -13,6 +14,11 @@ export type Environment = Record<string, string | undefined>;
  * @param {boolean} forwards Whether the cluster forwards other services.
  */
 declare function setEnvironment(cluster: import('./index.js').Cluster, forwards: boolean): void;
+/**
+ * Applies the changes to a foreign identity, until the environment is restored.
+ * @param {Environment} changes
+ */
+declare function overrideIdentity(changes: Environment): void;
 /**
  * Points AWS clients at a dead address in place of a cluster that has not started, so that they cannot call AWS.
  * @param {import('./index.js').Cluster} cluster
@@ -25,16 +31,15 @@ declare function blockEnvironment(cluster: import('./index.js').Cluster, forward
  */
 declare function restoreEnvironment(cluster: import('./index.js').Cluster): void;
 /**
- * Returns the environment for `keyrum dev`. Its init scripts inherit AWS_ENDPOINT_URL_IAM, which must not name another
- * cluster or the dead address.
- * @returns {Environment}
+ * Returns whether a child's other services go to the cluster too, which rejects them. An outer cluster may forward them.
+ * @param {Environment} env
  */
-declare function serverEnvironment(): Environment;
+declare function childGetsAllServices(env: Environment): boolean;
 /**
- * Returns the variables that point KMS, STS and IAM at `endpoint`, and all services if the cluster `forwards`. Only KMS
- * and STS lose an endpoint of the user's. The endpoint of another Keyrum cluster is not one.
+ * Returns the variables that point Keyrum's services at `endpoint`. Only KMS and STS lose an endpoint of the user's.
+ * The endpoint of another Keyrum cluster is not one.
  * @param {string} endpoint
- * @param {boolean} [forwards]
+ * @param {boolean} [servesAll] Points the other services at it too.
  * @returns {Record<string, string>}
  */
-declare function endpointVariables(endpoint: string, forwards?: boolean): Record<string, string>;
+declare function endpointVariables(endpoint: string, servesAll?: boolean): Record<string, string>;

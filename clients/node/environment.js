@@ -1,17 +1,18 @@
 /** Points the AWS clients of this process at a fixture's cluster through `process.env`, and redirects existing ones. */
 'use strict';
 
-const { configuredEndpoints, missingSettings, profileSettings } = require('./aws-config.js');
-const { followSelectedIdentity } = require('./identity.js');
+const { configuredEndpoints, hasProfileEndpoint, missingSettings, profileSettings } = require('./aws-config.js');
+const { followSelectedIdentity, noteOverride } = require('./identity.js');
 const { noProxyVariables } = require('./proxy.js');
-const { ENDPOINT_VARIABLES, kmsEndpoint, plainUrl, withPath } = require('./role-url.js');
-const { DEAD_ENDPOINT, redirectClients, unlessAws } = require('./sdk.js');
+const { kmsEndpoint, plainUrl, withPath } = require('./role-url.js');
+const { redirectClients, unlessAws } = require('./sdk.js');
+const { DEAD_ENDPOINT, ENDPOINT_VARIABLES, SERVICES, isAws } = require('./services.js');
 const { Override } = require('./variables.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
-/** Settings with which an SDK ignores or rejects an endpoint URL. */
-const CONFLICTING_SETTINGS = ['ignore_configured_endpoint_urls', 'use_dualstack_endpoint', 'use_fips_endpoint'];
+/** Settings with which an SDK rejects an endpoint URL. */
+const CONFLICTING_SETTINGS = ['use_dualstack_endpoint', 'use_fips_endpoint'];
 
 /**
  * The endpoint of each cluster that has set the environment. The last entry is in effect.
@@ -55,6 +56,15 @@ function setEnvironment(cluster, forwards) {
 }
 
 /**
+ * Applies the changes to a foreign identity, until the environment is restored.
+ * @param {Environment} changes
+ */
+function overrideIdentity(changes) {
+  noteOverride(changes);
+  override.set(changes);
+}
+
+/**
  * Points AWS clients at a dead address in place of a cluster that has not started, so that they cannot call AWS.
  * @param {import('./index.js').Cluster} cluster
  * @param {boolean} forwards
@@ -76,7 +86,7 @@ function pointAt(cluster, endpoint, forwards) {
   if (forwards) forwarding.add(cluster);
 
   redirectTo(endpoint);
-  override.set(endpointSettings(endpoint, forwards));
+  override.set(endpointVariables(endpoint, forwards));
 }
 
 /**
@@ -95,7 +105,7 @@ function restoreEnvironment(cluster) {
   const remaining = [...endpoints.values()].at(-1);
   if (remaining) {
     redirectTo(remaining);
-    return override.set(endpointSettings(remaining));
+    return override.set(endpointVariables(remaining));
   }
   redirectClients();
   stopFollowingIdentity?.();
@@ -110,7 +120,7 @@ function restoreEnvironment(cluster) {
 function redirectTo(endpoint) {
   const variables = endpointVariables(endpoint);
   redirectClients((service, url, isExplicit) =>
-    variables[`AWS_ENDPOINT_URL_${service}`] ? destination(endpoint, url, isExplicit) : undefined,
+    variables[SERVICES.get(service)?.variable ?? ''] ? destination(endpoint, url, isExplicit) : undefined,
   );
 }
 
@@ -143,10 +153,12 @@ function childEndpoints(env) {
     }
   };
 
-  const settings = Object.entries(endpointSettings(endpoint));
+  const settings = Object.entries(endpointVariables(endpoint, childGetsAllServices(env)));
   const urls = settings.filter(([name]) => ENDPOINT_VARIABLES.includes(name) && strays(name));
   const conflicts = urls.length > 0 ? settings.filter(([, value]) => value === 'false') : [];
   const changes = Object.fromEntries([...urls, ...conflicts]);
+  // This variable tells a nested fixture that AWS_ENDPOINT_URL is not another emulator's.
+  if (changes.AWS_ENDPOINT_URL && endpoint !== DEAD_ENDPOINT) changes.KEYRUM_ENDPOINT = endpoint;
 
   // The test may have given the child a proxy.
   const reached = plainUrl(kmsEndpoint({ ...env, ...changes }));
@@ -154,14 +166,11 @@ function childEndpoints(env) {
 }
 
 /**
- * Returns the environment for `keyrum dev`. Its init scripts inherit AWS_ENDPOINT_URL_IAM, which must not name another
- * cluster or the dead address.
- * @returns {Environment}
+ * Returns whether a child's other services go to the cluster too, which rejects them. An outer cluster may forward them.
+ * @param {Environment} env
  */
-function serverEnvironment() {
-  if (!namesCluster('AWS_ENDPOINT_URL_IAM')) return process.env;
-  // AWS_ENDPOINT_URL keeps `childEndpoints` from restoring IAM's variable. `keyrum dev` replaces it for its scripts.
-  return { ...process.env, AWS_ENDPOINT_URL: [...endpoints.values()].at(-1), AWS_ENDPOINT_URL_IAM: undefined };
+function childGetsAllServices(env) {
+  return env.AWS_ENDPOINT_URL ? isAws(env.AWS_ENDPOINT_URL) : !hasProfileEndpoint(env);
 }
 
 /**
@@ -179,44 +188,47 @@ function namesCluster(name) {
 
 /** Returns whether the user has configured an endpoint that a new value of AWS_ENDPOINT_URL would override. */
 function hasGlobalEndpoint() {
-  if (process.env.AWS_ENDPOINT_URL) return !namesCluster('AWS_ENDPOINT_URL');
-  const profile = profileSettings(process.env);
-  return profile.has('endpoint_url') || profile.has('services');
+  const url = process.env.AWS_ENDPOINT_URL;
+  return url ? !namesCluster('AWS_ENDPOINT_URL') && !isAws(url) : hasProfileEndpoint(process.env);
 }
 
 /**
- * Returns the variables that point KMS, STS and IAM at `endpoint`, and all services if the cluster `forwards`. Only KMS
- * and STS lose an endpoint of the user's. The endpoint of another Keyrum cluster is not one.
+ * Returns whether the user has given a service another emulator's endpoint.
+ * @param {string} name The service's variable.
+ */
+function hasEndpoint(name) {
+  return process.env[name] && !isAws(process.env[name]) ? !namesCluster(name) : hasGlobalEndpoint();
+}
+
+/**
+ * Returns the variables that point Keyrum's services at `endpoint`. Only KMS and STS lose an endpoint of the user's.
+ * The endpoint of another Keyrum cluster is not one.
  * @param {string} endpoint
- * @param {boolean} [forwards]
+ * @param {boolean} [servesAll] Points the other services at it too.
  * @returns {Record<string, string>}
  */
-function endpointVariables(endpoint, forwards = false) {
+function endpointVariables(endpoint, servesAll = false) {
   ownEndpoints.add(endpoint);
   const profile = profileSettings(process.env);
-  const isElsewhere = process.env.AWS_ENDPOINT_URL_IAM ? !namesCluster('AWS_ENDPOINT_URL_IAM') : hasGlobalEndpoint();
-  const services = isElsewhere ? ['KMS', 'STS'] : ['KMS', 'STS', 'IAM'];
+  const services = [...SERVICES.values()].filter(({ variable, yields }) => !yields || !hasEndpoint(variable));
   // Unlike an unset variable, `false` also overrides the setting in a profile.
   const variable = (/** @type {string} */ setting) => `AWS_${setting.toUpperCase()}`;
   const conflicts = CONFLICTING_SETTINGS.filter((setting) => variable(setting) in process.env || profile.has(setting));
   return Object.fromEntries([
-    ...(forwards && !hasGlobalEndpoint() ? [['AWS_ENDPOINT_URL', endpoint]] : []),
-    ...services.map((service) => [`AWS_ENDPOINT_URL_${service}`, endpoint]),
+    ...(servesAll && !hasGlobalEndpoint() ? [['AWS_ENDPOINT_URL', endpoint]] : []),
+    ...services.map((service) => [service.variable, endpoint]),
     ...conflicts.map((setting) => [variable(setting), 'false']),
+    // A client can select another profile, which has this setting.
+    ['AWS_IGNORE_CONFIGURED_ENDPOINT_URLS', 'false'],
     ...Object.entries(noProxyVariables(endpoint, process.env)),
   ]);
 }
 
-/**
- * @param {string} endpoint
- * @param {boolean} [forwards]
- */
-function endpointSettings(endpoint, forwards = false) {
-  return {
-    ...endpointVariables(endpoint, forwards),
-    // A client can select another profile, which has this setting.
-    AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'false',
-  };
-}
-
-module.exports = { blockEnvironment, endpointVariables, restoreEnvironment, serverEnvironment, setEnvironment };
+module.exports = {
+  blockEnvironment,
+  childGetsAllServices,
+  endpointVariables,
+  overrideIdentity,
+  restoreEnvironment,
+  setEnvironment,
+};

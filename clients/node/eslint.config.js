@@ -9,5 +9,5 @@ module.exports = [
   { languageOptions: { globals: globals.node } },
   { files: ['**/*.js'], languageOptions: { sourceType: 'commonjs' } },
   { files: ['console/*.js'], languageOptions: { sourceType: 'module', globals: globals.browser } },
-  { files: ['test/frameworks/jest.js'], languageOptions: { globals: globals.jest } },
+  { files: ['jest.js', 'test/frameworks/jest.js'], languageOptions: { globals: globals.jest } },
 ];

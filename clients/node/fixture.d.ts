@@ -1,5 +1,7 @@
 declare const _exports: {
     fixture: typeof fixture;
+    guardFile: (hasEnded?: () => boolean) => void;
+    setGuard: (isOn: boolean) => void;
 };
 export = _exports;
 import { Cluster, fixtureParts } from './cluster.js';

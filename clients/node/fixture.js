@@ -2,9 +2,11 @@
 'use strict';
 
 const { Cluster, fixtureParts } = require('./cluster.js');
-const { blockEnvironment, restoreEnvironment, setEnvironment } = require('./environment.js');
+const { blockEnvironment, overrideIdentity, restoreEnvironment, setEnvironment } = require('./environment.js');
 const { KeyrumError } = require('./errors.js');
 const { hasUpstream, startsWithUnseededKeys, withOwnAuditDirectory } = require('./flags.js');
+const { ForeignIdentity } = require('./foreign.js');
+const { guardFile, setGuard } = require('./guard.js');
 const { holdRequests, patchSdk } = require('./sdk.js');
 const { START_LIMIT } = require('./server.js');
 const { Summary } = require('./summary.js');
@@ -52,9 +54,13 @@ const CONCURRENT =
 // A hook can run at the same time as the fixture's. In node:test, it can even precede the call of `useCluster`.
 patchSdk();
 
+/** Whether a fixture of this file sets the environment. Only then does the guard outlast a fixture that does not. */
+let hasGuardedFixture = false;
+
 /** A cluster that is started for a block of tests, and prepared for each of them. */
 class TestCluster {
   #environment;
+  #foreign;
   #forwards;
   #needsFirstReset;
   #skipsReset;
@@ -69,6 +75,8 @@ class TestCluster {
     }
     this.reset = reset;
     this.#environment = environment;
+    hasGuardedFixture ||= environment;
+    setGuard(hasGuardedFixture);
 
     const { flags = [] } = others;
     const isExplored = Boolean(process.env.KEYRUM_EXPLORE_READY_FILE);
@@ -79,20 +87,32 @@ class TestCluster {
 
     this.cluster = new Cluster({ ...others, flags: withOwnAuditDirectory(flags) });
     this.parts = /** @type {NonNullable<ReturnType<typeof fixtureParts.get>>} */ (fixtureParts.get(this.cluster));
+    this.#foreign = new ForeignIdentity(this.parts.printEnvironment);
   }
 
   /** Starts the cluster unless it is running, and points clients at it. Until then, they point at a dead address. */
   async start() {
     const { cluster } = this;
     const { roles } = this.parts;
+    setGuard(this.#environment);
     // node:test runs a top-level hook at once, and the rest of the test file must still see its own environment.
     if (this.#environment && !cluster.isRunning) Promise.resolve().then(() => blockEnvironment(cluster, this.#forwards));
     await cluster.start();
 
     // The role's variables go on top of the others.
     roles.withdraw();
-    if (this.#environment) setEnvironment(cluster, this.#forwards);
-    roles.export();
+    try {
+      if (this.#environment) await this.#setEnvironment();
+    } finally {
+      roles.export();
+    }
+  }
+
+  async #setEnvironment() {
+    setEnvironment(this.cluster, this.#forwards);
+    // A role replaces whatever the environment selects.
+    const changes = this.#foreign.changes();
+    overrideIdentity(await (this.parts.roles.isActive ? changes.catch(() => ({})) : changes));
   }
 
   async setUp() {
@@ -114,6 +134,7 @@ class TestCluster {
   async tearDown() {
     this.parts.roles.withdraw();
     restoreEnvironment(this.cluster);
+    setGuard(hasGuardedFixture);
     await this.cluster.stop();
   }
 
@@ -207,4 +228,5 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   return { cluster: own.cluster, timeout, endTest, printReport, reviewTest };
 }
 
-module.exports = { fixture };
+// If Vitest inlines this package, its own import of guard.js would be another copy.
+module.exports = { fixture, guardFile, setGuard };

@@ -1,5 +1,7 @@
 declare const _exports: {
+    SELECTORS: string[];
     followSelectedIdentity: typeof followSelectedIdentity;
+    noteOverride: typeof noteOverride;
     selectedIdentity: typeof selectedIdentity;
     selectedProvider: typeof selectedProvider;
 };
@@ -13,6 +15,11 @@ declare function selectedIdentity(): string;
  * @returns {(options?: object) => Promise<any>}
  */
 declare function selectedProvider(config: any): (options?: object) => Promise<any>;
+/**
+ * Takes the changes to a foreign identity for a part of the default one. Call this function before applying them.
+ * @param {Environment} changes
+ */
+declare function noteOverride(changes: Environment): void;
 /**
  * Takes the current identity as the default, and adjusts child processes until the returned function is called.
  * @param {(env: Environment) => Environment} endpointsOf Returns the changes that point a child at the cluster.

@@ -9,8 +9,9 @@
 const { SOURCE_VARIABLES, profileSettings, selectsIdentity } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
-const { ENDPOINT_VARIABLES, kmsEndpoint } = require('./role-url.js');
+const { kmsEndpoint } = require('./role-url.js');
 const { Roles } = require('./roles.js');
+const { ENDPOINT_VARIABLES } = require('./services.js');
 const { realProcess } = require('./variables.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
@@ -24,6 +25,12 @@ const SELECTORS = ['AWS_PROFILE', 'AWS_ROLE_ARN', ...FILES, ...SOURCE_VARIABLES]
  * @type {Environment}
  */
 let initial = {};
+
+/**
+ * The environment whose identity was foreign, and the changes that it got.
+ * @type {{ before: Environment, changes: Environment } | undefined}
+ */
+let overridden;
 
 /**
  * Returns an environment without the default keys or profile that would hide the test's choice.
@@ -69,23 +76,34 @@ function selectedProvider(config) {
 }
 
 /**
- * Returns a child's variables, each as `NAME=VALUE`, with the selected identity.
- * @param {string[]} pairs
+ * Returns a child's variables with the selected identity.
+ * @param {Environment} env
  * @param {(env: Environment) => Environment} endpointsOf
  */
-function childVariables(pairs, endpointsOf) {
-  /** @type {Environment} */
-  const env = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
+function childVariables(env, endpointsOf) {
   // Under Jest, a child would not inherit the test's changes.
   if (realProcess !== process && Object.entries(realProcess.env).every(([name, value]) => env[name] === value)) {
     for (const name of [...KEYS, ...SELECTORS, ...ENDPOINT_VARIABLES]) {
       if (env[name] === realProcess.env[name]) env[name] = process.env[name];
     }
   }
+  // The child's environment may be empty, or have been copied while it had a foreign identity.
+  const hasForeignIdentity =
+    overridden && [KEYS[0], ...SELECTORS].every((name) => [undefined, overridden?.before[name]].includes(env[name]));
+  if (hasForeignIdentity) Object.assign(env, { [KEYS[0]]: overridden?.before[KEYS[0]] }, overridden?.changes);
   Object.assign(env, endpointsOf(env));
   Object.assign(env, Roles.at(kmsEndpoint(env))?.childVariables(env) ?? Roles.suspendedUrls(env));
-  const entries = Object.entries(preferSelected(env));
-  return entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
+  return hasForeignIdentity ? env : preferSelected(env);
+}
+
+/**
+ * Takes the changes to a foreign identity for a part of the default one. Call this function before applying them.
+ * @param {Environment} changes
+ */
+function noteOverride(changes) {
+  if (Object.keys(changes).length === 0) return;
+  overridden = { before: { ...process.env }, changes };
+  Object.assign(initial, changes);
 }
 
 /**
@@ -94,7 +112,8 @@ function childVariables(pairs, endpointsOf) {
  */
 function followSelectedIdentity(endpointsOf) {
   initial = { ...process.env };
-  return interceptChildren((pairs) => childVariables(pairs, endpointsOf));
+  overridden = undefined;
+  return interceptChildren((env) => childVariables(env, endpointsOf));
 }
 
-module.exports = { followSelectedIdentity, selectedIdentity, selectedProvider };
+module.exports = { SELECTORS, followSelectedIdentity, noteOverride, selectedIdentity, selectedProvider };

@@ -77,7 +77,7 @@ export type Options = {
     startLimit?: number | undefined;
     /**
      * Fail for a notice, such as that of a fault that affected nothing, instead of printing
-     * it (default: KEYRUM_STRICT, or false).
+     * it (default: KEYRUM_STRICT, or true).
      */
     strict?: boolean | undefined;
 };

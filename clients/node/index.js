@@ -39,7 +39,7 @@ const { findProgram } = require('./program.js');
  * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
  * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
  * @property {boolean} [strict] Fail for a notice, such as that of a fault that affected nothing, instead of printing
- *   it (default: KEYRUM_STRICT, or false).
+ *   it (default: KEYRUM_STRICT, or true).
  */
 
 /**

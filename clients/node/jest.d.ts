@@ -1,5 +1,4 @@
 export { useCluster };
-/** @import { Hook, Hooks } from './fixture.js' */
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
  * @param {import('./index.js').FixtureOptions} [options]

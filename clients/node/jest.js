@@ -2,9 +2,13 @@
 'use strict';
 
 const { fixture } = require('./fixture.js');
+const { guardFile } = require('./guard.js');
 const { moveToEnd, moveToStart } = require('./hook-order.js');
 
 /** @import { Hook, Hooks } from './fixture.js' */
+
+// @ts-expect-error Jest gives each module this object.
+guardFile(typeof jest === 'undefined' ? undefined : jest.isEnvironmentTornDown);
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.

@@ -5,12 +5,18 @@ const asyncHooks = require('node:async_hooks');
 const { after, afterEach, before, beforeEach } = require('node:test');
 
 const { fixture } = require('./fixture.js');
+const { guardFile } = require('./guard.js');
 const { moveToEnd, moveToStart } = require('./hook-order.js');
 
 /** @import { Hook, Hooks } from './fixture.js' */
 
 /** The tests that have skipped themselves, which their context does not show. */
 const skipped = new WeakSet();
+
+/** The tests that are expected to fail, which their context does not show either. */
+const inverted = new WeakSet();
+
+guardFile();
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -27,7 +33,8 @@ function useCluster(options) {
     const parents = [...running].filter(({ fullName }) => test.fullName.startsWith(`${fullName} > `));
     const isConcurrent = parents.length < running.size;
     running.add(test);
-    test.after(() => running.delete(test));
+    const { block } = register((hook) => test.after(hook), async () => void running.delete(test));
+    if (block?.expectFailure) inverted.add(test);
     // A test that skips itself runs no `afterEach` hooks.
     test.after(() => endTest(test));
     watchSkip(test);
@@ -163,6 +170,7 @@ function watchSkip(test) {
 /** @param {any} test */
 function outcomeOf(test) {
   if (skipped.has(test)) return 'skipped';
+  if (inverted.has(test)) return 'inverted';
   return test.error ? 'failed' : 'passed';
 }
 

@@ -10,7 +10,7 @@ const { KeyrumError } = require('./errors.js');
 /** The timeout of a review, in milliseconds. The cluster waits a while for the counts of a paused node. */
 const REVIEW_LIMIT = 15_000;
 
-const STRICT = 'Keyrum is strict, so this is a failure. If it is intended, use the option `strict: false`.';
+const STRICT = 'Keyrum is strict, so this is a failure. Correct the test, or use `strict: false` or KEYRUM_STRICT=0.';
 
 /**
  * The reviews of the running clusters, for a process that ends without stopping them.

@@ -1,5 +1,4 @@
 declare const _exports: {
-    ENDPOINT_VARIABLES: string[];
     issueSelectionPath: typeof issueSelectionPath;
     issuedPath: typeof issuedPath;
     issuedPaths: Set<string>;

@@ -5,8 +5,6 @@
  */
 'use strict';
 
-const ENDPOINT_VARIABLES = ['AWS_ENDPOINT_URL', 'AWS_ENDPOINT_URL_KMS', 'AWS_ENDPOINT_URL_STS', 'AWS_ENDPOINT_URL_IAM'];
-
 const START = /^(\w+:\/\/[^/?]*)(\/_keyrum\/role\/[^/?]*)?/;
 
 /**
@@ -67,7 +65,6 @@ function kmsEndpoint(env) {
 }
 
 module.exports = {
-  ENDPOINT_VARIABLES,
   issueSelectionPath,
   issuedPath,
   issuedPaths,

@@ -9,15 +9,8 @@
 'use strict';
 
 const { profileSettings } = require('./aws-config.js');
-const {
-  ENDPOINT_VARIABLES,
-  issueSelectionPath,
-  issuedPath,
-  kmsEndpoint,
-  plainUrl,
-  selectionPaths,
-  withPath,
-} = require('./role-url.js');
+const { issueSelectionPath, issuedPath, kmsEndpoint, plainUrl, selectionPaths, withPath } = require('./role-url.js');
+const { ENDPOINT_VARIABLES } = require('./services.js');
 const { Override } = require('./variables.js');
 
 /** @import { Session } from './index.js' */

@@ -1,5 +1,4 @@
 declare const _exports: {
-    DEAD_ENDPOINT: string;
     addHeaders: typeof addHeaders;
     holdRequests: typeof holdRequests;
     patchSdk: typeof patchSdk;

@@ -2,24 +2,18 @@
  * Keeps the clients of the AWS SDK for JavaScript on the fixture's cluster.
  *
  * The environment is not enough: a client reads the endpoint variables only for its first request, and its options
- * take precedence over them. So this module patches `send` in the SDK's base class, and adjusts each KMS, STS and IAM
- * client on its next request. The adjustments have no effect while no fixture or role is active.
+ * take precedence over them. So this module patches `send` in the SDK's base class, and adjusts each client of
+ * Keyrum's services on its next request. The adjustments have no effect while no fixture or role is active.
  */
 'use strict';
 
 const { adjustCredentials } = require('./credentials.js');
 const { KeyrumError } = require('./errors.js');
 const { recordFailure } = require('./failed-calls.js');
+const { sendGuarded } = require('./guard.js');
 const { plainUrl, withPath } = require('./role-url.js');
 const { Roles } = require('./roles.js');
-
-const SERVICES = ['KMS', 'STS', 'IAM'];
-
-/** The endpoint of a cluster that has not started. Nothing listens on this port. */
-const DEAD_ENDPOINT = 'http://127.0.0.1:1';
-
-/** The domains of AWS's endpoints in all partitions, which include the FIPS, dual-stack and VPC endpoints. */
-const AWS_HOST = /\.((amazonaws|amazonwebservices)\.(com|com\.cn|eu)|aws|aws\.scloud|ic\.gov|sgov\.gov|adc-e\.uk)\.?$/;
+const { AWS_HOST, DEAD_ENDPOINT, SERVICES } = require('./services.js');
 
 /**
  * Returns the endpoint to use in place of a client's own, if any. `url` is undefined for an endpoint of AWS, and
@@ -85,10 +79,12 @@ function patchLoadedCopies() {
     adjusted.add(base);
     const { send } = base;
     base.send = function (/** @type {any[]} */ ...args) {
-      if (!SERVICES.includes(this.config?.serviceId)) return send.apply(this, args);
+      const sendRequest = () => sendGuarded(() => send.apply(this, args));
+      if (!SERVICES.has(this.config?.serviceId)) return sendRequest();
       if (!adjusted.has(this)) adjust(this);
+      // A redirected request needs no guard, and the explorer reads its callers from the stack.
+      const response = redirect ? send.apply(this, args) : sendRequest();
       // With a callback, there is no promise.
-      const response = send.apply(this, args);
       return response && process.env.KEYRUM_EXPLORE_READY_FILE ? recordFailure(args[0]?.input, response) : response;
     };
   }
@@ -142,7 +138,7 @@ async function destinationOf(config) {
   const own = config.isCustomEndpoint && (await config.endpoint());
   const url = unlessAws(own && (own.url ?? `${own.protocol}//${own.hostname}:${own.port ?? ''}${own.path ?? ''}`));
   const target = redirect?.(config.serviceId, url, config.isCustomEndpoint);
-  const configured = process.env[`AWS_ENDPOINT_URL_${config.serviceId}`] || process.env.AWS_ENDPOINT_URL;
+  const configured = process.env[SERVICES.get(config.serviceId)?.variable ?? ''] || process.env.AWS_ENDPOINT_URL;
   const endpoint = target ?? (own ? url : configured);
   return { endpoint, isRedirected: Boolean(target), hasFixture: Boolean(redirect) };
 }
@@ -179,4 +175,4 @@ function addHeaders(client, headers) {
   if (given.length > 0) client.middlewareStack.add(middleware, { step: 'build' });
 }
 
-module.exports = { DEAD_ENDPOINT, addHeaders, holdRequests, patchSdk, redirectClients, unlessAws };
+module.exports = { addHeaders, holdRequests, patchSdk, redirectClients, unlessAws };

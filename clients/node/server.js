@@ -10,7 +10,6 @@ const { performance } = require('node:perf_hooks');
 const { setTimeout: sleep } = require('node:timers/promises');
 
 const { acceptsUnknownKey } = require('./control.js');
-const { serverEnvironment } = require('./environment.js');
 const { KeyrumError } = require('./errors.js');
 const { devFlags } = require('./flags.js');
 const { findProgram } = require('./program.js');
@@ -52,7 +51,7 @@ class DevServer {
     this.#output = output;
     // Keyrum stops when its standard input closes, which happens when this process exits.
     // Its own process group hides it from the terminal's Ctrl-C, after which a teardown still needs it.
-    const child = spawn(found, args, { env: serverEnvironment(), detached: true, stdio: ['pipe', output, output] });
+    const child = spawn(found, args, { env: process.env, detached: true, stdio: ['pipe', output, output] });
     this.#child = child;
     /** @type {Error | undefined} */
     let failed;

@@ -1,6 +1,9 @@
 export { Summary };
-export type Outcome = 'passed' | 'failed' | 'skipped';
-/** @typedef {'passed' | 'failed' | 'skipped'} Outcome */
+export type Outcome = 'passed' | 'failed' | 'skipped' | 'inverted';
+/**
+ * How a test has ended. An `inverted` one is expected to fail, so an error would make it pass.
+ * @typedef {'passed' | 'failed' | 'skipped' | 'inverted'} Outcome
+ */
 declare class Summary {
     #private;
     /**

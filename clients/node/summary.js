@@ -3,7 +3,10 @@
 
 const { printNotices } = require('./review.js');
 
-/** @typedef {'passed' | 'failed' | 'skipped'} Outcome */
+/**
+ * How a test has ended. An `inverted` one is expected to fail, so an error would make it pass.
+ * @typedef {'passed' | 'failed' | 'skipped' | 'inverted'} Outcome
+ */
 
 class Summary {
   #review;
@@ -59,6 +62,7 @@ class Summary {
     const notices = this.#review.take();
     if (outcome === 'skipped') return;
 
+    this.#hasUnfailedLine ||= outcome === 'inverted' && notices.length > 0;
     if (outcome === 'passed' && this.#review.isStrict) this.#review.conclude(notices);
     else this.#lines.push(...notices.map((notice) => `${name}: ${notice}`));
   }

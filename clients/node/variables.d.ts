@@ -26,5 +26,6 @@ declare class Override {
 /**
  * Returns the value of an on/off variable.
  * @param {string} variable
+ * @param {boolean} byDefault
  */
-declare function isOn(variable: string): boolean;
+declare function isOn(variable: string, byDefault: boolean): boolean;

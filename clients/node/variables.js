@@ -62,11 +62,13 @@ function assign({ env }, name, value) {
 /**
  * Returns the value of an on/off variable.
  * @param {string} variable
+ * @param {boolean} byDefault
  */
-function isOn(variable) {
-  const value = process.env[variable] ?? '';
+function isOn(variable, byDefault) {
+  const value = process.env[variable];
+  if (!value) return byDefault;
   if (['1', 'true', 'yes', 'on'].includes(value)) return true;
-  if (['', '0', 'false', 'no', 'off'].includes(value)) return false;
+  if (['0', 'false', 'no', 'off'].includes(value)) return false;
   throw new KeyrumError(`${variable} is ${value}: set it to 1 or 0`);
 }
 

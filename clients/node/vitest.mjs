@@ -3,7 +3,7 @@ import { getCallSites } from 'node:util';
 
 import * as vitest from 'vitest';
 
-import { fixture } from './fixture.js';
+import { fixture, guardFile, setGuard } from './fixture.js';
 
 /** @import { Hook, Hooks } from './fixture.js' */
 
@@ -19,6 +19,16 @@ const Runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_M
 
 /** @type {(suite: unknown) => SuiteHooks} */
 const hooksOf = runner?.getSuiteHooks ?? runner?.getHooks;
+
+guardFile();
+// Without isolation, the process goes on with another file. Its `useCluster` turns the guard on again.
+if (Runner) {
+  const { onBeforeCollect } = Runner.prototype;
+  Runner.prototype.onBeforeCollect = function (/** @type {unknown[]} */ ...args) {
+    setGuard(false);
+    return onBeforeCollect?.apply(this, args);
+  };
+}
 
 /**
  * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
@@ -232,8 +242,9 @@ function runAfterSuite(suite, step) {
 }
 
 /** @param {import('vitest').RunnerTestCase} task */
-function outcomeOf({ result }) {
+function outcomeOf({ result, fails }) {
   if (result?.state === 'skip' || Reflect.get(result ?? {}, 'pending')) return 'skipped';
+  if (fails) return 'inverted';
   return result?.state === 'fail' ? 'failed' : 'passed';
 }
 

@@ -61,7 +61,7 @@ test('a cluster starts, is used and ends within a second', async () => {
 });
 
 test('a Region goes on without its leader', async () => {
-  const cluster = await Cluster.start({ regions: ['us-east-1', 'eu-west-1'], nodes: 3 });
+  const cluster = await Cluster.start({ regions: ['us-east-1', 'eu-west-1'], nodes: 3, strict: false });
   const kms = cluster.client(KMSClient, { region: 'us-east-1' });
   const KeyId = await makeKey(kms, true);
   await cluster.kill('us-east-1/leader');

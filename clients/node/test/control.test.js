@@ -24,7 +24,8 @@ const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 
 isolateEnvironment();
 
-const cluster = useCluster();
+// Several tests inject a fault only to clear it.
+const cluster = useCluster({ strict: false });
 
 const client = (region = 'us-east-1') => cluster.client(KMSClient, { region, maxAttempts: 1 });
 const listKeys = async (region = 'us-east-1') => (await client(region).send(new ListKeysCommand({}))).Keys;

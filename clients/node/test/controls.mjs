@@ -16,7 +16,8 @@ const [us, eu, west, south] = ['us-east-1', 'eu-west-1', 'us-west-2', 'ap-south-
   (region) => new KMS({ region, maxAttempts: 1 }),
 );
 
-const cluster = useCluster({ reset: 'snapshot', flags: ['--seed-file', '../controls-seed.yaml'] });
+// The last test injects a fault only to undo it.
+const cluster = useCluster({ reset: 'snapshot', strict: false, flags: ['--seed-file', '../controls-seed.yaml'] });
 
 const create = async (/** @type {KMS} */ kms) =>
   String((await kms.createKey({ MultiRegion: true })).KeyMetadata?.KeyId);

@@ -14,6 +14,7 @@ const { CreateKeyCommand, KMSClient, ListKeysCommand } = require('@aws-sdk/clien
 const { missingSettings } = require('../aws-config.js');
 const { endpointVariables } = require('../environment.js');
 const { fixture } = require('../fixture.js');
+const { ENDPOINT_VARIABLES } = require('../services.js');
 const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 
 isolateEnvironment();
@@ -108,6 +109,15 @@ test('a fixture with --forward serves all services, and can take them down', asy
   process.env.AWS_ENDPOINT_URL = cluster.endpoint;
   await afterAll();
   assert.equal(process.env.AWS_ENDPOINT_URL, undefined);
+});
+
+// Catches a service that Keyrum serves, but whose clients the fixture does not redirect.
+test('the package knows the services of the binary', async (context) => {
+  const { cluster, beforeAll, afterAll } = manualFixture();
+  await beforeAll();
+  context.after(afterAll);
+  const names = Object.keys(JSON.parse(await cluster.command('env', '--json')));
+  assert.deepEqual(new Set(names.filter((name) => name.startsWith('AWS_ENDPOINT_URL'))), new Set(ENDPOINT_VARIABLES));
 });
 
 test('IAM keeps the endpoint of another emulator', (context) => {

@@ -65,14 +65,29 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     assert.doesNotMatch(failed.output, /reached (?!nothing)/);
   });
 
+  // Catches a request, a child or a real secret that reaches AWS, and a notice that an expected failure hides.
+  test(`${name} files stay away from AWS`, async () => {
+    const variables = { AWAY: '1', AWS_ACCESS_KEY_ID: 'AKIAREAL', AWS_SECRET_ACCESS_KEY: 'real' };
+    const { status, output } = await run(process.execPath, args, variables);
+    assert.deepEqual(output.match(/(?<=<)[\w ]+: .*(?=>)/g), [
+      'outer beforeAll: nothing, http://127.0.0.1:1 real',
+      'KMS: the cluster, http://127.0.0.1:PORT test',
+      'S3: nothing, http://127.0.0.1:PORT test',
+      'way out: AWS, real',
+      'outer afterAll: nothing, http://127.0.0.1:1 real',
+    ], output);
+    assert.match(output, /affected nothing.*\s+Keyrum is strict/);
+    assert.equal(status, 1, output);
+  });
+
   // Catches a notice that is lost in a reset, has the wrong test's name, or fails a test that is not strict.
   test(`${name} tests get their notices in a summary, or fail for them`, async () => {
-    const { status, output } = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '' });
+    const { status, output } = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '0' });
     assert.equal(status, 0, output);
     const named = [...output.matchAll(/keyrum: (.*?): (fault|a client)/g)].map((match) => match[1]);
     assert.deepEqual(named, ['idle', 'reset', 'misaddressed'], output);
 
-    const strict = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '1' });
+    const strict = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '' });
     assert.match(strict.output, /\b3 failed|fail 3\b/);
     assert.match(strict.output, /affected nothing.*\s+Keyrum is strict/);
   });

@@ -16,6 +16,7 @@ from ._models import shared_models
 from ._program import KeyrumError
 from ._proxy import no_proxy_variables
 from ._role_url import kms_endpoint, plain_url, with_path
+from ._services import GLOBAL_ENDPOINT_VARIABLE, SERVICES, Service, is_aws
 from ._start_method import allow_fork_server, avoid_fork_server
 from ._types import Credentials
 
@@ -39,8 +40,10 @@ ROOT_KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 
 REGION_VARIABLES = ("AWS_REGION", "AWS_DEFAULT_REGION")
 
-# Settings with which an SDK ignores or rejects an endpoint URL.
-CONFLICTING_SETTINGS = ("ignore_configured_endpoint_urls", "use_dualstack_endpoint", "use_fips_endpoint")
+IGNORE_ENDPOINTS = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"
+
+# Settings with which an SDK rejects an endpoint URL.
+CONFLICTING_SETTINGS = ("use_dualstack_endpoint", "use_fips_endpoint")
 
 # The endpoint of a cluster that has failed to start. Nothing listens on this port.
 DEAD_ENDPOINT = "http://127.0.0.1:1"
@@ -49,26 +52,37 @@ DEAD_ENDPOINT = "http://127.0.0.1:1"
 _own_endpoints: set[str] = set()
 
 
-def endpoint_variables(endpoint: str, *, forwards: bool) -> dict[str, str]:
-    """Return the variables that point KMS, STS and IAM at `endpoint`, and all services if the cluster `forwards`.
+def endpoint_variables(endpoint: str, *, forwards: bool, for_child: bool = False) -> dict[str, str]:
+    """Return the variables that point Keyrum's services at `endpoint`, and all services if the cluster `forwards`.
 
     Only KMS and STS lose an endpoint of the user's. The endpoint of another Keyrum cluster is not one.
+
+    for_child: the variables are for another process, where neither moto's mock nor the guard against AWS applies. So
+        all services go to the cluster, which rejects those that it does not serve.
     """
     _own_endpoints.add(endpoint)
     # moto's in-process mock intercepts only requests to AWS's endpoints, and may start after the variables are set.
-    may_be_mocked = not keyrum_iam_endpoint() and ("moto" in sys.modules or importlib.util.find_spec("moto"))
-    is_elsewhere = has_iam_endpoint() or may_be_mocked
-    services = ["KMS", "STS"] if is_elsewhere else ["KMS", "STS", "IAM"]
-    # A project that forwards to moto's server has moto installed, so only an import suggests the mock.
-    serves_all = forwards and not has_global_endpoint() and "moto" not in sys.modules
+    may_be_mocked = not for_child and ("moto" in sys.modules or importlib.util.find_spec("moto"))
+
+    def is_served(service: Service) -> bool:
+        return not service.yields or bool(keyrum_endpoint(service)) or not (may_be_mocked or has_endpoint(service))
+
+    if for_child:
+        # An outer cluster may forward the other services.
+        serves_all = not has_global_endpoint() and (forwards or not os.environ.get(GLOBAL_ENDPOINT_VARIABLE))
+    else:
+        # A project that forwards to moto's server has moto installed, so only an import suggests the mock.
+        serves_all = forwards and not has_global_endpoint() and "moto" not in sys.modules
 
     # Unlike an unset variable, `false` also overrides the setting in a profile.
     profile = profile_settings()
     conflicts = [name for name in CONFLICTING_SETTINGS if f"AWS_{name.upper()}" in os.environ or name in profile]
     return {
-        **({"AWS_ENDPOINT_URL": endpoint} if serves_all else {}),
-        **{f"AWS_ENDPOINT_URL_{service}": endpoint for service in services},
+        **({GLOBAL_ENDPOINT_VARIABLE: endpoint} if serves_all else {}),
+        **{service.endpoint_variable: endpoint for service in SERVICES.values() if is_served(service)},
         **{f"AWS_{name.upper()}": "false" for name in conflicts},
+        # A client can select another profile, which has this setting.
+        IGNORE_ENDPOINTS: "false",
         **no_proxy_variables(endpoint, os.environ),
     }
 
@@ -90,32 +104,31 @@ def _is_keyrum(url: str) -> bool:
     return is_own_endpoint(url) or with_path(url, "").rstrip("/") == with_path(outer, "").rstrip("/")
 
 
-def keyrum_iam_endpoint() -> str | None:
-    """Return the URL that the environment gives IAM clients, if it belongs to a Keyrum cluster."""
-    url = os.environ.get("AWS_ENDPOINT_URL_IAM") or os.environ.get("AWS_ENDPOINT_URL")
+def keyrum_endpoint(service: Service) -> str | None:
+    """Return the URL that the environment gives a service's clients, if it belongs to a Keyrum cluster."""
+    url = os.environ.get(service.endpoint_variable) or os.environ.get(GLOBAL_ENDPOINT_VARIABLE)
     return plain_url(url).rstrip("/") if url and _is_keyrum(url) else None
 
 
-def has_iam_endpoint() -> bool:
-    """Return whether the user has configured an endpoint for IAM, such as an emulator whose services need roles."""
-    if url := os.environ.get("AWS_ENDPOINT_URL_IAM"):
+def has_endpoint(service: Service) -> bool:
+    """Return whether the user has given a service another emulator's endpoint."""
+    url = os.environ.get(service.endpoint_variable)
+    if url and not is_aws(url):
         return not _is_keyrum(url)
     return has_global_endpoint()
 
 
-def has_global_endpoint() -> bool:
+def has_global_endpoint(environment: Mapping[str, str] = os.environ) -> bool:
     """Return whether the user has configured an endpoint that a new value of AWS_ENDPOINT_URL would override."""
-    if url := os.environ.get("AWS_ENDPOINT_URL"):
-        return not _is_keyrum(url)
-    return not profile_settings().keys().isdisjoint(["endpoint_url", "services"])
+    if url := environment.get(GLOBAL_ENDPOINT_VARIABLE):
+        return not (_is_keyrum(url) or is_aws(url))
+    return not profile_settings(environment).keys().isdisjoint(["endpoint_url", "services"])
 
 
 def client_variables(endpoint: str, region: str, *, forwards: bool = False) -> dict[str, str | None]:
     """Return the variables to set, or to unset if their value is None. Only the environment and files are read."""
     variables: dict[str, str | None] = {
         **endpoint_variables(endpoint, forwards=forwards),
-        # A client can select another profile, which has this setting.
-        "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
         **region_variables(region, os.environ),
     }
     has_keys = os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY")
@@ -164,9 +177,18 @@ class DefaultIdentity:
         key, profile = os.environ.get("AWS_ACCESS_KEY_ID") or "", profile_settings()
         # Clients may have been created before a module selected that profile.
         has_role = "role_arn" in profile and (not key or (prefers_role and not key.startswith(("AKIA", "ASIA"))))
-        self._variables = None if has_role else identity_variables(os.environ)
+        self._initial = identity_variables(os.environ)
+        self._variables = set() if has_role else {self._initial}
         self._keys = {key, ROOT_KEYS["AWS_ACCESS_KEY_ID"]} - {""}
         self.profile_key = profile.get("aws_access_key_id")
+
+    def is_initial(self, environment: Mapping[str, str]) -> bool:
+        """Return whether an environment has the initial profile and web identity."""
+        return identity_variables(environment) == self._initial
+
+    def add(self, environment: Mapping[str, str]) -> None:
+        """Take an environment for a default one, in which a foreign identity has been overridden."""
+        self._variables.add(identity_variables(environment))
 
     def has_key(self, key: str | None) -> bool:
         """Return whether an access key ID from the environment is a default one."""
@@ -175,11 +197,11 @@ class DefaultIdentity:
     def is_replaced(self) -> bool:
         """Return whether the environment now selects another identity."""
         key = os.environ.get("AWS_ACCESS_KEY_ID")
-        return bool(key and not self.has_key(key)) or identity_variables(os.environ) != self._variables
+        return bool(key and not self.has_key(key)) or identity_variables(os.environ) not in self._variables
 
     def hides_selection(self, environment: Mapping[str, str] = os.environ) -> bool:
         """Return whether default keys in an environment would take precedence over a selected profile or role."""
-        is_changed = identity_variables(environment) != self._variables
+        is_changed = identity_variables(environment) not in self._variables
         return is_changed and self.has_key(environment.get("AWS_ACCESS_KEY_ID")) and selects_identity(environment)
 
 
@@ -234,12 +256,12 @@ def isolated_default_session() -> Iterator[None]:
             vars(boto3)["DEFAULT_SESSION"] = session
 
 
-def is_switched_on(variable: str) -> bool:
+def is_switched_on(variable: str, *, default: bool = False) -> bool:
     """Return the value of a variable that turns a setting on or off."""
     value = os.environ.get(variable, "")
     if value not in ("1", "true", "yes", "on", "", "0", "false", "no", "off"):
         raise KeyrumError(f"{variable} is {value}: set it to 1 or 0")
-    return value in ("1", "true", "yes", "on")
+    return value in ("1", "true", "yes", "on") if value else default
 
 
 def set_variable(name: str, value: str | None) -> None:

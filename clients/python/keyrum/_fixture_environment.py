@@ -10,25 +10,35 @@ from ._environment import (
     ROOT_KEYS,
     Override,
     client_variables,
+    endpoint_variables,
+    has_global_endpoint,
+    identity_variables,
     is_own_endpoint,
-    keyrum_iam_endpoint,
+    keyrum_endpoint,
     region_variables,
     set_variable,
 )
-from ._redirect import is_aws
+from ._foreign import KEY_ID, ForeignIdentity
+from ._program import KeyrumError
 from ._role_url import kms_endpoint, plain_url
 from ._roles import Roles
+from ._services import ENDPOINT_VARIABLES, GLOBAL_ENDPOINT_VARIABLE, SERVICES, is_aws
 
 
 class FixtureEnvironment:
     """The variables of a cluster and of its selected role, from `point_at` until `close`."""
 
-    def __init__(self, roles: Roles) -> None:
+    def __init__(self, roles: Roles, foreign: ForeignIdentity) -> None:
         roles.withdraw()
         self._roles = roles
+        self._foreign = foreign
         self._original = dict(os.environ)
         self._override = Override({})
+        # The endpoints for a forked child, and for any other child.
         self._endpoints: dict[str, str] = {}
+        self._child_endpoints: dict[str, str] = {}
+        # The environment whose identity was foreign, and the changes that it got.
+        self._overridden: tuple[Mapping[str, str], Mapping[str, str | None]] = ({}, {})
         # The Region that only children get, during an early `point_at`.
         self._child_region: str | None = None
         # The endpoint that KMS clients would have without the variables.
@@ -39,7 +49,7 @@ class FixtureEnvironment:
     def point_at(self, endpoint: str, region: str, *, forwards: bool, is_early: bool = False) -> None:
         """Set the variables. A further call replaces them, and so respects what a fixture has configured since.
 
-        is_early: the next fixture precedes Keyrum's, so it may still choose a Region or another emulator for IAM.
+        is_early: the next fixture precedes Keyrum's, so it may still choose a Region or another emulator.
             Variables would hide that choice, so only children get them. The redirect covers this process's clients.
         """
         self._roles.withdraw()
@@ -53,17 +63,32 @@ class FixtureEnvironment:
 
         variables = client_variables(endpoint, region, forwards=forwards)
         self._endpoints = {name: endpoint for name in variables if name.startswith("AWS_ENDPOINT_URL_")}
+        for_child = endpoint_variables(endpoint, forwards=forwards, for_child=True)
+        self._child_endpoints = {name: endpoint for name in for_child if name in ENDPOINT_VARIABLES}
         if is_early:
             self._child_region = region
-            withheld = REGION_VARIABLES if keyrum_iam_endpoint() else (*REGION_VARIABLES, "AWS_ENDPOINT_URL_IAM")
+            open_choices = [
+                each.endpoint_variable for each in SERVICES.values() if each.yields and not keyrum_endpoint(each)
+            ]
+            withheld = (*REGION_VARIABLES, *open_choices)
             variables = {name: value for name, value in variables.items() if name not in withheld}
-        self._override = Override(variables)
+
+        try:
+            changes = self._foreign.changes()
+        except KeyrumError:
+            # The fixtures that run until this error is reported must not reach AWS either.
+            self._override = Override(variables)
+            if is_early:
+                return
+            raise
+        self._overridden = (before, changes)
+        self._override = Override({**variables, **changes})
         # The role's variables go on top of the others.
         self._roles.export()
 
         self._supplied |= {(name, os.environ.get(name)) for name, _ in before.items() ^ os.environ.items()}
 
-    def missing_variables(self, environment: Mapping[str, str]) -> dict[str, str]:
+    def missing_variables(self, environment: Mapping[str, str], is_fork: bool) -> dict[str, str | None]:
         """Return the variables without which a child with this environment would call AWS or an outer cluster."""
         outer = self._original.get("KEYRUM_ENDPOINT", "").rstrip("/")
 
@@ -71,14 +96,32 @@ class FixtureEnvironment:
             url = plain_url(environment.get(name) or environment.get("AWS_ENDPOINT_URL") or "").rstrip("/")
             return not url or is_aws(url) or (url == outer and not is_own_endpoint(url))
 
-        endpoints = {name: endpoint for name, endpoint in self._endpoints.items() if strays(name)}
-        return {**endpoints, **(region_variables(self._child_region, environment) if self._child_region else {})}
+        endpoints = self._endpoints if is_fork else self._child_endpoints
+        missing: dict[str, str | None] = {name: endpoint for name, endpoint in endpoints.items() if strays(name)}
+        # The child may have its own profile, with another emulator.
+        if has_global_endpoint(environment):
+            missing.pop(GLOBAL_ENDPOINT_VARIABLE, None)
+        # This variable tells a nested fixture that AWS_ENDPOINT_URL is not another emulator's.
+        if GLOBAL_ENDPOINT_VARIABLE in missing:
+            missing["KEYRUM_ENDPOINT"] = missing[GLOBAL_ENDPOINT_VARIABLE]
+        if self._child_region:
+            missing |= region_variables(self._child_region, environment)
+        return {**missing, **self._identity_changes(environment)}
+
+    def _identity_changes(self, environment: Mapping[str, str]) -> Mapping[str, str | None]:
+        """Return the changes for a child whose environment is empty, or was copied while it had a foreign identity."""
+        before, changes = self._overridden
+        own, foreign = ((each.get(KEY_ID), *identity_variables(each)) for each in (environment, before))
+        if not changes or any(value not in (None, original) for value, original in zip(own, foreign)):
+            return {}
+        return {KEY_ID: before.get(KEY_ID), **changes}
 
     def withdraw(self) -> None:
         """Remove the variables until the next `point_at`."""
         self._roles.withdraw()
         self._override.undo()
-        self._override, self._endpoints, self._child_region = Override({}), {}, None
+        self._override, self._overridden, self._child_region = Override({}), ({}, {}), None
+        self._endpoints, self._child_endpoints = {}, {}
 
     def close(self) -> None:
         """Restore the environment, in which a `monkeypatch` may have brought back the value of an earlier call."""

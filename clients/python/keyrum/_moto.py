@@ -10,12 +10,10 @@ import os
 import re
 import sys
 import traceback
-import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ._environment import has_global_endpoint
 from ._program import KeyrumError
 
 if TYPE_CHECKING:
@@ -31,25 +29,6 @@ ROLE_HINT = (
     'keyrum_cluster.client("iam"), or set AWS_ENDPOINT_URL_IAM to keyrum_cluster.endpoint before you create the IAM '
     "client."
 )
-
-FORWARD_HINT = (
-    "Keyrum has not set AWS_ENDPOINT_URL, because moto is imported and that variable would take calls away from "
-    "mock_aws. Outside mock_aws, a plain client of a service such as S3 therefore calls the real AWS, despite "
-    "--forward. To forward its calls, set AWS_ENDPOINT_URL to keyrum_cluster.endpoint before you create the client."
-)
-
-
-def warn_about_forwarding() -> bool:
-    """Warn if plain clients bypass a forwarding cluster because moto is imported. Return whether they do."""
-    if "moto" not in sys.modules or os.environ.get("AWS_ENDPOINT_URL") or has_global_endpoint():
-        return False
-
-    try:
-        warnings.warn(FORWARD_HINT, RuntimeWarning, stacklevel=1)
-    except RuntimeWarning as warning:
-        # The suite may be correct, so it must not fail under `-W error`.
-        warnings.showwarning(warning, RuntimeWarning, __file__, 0)
-    return True
 
 
 def is_moto_active() -> bool:

@@ -21,13 +21,15 @@ from ._environment import (
     DEAD_ENDPOINT,
     DefaultIdentity,
     configured_endpoints,
-    has_iam_endpoint,
+    has_endpoint,
     isolated_default_session,
-    keyrum_iam_endpoint,
+    keyrum_endpoint,
 )
 from ._fixture_environment import FixtureEnvironment
 from ._flags import ENFORCE_IAM
-from ._moto import ServiceUse, is_moto_active, warn_about_forwarding
+from ._foreign import ForeignIdentity
+from ._guard import refuse_aws_in_test
+from ._moto import ServiceUse, is_moto_active
 from ._program import KeyrumError
 from ._pytest_review import ReviewPlugin
 from ._pytest_settings import (
@@ -39,8 +41,15 @@ from ._pytest_settings import (
     uses_cluster,
     xdist_worker,
 )
-from ._redirect import complete_child_environments, default_region, is_aws, prefer_selected_identity, redirect_clients
+from ._redirect import (
+    complete_child_environments,
+    default_region,
+    keep_children_from_aws,
+    prefer_selected_identity,
+    redirect_clients,
+)
 from ._roles import Selection
+from ._services import SERVICES, is_aws
 from ._types import Snapshot
 from .cluster import Cluster
 
@@ -85,7 +94,6 @@ class ClusterPlugin:
         self._replaced_url = ""
         # Why the cluster has failed to start for the running test.
         self.start_failure: Exception | None = None
-        self._has_warned_about_forwarding = False
         self._after_test = contextlib.ExitStack()
 
     def use(self, *, isolated: bool = False) -> Cluster:
@@ -129,10 +137,6 @@ class ClusterPlugin:
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, None]:
         """Restore the environment after all fixtures, which may still call KMS or undo their own changes to it."""
-        # The test has now had its chance to set the variable that the warning names.
-        if self._has_environment and self._cluster._forwards and self._sets_environment:
-            self._has_warned_about_forwarding = self._has_warned_about_forwarding or warn_about_forwarding()
-
         yield
         self._after_test.close()
         self._end_roles(self._own_roles())
@@ -195,6 +199,10 @@ class ClusterPlugin:
         # The explorer makes up access keys for every command but a rerun.
         has_explorer_keys = bool(explorer_facts()) and not self._config.getoption("keyrum_rerun")
         return DefaultIdentity(prefers_role=ENFORCE_IAM in dev_flags(self._config) or has_explorer_keys)
+
+    @functools.cached_property
+    def _foreign_identity(self) -> ForeignIdentity:
+        return ForeignIdentity(self._cluster, self._default_identity)
 
     @property
     def _sets_environment(self) -> bool:
@@ -319,10 +327,12 @@ class ClusterPlugin:
             self._is_redirecting = True
 
     def _redirect(self, stack: contextlib.ExitStack) -> None:
+        stack.enter_context(keep_children_from_aws())
         if not importlib.util.find_spec("botocore"):
             return
         self._configured |= configured_endpoints()
-        keeps_iam, outer_iam = has_iam_endpoint(), keyrum_iam_endpoint()
+        kept = {name for name, service in SERVICES.items() if has_endpoint(service)}
+        outer = {name: keyrum_endpoint(service) for name, service in SERVICES.items()}
 
         def endpoint() -> str:
             self._prepare()
@@ -330,12 +340,13 @@ class ClusterPlugin:
 
         def is_replaced(service: str, url: str) -> bool:
             self.services.record(service, is_aws=is_aws(url))
-            if service == "iam":
-                is_keyrum = url in self._endpoints or url == outer_iam
-                return is_keyrum or (is_aws(url) and not keeps_iam and not is_moto_active())
+            if SERVICES[service].yields:
+                is_keyrum = url in self._endpoints or url == outer[service]
+                return is_keyrum or (is_aws(url) and service not in kept and not is_moto_active())
             return url in self._endpoints or is_aws(url) or url in self._configured
 
         credentials = ClusterCredentials(self._cluster, self._default_identity)
+        stack.enter_context(refuse_aws_in_test())
         stack.enter_context(default_region(first_region(self._config)))
         stack.enter_context(redirect_clients(endpoint, is_replaced, credentials, lambda: self._replaced_url))
 
@@ -353,7 +364,7 @@ class ClusterPlugin:
     def _open_environment(self, stack: contextlib.ExitStack) -> FixtureEnvironment:
         # A wider fixture may have configured an endpoint since the test began.
         self._configured |= configured_endpoints()
-        environment = FixtureEnvironment(self._cluster._roles)
+        environment = FixtureEnvironment(self._cluster._roles, self._foreign_identity)
         stack.callback(environment.close)
         stack.enter_context(complete_child_environments(self._default_identity, environment.missing_variables))
         stack.enter_context(prefer_selected_identity(self._default_identity))

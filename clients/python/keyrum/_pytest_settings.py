@@ -41,7 +41,7 @@ def add_options(parser: pytest.Parser) -> None:
     parser.addini("keyrum_flags", "Extra `keyrum dev` flags for the keyrum_cluster fixture", type="args", default=[])
     parser.addini(
         "keyrum_environment",
-        "Whether the keyrum_cluster fixture points all KMS and STS clients at its cluster",
+        "Whether the keyrum_cluster fixture points AWS clients at its cluster, and refuses requests to AWS",
         type="bool",
         default=True,
     )
@@ -139,7 +139,7 @@ def item_settings(item: pytest.Item) -> ItemSettings:
     explore_args = session_explore_args(config)
     strict = config.getini("keyrum_strict")
     try:
-        strict = strict if isinstance(strict, bool) else is_switched_on(STRICT_VARIABLE)
+        strict = strict if isinstance(strict, bool) else is_switched_on(STRICT_VARIABLE, default=True)
     except KeyrumError as error:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
 

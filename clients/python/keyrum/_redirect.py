@@ -12,31 +12,38 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
+import multiprocessing
 import multiprocessing.process
 import os
-import re
 import subprocess
-import sys
 import urllib.parse
 from collections.abc import Iterator, Mapping
 from typing import Any, Callable
 
 from ._credentials import ClusterCredentials, ConfiguredUrl
-from ._environment import DEAD_ENDPOINT, ROOT_KEYS, DefaultIdentity, Override, child_proxy_variables
+from ._environment import (
+    DEAD_ENDPOINT,
+    IGNORE_ENDPOINTS,
+    ROOT_KEYS,
+    DefaultIdentity,
+    Override,
+    child_proxy_variables,
+    has_global_endpoint,
+)
+from ._patches import patched, wrapped_methods
 from ._program import KeyrumError
 from ._role_url import plain_url
-from ._roles import SERVICES, child_variables
-
-# The domains of AWS's endpoints in all partitions, which include the FIPS, dual-stack and VPC endpoints.
-AWS_HOST = re.compile(
-    r"\.((amazonaws|amazonwebservices)\.(com|com\.cn|eu)|aws|aws\.scloud|ic\.gov|sgov\.gov|adc-e\.uk)\.?$"
-)
+from ._roles import child_variables
+from ._services import ENDPOINT_VARIABLES, GLOBAL_ENDPOINT_VARIABLE, SERVICES, is_aws
 
 # The member of botocore's request context that marks a request as redirected.
 REDIRECTED = "keyrum_redirected"
 
 # The header that tells the cluster which host of AWS a request was meant for.
 REPLACED_HOST = "x-keyrum-replaced-host"
+
+# The endpoint for the children of a fixture that has no cluster. A client's error quotes it.
+NO_CLUSTER_ENDPOINT = f"{DEAD_ENDPOINT}/request-keyrum_module_cluster-or-keyrum_session_cluster-in-this-fixture"
 
 # botocore's method that chooses between a client's `endpoint_url` and the configured one.
 CHOOSE_URL = "_compute_configured_endpoint_url"
@@ -45,48 +52,8 @@ CHOOSE_URL = "_compute_configured_endpoint_url"
 PROCESS_STARTERS = ((subprocess.Popen, "__init__"), (multiprocessing.process.BaseProcess, "start"), (os, "system"))
 
 
-def is_aws(url: str) -> bool:
-    """Return whether a URL is an endpoint of AWS."""
-    return bool(AWS_HOST.search(urllib.parse.urlsplit(url).hostname or ""))
-
-
-@contextlib.contextmanager
-def _patched(owner: object, name: str, value: object) -> Iterator[None]:
-    """Replace an attribute of a class or module for the duration of a `with` block."""
-    original = vars(owner)[name]
-    setattr(owner, name, value)
-    try:
-        yield
-    finally:
-        # An outer `monkeypatch` may already have restored an earlier value.
-        if vars(owner)[name] is value:
-            setattr(owner, name, original)
-
-
-@contextlib.contextmanager
-def _patched_async(module: str, owner: str, name: str, wrap: Callable[[Any], object]) -> Iterator[None]:
-    """Wrap a method of aiobotocore for the duration of a `with` block, in which that library may first be imported.
-
-    Importing it here would slow every run. So the patch waits for a session, with which every use begins.
-    """
-    from botocore.session import Session
-
-    initialize, is_patched = Session.__init__, False
-
-    def patch_if_loaded() -> None:
-        nonlocal is_patched
-        loaded = getattr(sys.modules.get(f"aiobotocore.{module}"), owner, None)
-        if loaded and not is_patched:
-            is_patched = True
-            patches.enter_context(_patched(loaded, name, wrap(getattr(loaded, name))))
-
-    def initialize_session(session: Any, *arguments: Any, **keywords: Any) -> None:
-        initialize(session, *arguments, **keywords)
-        patch_if_loaded()
-
-    with _patched(Session, "__init__", initialize_session), contextlib.ExitStack() as patches:
-        patch_if_loaded()
-        yield
+class ExactEnvironment(dict[str, str]):
+    """The environment of a child that must get no further variables."""
 
 
 @contextlib.contextmanager
@@ -146,13 +113,15 @@ def redirect_clients(
         return convert_async_request
 
     with contextlib.ExitStack() as patches:
-        patches.enter_context(_patched(ClientMeta, "endpoint_url", property(endpoint_url)))
-        patches.enter_context(_patched(BaseClient, "_convert_to_request_dict", convert_request))
-        patches.enter_context(_patched(ProxyConfiguration, "proxy_url_for", proxy_url))
+        patches.enter_context(patched(ClientMeta, "endpoint_url", property(endpoint_url)))
+        patches.enter_context(patched(BaseClient, "_convert_to_request_dict", convert_request))
+        patches.enter_context(patched(ProxyConfiguration, "proxy_url_for", proxy_url))
         # An older botocore reads no endpoint from the environment.
         if choose_url:
-            patches.enter_context(_patched(ClientArgsCreator, CHOOSE_URL, mark_configured_url))
-        patches.enter_context(_patched_async("client", "AioBaseClient", "_convert_to_request_dict", wrap_async))
+            patches.enter_context(patched(ClientArgsCreator, CHOOSE_URL, mark_configured_url))
+        patches.enter_context(
+            wrapped_methods({"aiobotocore.client": {"AioBaseClient._convert_to_request_dict": wrap_async}})
+        )
         yield
 
 
@@ -166,25 +135,55 @@ def _name_replaced_host(meta: Any, request: Any, replaced_kms_url: str) -> None:
         request["headers"][REPLACED_HOST] = urllib.parse.urlsplit(url).hostname
 
 
-@contextlib.contextmanager
 def complete_child_environments(
-    default: DefaultIdentity, missing_variables: Callable[[Mapping[str, str]], Mapping[str, str]]
-) -> Iterator[None]:
+    default: DefaultIdentity, missing_variables: Callable[[Mapping[str, str], bool], Mapping[str, str | None]]
+) -> contextlib.AbstractContextManager[None]:
     """Give each child process the cluster and the selected identity, even if the test has edited its environment."""
 
-    def changes(environment: Mapping[str, str]) -> dict[str, str | None]:
-        missing = missing_variables(environment)
-        pointed = {**environment, **missing}
+    def changes(environment: Mapping[str, str], is_fork: bool) -> dict[str, str | None]:
+        missing = missing_variables(environment, is_fork)
+        pointed = _changed(environment, missing)
         changed = {**missing, **child_variables(pointed), **child_proxy_variables(pointed)}
-        is_hidden = default.hides_selection(_changed(environment, changed))
+        is_hidden = missing.keys().isdisjoint(ROOT_KEYS) and default.hides_selection(_changed(environment, changed))
         return {**changed, **dict.fromkeys(ROOT_KEYS if is_hidden else ())}
+
+    return _change_children(changes)
+
+
+def keep_children_from_aws() -> contextlib.AbstractContextManager[None]:
+    """Give a dead endpoint to each child process that would otherwise have one of AWS."""
+
+    def changes(environment: Mapping[str, str], is_fork: bool) -> dict[str, str | None]:
+        if is_fork:
+            return {}
+        names = [name for name in ENDPOINT_VARIABLES if is_aws(environment.get(name, ""))]
+        if not environment.get(GLOBAL_ENDPOINT_VARIABLE) and not has_global_endpoint(environment):
+            names.append(GLOBAL_ENDPOINT_VARIABLE)
+        return {**dict.fromkeys(names, NO_CLUSTER_ENDPOINT), IGNORE_ENDPOINTS: "false"}
+
+    return _change_children(changes)
+
+
+def _is_fork(starter: object) -> bool:
+    """Return whether a child will be a copy of this process, with its mocks and its guard against AWS."""
+    if not isinstance(starter, multiprocessing.process.BaseProcess):
+        return False
+    return (getattr(starter, "_start_method", None) or multiprocessing.get_start_method()) == "fork"
+
+
+@contextlib.contextmanager
+def _change_children(changes: Callable[[Mapping[str, str], bool], Mapping[str, str | None]]) -> Iterator[None]:
+    """Apply `changes(environment, is_fork)` to the environment of each child process."""
 
     def with_changes(start: Callable[..., Any]) -> Callable[..., Any]:
         def start_child(*arguments: Any, **keywords: Any) -> Any:
-            if (given := keywords.get("env")) is not None:
-                keywords["env"] = _changed(given, changes(given))
+            given = keywords.get("env")
+            if isinstance(given, ExactEnvironment):
+                return start(*arguments, **keywords)
+            if given is not None:
+                return start(*arguments, **{**keywords, "env": _changed(given, changes(given, False))})
 
-            override = Override(changes(os.environ))
+            override = Override(changes(os.environ, bool(arguments) and _is_fork(arguments[0])))
             try:
                 return start(*arguments, **keywords)
             finally:
@@ -194,7 +193,7 @@ def complete_child_environments(
 
     with contextlib.ExitStack() as patches:
         for owner, name in PROCESS_STARTERS:
-            patches.enter_context(_patched(owner, name, with_changes(vars(owner)[name])))
+            patches.enter_context(patched(owner, name, with_changes(vars(owner)[name])))
         yield
 
 
@@ -230,7 +229,7 @@ def _bypass_default_session(is_overridden: Callable[[], bool]) -> Iterator[None]
         )
         return boto3.Session(region_name=session.region_name) if is_stale else session
 
-    with _patched(boto3, "_get_default_session", current_session):
+    with patched(boto3, "_get_default_session", current_session):
         yield
 
 
@@ -250,8 +249,8 @@ def _ignore_key_variables(is_overridden: Callable[[], bool]) -> Iterator[None]:
 
     load = EnvProvider.load
     with contextlib.ExitStack() as patches:
-        patches.enter_context(_patched(EnvProvider, "load", load_unless_overridden))
-        patches.enter_context(_patched_async("credentials", "AioEnvProvider", "load", wrap_async))
+        patches.enter_context(patched(EnvProvider, "load", load_unless_overridden))
+        patches.enter_context(wrapped_methods({"aiobotocore.credentials": {"AioEnvProvider.load": wrap_async}}))
         yield
 
 
@@ -290,6 +289,6 @@ def default_region(region: str) -> Iterator[None]:
 
     create = Session.create_client
     with contextlib.ExitStack() as patches:
-        patches.enter_context(_patched(Session, "create_client", create_client))
-        patches.enter_context(_patched_async("session", "AioSession", "_create_client", wrap_async))
+        patches.enter_context(patched(Session, "create_client", create_client))
+        patches.enter_context(wrapped_methods({"aiobotocore.session": {"AioSession._create_client": wrap_async}}))
         yield

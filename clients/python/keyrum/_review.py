@@ -35,4 +35,9 @@ def print_notices(notices: list[str]) -> None:
 
 def strict_failure(notices: list[str], opt_out: str) -> str:
     """Return the message of the failure that notices cause in strict mode."""
-    return "\n".join([*notices, f"Keyrum is strict, so this is a failure. If it is intended, use {opt_out}."])
+    return "\n".join(
+        [
+            *notices,
+            f"Keyrum is strict, so this is a failure. Correct the test, or use {opt_out} or {STRICT_VARIABLE}=0.",
+        ]
+    )

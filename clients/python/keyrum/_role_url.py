@@ -8,8 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_KMS", "AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL_IAM")
-
 _START = re.compile(r"^(\w+://[^/?]*)(/_keyrum/role/[^/?]*)?")
 
 # The paths that this process has handed out. Any other one is its user's own choice.

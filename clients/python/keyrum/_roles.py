@@ -23,7 +23,6 @@ from typing import Any
 from ._environment import ROOT_KEYS, Override, profile_settings, session_variables
 from ._program import KeyrumError
 from ._role_url import (
-    ENDPOINT_VARIABLES,
     issued_path,
     issued_paths,
     kms_endpoint,
@@ -33,9 +32,10 @@ from ._role_url import (
     with_path,
 )
 from ._scope import Scope
+from ._services import ENDPOINT_VARIABLES, SERVICES
 from ._types import Credentials
 
-SERVICES = ("kms", "sts", "iam")
+SIGNING_NAMES = {service.signing_name for service in SERVICES.values()}
 
 # botocore's names for the credentials that a profile or the environment provides without an expiry.
 CONFIGURED_METHODS = ("env", "shared-credentials-file", "config-file")
@@ -212,7 +212,7 @@ def _patch_signer(library: str, prefix: str) -> None:
     def sign_as_role(signer: Any, operation_name: str, request: Any, *arguments: Any, **keywords: Any) -> Any:
         # Under the explorer, several clusters have the same endpoint.
         serving = [roles for roles in list(_all_roles) if roles.serves(request.url)]
-        if serving and signer.signing_name in SERVICES:
+        if serving and signer.signing_name in SIGNING_NAMES:
             if path := next(filter(None, (roles.selections[-1].path for roles in serving)), None):
                 request.url = with_path(request.url, path)
             elif issued_path(request.url) in selection_paths or any(roles.is_suspended for roles in serving):

@@ -76,7 +76,7 @@ class Cluster:
             effect of `as_role`.
         program: the path of the `keyrum` binary. By default, KEYRUM_BIN, this package's copy and PATH are tried.
         start_limit: the startup timeout, in seconds.
-        strict: make `stop` raise `AssertionError` if there are notices. The default is the value of KEYRUM_STRICT.
+        strict: make `stop` raise `AssertionError` if there are notices. This is the default, unless KEYRUM_STRICT is 0.
         """
         flags = [*_flags.for_seeds(seed_files, seed_parameters or {}), *_flags.with_enforcement(flags, enforce_iam)]
         self._has_seed_files = bool(seed_files)
@@ -97,7 +97,7 @@ class Cluster:
         # The generation in which each access key of `create_session` was issued.
         self._issued: dict[str, int] = {}
         self._faults = InjectedFaults()
-        self._is_strict = is_switched_on(STRICT_VARIABLE) if strict is None else strict
+        self._is_strict = is_switched_on(STRICT_VARIABLE, default=True) if strict is None else strict
         # The notices that are still to be reported, and whether a test runner does that instead of `stop`.
         self._notices: list[str] = []
         self._has_runner = False
@@ -205,7 +205,8 @@ class Cluster:
     def environment(self) -> Mapping[str, str]:
         """Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster."""
         node = self.facts["regions"][self.regions[0]]["nodes"][0]
-        endpoints = endpoint_variables(self.endpoint, forwards=self._forwards)
+        # A test may also apply the variables to its own process, where they would take calls away from moto's mock.
+        endpoints = endpoint_variables(self.endpoint, forwards=self._forwards, for_child="moto" not in sys.modules)
         return {
             **endpoints,
             "AWS_REGION": self.regions[0],

@@ -6,12 +6,14 @@ pytest loads this module in every run once the package is installed, so it must 
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
 from . import _diagnostics, _moto
 from ._attach import explorer_facts
+from ._guard import refuse_kms_in_collection
 from ._program import KeyrumError, warn
 from ._pytest_cluster import ClusterPlugin
 from ._pytest_failures import ReportFailures, invariant_decorator
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 
 PLUGIN = "keyrum-cluster"
 
+# The attribute in which pytest's configuration holds the guard of the collection.
+COLLECTION_GUARD = "_keyrum_collection_guard"
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register Keyrum's options."""
@@ -35,10 +40,28 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(hookwrapper=True, trylast=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, object, None]:
-    """Let conftest.py and the test modules create KMS clients without a Region."""
+    """Let conftest.py and the test modules create KMS clients without a Region, but not call AWS KMS."""
+    _guard_collection(early_config)
     plugin = SupplyRegion(early_config)
     early_config.pluginmanager.register(plugin, "keyrum-region")
     plugin.repeat_initial_conftests((yield))
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_collection(session: pytest.Session) -> Generator[None, object, None]:
+    """End the guard with the collection. It begins only here if a conftest.py has loaded this plugin."""
+    with _guard_collection(session.config):
+        yield
+
+
+def _guard_collection(config: pytest.Config) -> contextlib.ExitStack:
+    """Refuse requests to AWS KMS until the returned stack is closed. Further calls return the same stack."""
+    if COLLECTION_GUARD not in vars(config):
+        stack = vars(config)[COLLECTION_GUARD] = contextlib.ExitStack()
+        config.add_cleanup(stack.close)
+        if config.getini("keyrum_environment"):
+            stack.enter_context(refuse_kms_in_collection())
+    return cast("contextlib.ExitStack", vars(config)[COLLECTION_GUARD])
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -79,7 +102,7 @@ def _plugin(config: pytest.Config) -> ClusterPlugin:
 def keyrum_cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
     """Return the Keyrum cluster, reset to the state that the test's wider fixtures created, or to its initial state.
 
-    All KMS and STS clients use the cluster, unless `keyrum_environment` is false. Each xdist worker has its own.
+    AWS clients use the cluster or fail, unless `keyrum_environment` is false. Each xdist worker has its own.
     """
     cluster = _plugin(pytestconfig).use(isolated=True)
     # The faults last until the next reset, but their warnings belong to this test.

@@ -104,6 +104,7 @@ def test_the_clock_deletes_a_replica_and_then_its_primary(
     assert shared_key not in keys(US) + keys(WEST)
 
 
+@pytest.mark.keyrum(strict=False)
 def test_a_restore_undoes_writes_faults_and_time(keyrum_cluster: keyrum.Cluster, shared_key: str) -> None:
     WEST.schedule_key_deletion(KeyId=shared_key, PendingWindowInDays=7)
     saved = keyrum_cluster.snapshot()

@@ -35,7 +35,7 @@ def test_a_cluster_starts_is_used_and_ends_within_a_second() -> None:
 
 
 def test_a_region_goes_on_without_its_leader() -> None:
-    with keyrum.Cluster(regions=["us-east-1", "eu-west-1"], nodes=3) as cluster:
+    with keyrum.Cluster(regions=["us-east-1", "eu-west-1"], nodes=3, strict=False) as cluster:
         kms = cluster.client("kms", region_name="us-east-1")
         key = kms.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
         cluster.kill("us-east-1/leader")

@@ -43,6 +43,7 @@ def test_an_outage_affects_one_region_until_its_block_ends(
 
 
 @pytest.mark.gate
+@pytest.mark.keyrum(strict=False)
 def test_a_block_clears_only_its_own_fault(keyrum_cluster: keyrum.Cluster) -> None:
     keyrum_cluster.answer("ThrottlingException", "Sign")
     with keyrum_cluster.hold():
@@ -54,6 +55,7 @@ def test_a_block_clears_only_its_own_fault(keyrum_cluster: keyrum.Cluster) -> No
 
 
 @pytest.mark.gate
+@pytest.mark.keyrum(strict=False)
 def test_answer_and_cut_last_for_their_blocks(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches an `answer` or a `cut` that is not a context manager, or that outlives its block."""
     with keyrum_cluster.cut("us-east-1"):
@@ -77,6 +79,7 @@ def test_fault_takes_the_words_of_the_command_line(keyrum_cluster: keyrum.Cluste
         keyrum_cluster.fault("clock-off us-east-1/1 --by 1s")
 
 
+@pytest.mark.keyrum(strict=False)
 def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches a block that clears an unrelated fault, because the cluster reuses the number of an ended `answer`."""
     with keyrum_cluster.answer("ThrottlingException"):
@@ -92,6 +95,7 @@ def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Clu
 
 @pytest.mark.gate
 @pytest.mark.filterwarnings("error")
+@pytest.mark.keyrum(strict=False)
 def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches a wrong Region or operation with which a test passes although it has checked nothing."""
     with pytest.warns(RuntimeWarning, match="Region eu-west-3.*eu-west-1") as caught:
@@ -106,6 +110,7 @@ def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluste
 
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("end", ["clear", "heal", "reset", "stop"])
+@pytest.mark.keyrum(strict=False)
 def test_a_fault_warns_when_it_ends(keyrum_cluster: keyrum.Cluster, end: str) -> None:
     """Catches a warning about an alias that is created after its fault, and a misspelled alias without a warning."""
     kms = _client(keyrum_cluster)
@@ -136,6 +141,7 @@ def test_an_outage_can_leave_sts_and_iam_up() -> None:
         cluster.client("iam").create_user(UserName="alice")
 
 
+@pytest.mark.keyrum(strict=False)
 def test_a_fault_takes_effect_without_a_block(keyrum_cluster: keyrum.Cluster) -> None:
     keyrum_cluster.lag()
     outage = keyrum_cluster.outage("us-east-1")
@@ -150,6 +156,7 @@ def test_a_fault_takes_effect_without_a_block(keyrum_cluster: keyrum.Cluster) ->
 
 @pytest.mark.gate
 @pytest.mark.parametrize("clear", ["heal", "reset"])
+@pytest.mark.keyrum(strict=False)
 def test_a_block_tolerates_a_cleared_fault(keyrum_cluster: keyrum.Cluster, clear: str) -> None:
     with keyrum_cluster.outage("us-east-1"):
         getattr(keyrum_cluster, clear)()
@@ -158,7 +165,7 @@ def test_a_block_tolerates_a_cleared_fault(keyrum_cluster: keyrum.Cluster, clear
 
 
 def test_a_stopped_cluster_does_not_hide_the_exception_of_a_block() -> None:
-    with keyrum.Cluster() as cluster, pytest.raises(ZeroDivisionError), cluster.hold():  # noqa: PT012
+    with keyrum.Cluster(strict=False) as cluster, pytest.raises(ZeroDivisionError), cluster.hold():  # noqa: PT012
         cluster.stop()
         raise ZeroDivisionError
 
@@ -281,7 +288,7 @@ def test_control_works_over_https(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     # The certificate has an unknown issuer, and does not name the endpoint's address.
     leaf = f"{request} -subj /CN=kms.test -CA ca.pem -CAkey ca.key -keyout tls.key -out tls.pem"
     subprocess.run(leaf.split(), check=True, capture_output=True)
-    with keyrum.Cluster(flags=["--tls-cert=tls.pem", "--tls-key", "tls.key"]) as cluster:
+    with keyrum.Cluster(flags=["--tls-cert=tls.pem", "--tls-key", "tls.key"], strict=False) as cluster:
         monkeypatch.chdir(tmp_path.parent)
         assert cluster.endpoint.startswith("https://")
         with cluster.hold():

@@ -56,7 +56,7 @@ def test_each_conflict_names_the_setting_that_ends_it(
 
 
 FORWARDING = """
-import boto3, pytest
+import boto3, keyrum, pytest
 
 def test_before_the_import(keyrum_cluster):
     url = keyrum_cluster.environment["AWS_ENDPOINT_URL"]
@@ -66,8 +66,9 @@ def test_before_the_import(keyrum_cluster):
 def moto():
     return __import__("moto")
 
-def test_follows_hint(moto, keyrum_cluster, monkeypatch):
-    monkeypatch.setenv("AWS_ENDPOINT_URL", keyrum_cluster.endpoint)
+def test_unmocked(moto, keyrum_cluster):
+    with pytest.raises(keyrum.KeyrumError, match="was not sent.*--forward"):
+        boto3.client("s3").list_buckets()
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_mocked(moto, keyrum_cluster, number):
@@ -78,11 +79,10 @@ def test_mocked(moto, keyrum_cluster, number):
 """
 
 
-def test_forwarding_yields_to_the_mock_with_one_warning(pytester: pytest.Pytester) -> None:
-    """Catches calls that --forward takes from mock_aws, and a warning that is missing, needless, repeated or fatal."""
+def test_forwarding_yields_to_the_mock(pytester: pytest.Pytester) -> None:
+    """Catches calls that --forward takes from mock_aws, and calls outside the mock that go to AWS."""
     pytester.makepyfile(FORWARDING)
     with socket.create_server(("127.0.0.1", 0)) as upstream:
         flags = f"keyrum_flags=--forward http://127.0.0.1:{upstream.getsockname()[1]}"
         result = pytester.runpytest_subprocess("-o", flags, "-W", "error::RuntimeWarning")
-    result.assert_outcomes(passed=4, warnings=1)
-    result.stdout.fnmatch_lines(["*::test_mocked[[]1]", "*set AWS_ENDPOINT_URL to keyrum_cluster.endpoint*"])
+    result.assert_outcomes(passed=4)

@@ -119,7 +119,9 @@ def _names(lines: list[str]) -> list[str]:
 @pytest.mark.gate
 def test_the_summary_names_each_test_that_has_a_notice(pytester: pytest.Pytester) -> None:
     """Catches a notice that is lost, that blames another test, or that fails a suite with `-W error`."""
-    result = pytester.runpytest_subprocess(pytester.makepyfile(IDLE), "-Werror::RuntimeWarning")
+    result = pytester.runpytest_subprocess(
+        pytester.makepyfile(IDLE), "-Werror::RuntimeWarning", "-okeyrum_strict=false"
+    )
     result.assert_outcomes(passed=9, failed=1, skipped=1)
     assert _names(_noticed(result)) == NOTICED
     result.stdout.fnmatch_lines(["*::test_idle: fault * affected nothing: *", "*::test_host: *kms.us-east-1.amazon*"])
@@ -127,7 +129,7 @@ def test_the_summary_names_each_test_that_has_a_notice(pytester: pytest.Pytester
 
 def test_strict_mode_fails_the_tests_of_all_workers(pytester: pytest.Pytester) -> None:
     """Catches a worker's lost notices, an ignored marker, and a second error for a test that has already failed."""
-    result = pytester.runpytest_subprocess(pytester.makepyfile(IDLE), "-n2", "-okeyrum_strict=true")
+    result = pytester.runpytest_subprocess(pytester.makepyfile(IDLE), "-n2")
     result.assert_outcomes(passed=9, failed=1, skipped=1, errors=5)
     assert sorted(_names(_noticed(result))) == sorted(NOTICED)
     errors = re.findall(r"ERROR at teardown of test_(\w+)", str(result.stdout))
@@ -158,7 +160,7 @@ def test_an_invalid_setting_is_an_error(pytester: pytest.Pytester, monkeypatch: 
 @pytest.mark.gate
 def test_a_plain_cluster_reports_when_it_stops(capsys: pytest.CaptureFixture[str]) -> None:
     """Catches a notice that a restore loses, and a strict cluster that keeps running or hides the block's error."""
-    cluster = keyrum.Cluster(["us-east-1"], strict=True).start()
+    cluster = keyrum.Cluster(["us-east-1"]).start()
     snapshot = cluster.snapshot()
     cluster.answer("ThrottlingException", "Decrypt")
     cluster.restore(snapshot)

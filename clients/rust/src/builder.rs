@@ -57,7 +57,7 @@ impl Builder {
     }
 
     /// Sets whether a fault that has affected nothing fails the test: a reset or a restore returns an error, and
-    /// dropping the cluster panics. By default, such a fault is only printed, unless `KEYRUM_STRICT` is 1.
+    /// dropping the cluster panics. This is the default, unless `KEYRUM_STRICT` is 0. Otherwise the fault is printed.
     pub fn strict(mut self, strict: bool) -> Self {
         self.strict = Some(strict);
         self

@@ -10,6 +10,9 @@ use crate::{Cluster, Error, QUERY_TIMEOUT};
 
 const STRICT_VARIABLE: &str = "KEYRUM_STRICT";
 
+const STRICT_FAILURE: &str =
+    "Keyrum is strict, so this is a failure. Correct the test, or use `.strict(false)` or KEYRUM_STRICT=0.";
+
 /// The response to a review, a reset or a restore.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Review {
@@ -17,12 +20,12 @@ pub(crate) struct Review {
     notices: Vec<String>,
 }
 
-/// Returns whether the environment turns notices into failures.
+/// Returns whether notices are failures, which they are unless the environment turns that off.
 pub(crate) fn is_strict_by_default() -> Result<bool, Error> {
     let value = std::env::var_os(STRICT_VARIABLE).unwrap_or_default();
     match value.to_string_lossy().trim().to_ascii_lowercase().as_str() {
-        "1" | "true" | "yes" | "on" => Ok(true),
-        "" | "0" | "false" | "no" | "off" => Ok(false),
+        "" | "1" | "true" | "yes" | "on" => Ok(true),
+        "0" | "false" | "no" | "off" => Ok(false),
         _ => Err(Error(format!("{STRICT_VARIABLE} is {value:?}: set it to 1 or 0"))),
     }
 }
@@ -43,7 +46,7 @@ impl Cluster {
             return Ok(());
         }
         if self.is_strict && !std::thread::panicking() {
-            return Err(Error(format!("the cluster is strict, and reports: {}", notices.join("\n  "))));
+            return Err(Error(format!("{}\n{STRICT_FAILURE}", notices.join("\n"))));
         }
 
         // libtest names each thread after its test. It discards what a passing test prints with `eprintln!`.

@@ -8,6 +8,10 @@ use crate::{Cluster, Error, Session};
 
 const LASTING: &[&str] = &["--survive-reset"];
 
+/// The variables for the services that another emulator may provide.
+const OTHER_ENDPOINT_VARIABLES: [&str; 3] =
+    ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM", "AWS_ENDPOINT_URL_RESOURCE_GROUPS_TAGGING_API"];
+
 /// The role that an application runs as. It does not borrow the cluster, so an SDK's credentials provider can own it.
 #[derive(Debug, Clone)]
 #[must_use = "only clients that get their endpoint or credentials from this value run as the role"]
@@ -39,10 +43,22 @@ impl Role {
         Ok(session)
     }
 
-    /// Makes the KMS and STS clients of a child process call the cluster as this role, even with made-up keys.
+    /// Makes the AWS clients of a child process call the cluster as this role, even with made-up keys. Services other
+    /// than KMS and STS keep the endpoint of another emulator.
     pub fn apply_to(&self, child: &mut std::process::Command) -> Result<(), Error> {
         let session = self.session()?;
+        let value_of = |name: &str| match child.get_envs().find(|(own, _)| *own == name) {
+            Some((_, value)) => value.map(ToOwned::to_owned),
+            None => std::env::var_os(name),
+        };
+        // The endpoint that `keyrum env` has set is not another emulator's.
+        let outer = value_of("KEYRUM_ENDPOINT");
+        let is_elsewhere = |name| value_of(name).is_some_and(|url| !url.is_empty() && Some(url) != outer);
+        let is_free = |name| !is_elsewhere(name) && !is_elsewhere("AWS_ENDPOINT_URL");
+        let others = Vec::from_iter(OTHER_ENDPOINT_VARIABLES.into_iter().filter(|name| is_free(*name)));
+
         child
+            .envs(others.into_iter().map(|name| (name, &self.endpoint)))
             .env("AWS_ENDPOINT_URL_KMS", &self.endpoint)
             .env("AWS_ENDPOINT_URL_STS", &self.endpoint)
             .env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false")

@@ -14,7 +14,8 @@ use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 
 /// Starts a cluster, and returns it with SDK clients for the first and the second Region.
 fn start() -> (Cluster, Client, Client) {
-    let cluster = super::cluster_builder().start().unwrap();
+    // Several tests inject a fault only to clear it.
+    let cluster = super::cluster_builder().strict(false).start().unwrap();
     let [first_region, second_region] =
         [FIRST_REGION, SECOND_REGION].map(|region| sdk::client(cluster.endpoint(), region, "test"));
     (cluster, first_region, second_region)

@@ -18,7 +18,7 @@ fn cluster_builder() -> Builder {
 /// Catches a method that kills, pauses, restarts, partitions or resets the cluster and that fails or has no effect.
 #[tokio::test]
 async fn a_region_stays_available_without_its_leader() {
-    let cluster = cluster_builder().regions(["us-east-1"]).nodes(3).start().unwrap();
+    let cluster = cluster_builder().regions(["us-east-1"]).nodes(3).strict(false).start().unwrap();
     let kms = sdk::client(cluster.endpoint(), "us-east-1", "test");
     let can_create_key = async || kms.create_key().send().await.is_ok();
     cluster.kill("us-east-1/leader").unwrap();

@@ -82,7 +82,7 @@ async fn the_explorer_sees_all_calls_except_set_up_calls() {
 #[tokio::test]
 async fn a_fault_warns_when_it_ends() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
-        let cluster = super::cluster_builder().start().unwrap();
+        let cluster = super::cluster_builder().strict(false).start().unwrap();
         for alias in ["alias/later", "alias/typo"] {
             cluster.answer(Answer::with("reset").to("DescribeKey").key(alias)).unwrap();
         }
@@ -97,8 +97,8 @@ async fn a_fault_warns_when_it_ends() {
     assert!(code == Some(0) && output.contains("alias/typo") && !output.contains("alias/later"), "{output}");
 }
 
-/// Catches a fault that affected nothing and goes unreported at a reset or at the end, and a strict cluster that lets
-/// its test pass.
+/// Catches a fault that affected nothing and goes unreported at a reset or at the end, and a cluster that lets
+/// its test pass by default.
 #[test]
 fn an_idle_fault_is_reported_and_fails_a_strict_test() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
@@ -108,7 +108,7 @@ fn an_idle_fault_is_reported_and_fails_a_strict_test() {
         cluster.answer(Answer::with("reset")).unwrap();
         return;
     }
-    for (strict, expected_code, reset) in [("0", 0, "keyrum: handle::"), ("1", 101, "reset: false")] {
+    for (strict, expected_code, reset) in [("0", 0, "keyrum: handle::"), ("", 101, "reset: false")] {
         let mut parent = Command::new("env");
         parent.env("KEYRUM_STRICT", strict);
         let (code, output) = run_child(parent, "subprocess::an_idle_fault_is_reported_and_fails_a_strict_test");

@@ -1,6 +1,7 @@
 'use strict';
 
 const { useCluster } = require('../../jest.js');
+const { away } = require('./away.js');
 const { hooks } = require('./hooks.js');
 const { notices } = require('./notices.js');
 const { roles } = require('./roles.js');
@@ -9,6 +10,7 @@ const { verdicts } = require('./verdicts.js');
 
 const framework = { describe, concurrently: describe, beforeAll, test, concurrentTest: test.concurrent };
 if (process.env.MODES) modes(useCluster, framework);
+else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll, afterAll, failingTest: test.failing });
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);

@@ -3,6 +3,7 @@
 const { after, afterEach, before, beforeEach, describe, mock, test } = require('node:test');
 
 const { useCluster } = require('../../node-test.js');
+const { away } = require('./away.js');
 const { hooks } = require('./hooks.js');
 const { notices } = require('./notices.js');
 const { roles } = require('./roles.js');
@@ -12,6 +13,7 @@ const { verdicts } = require('./verdicts.js');
 const concurrently = (name, body) => describe(name, { concurrency: 2 }, body);
 const framework = { describe, concurrently, beforeAll: before, test, concurrentTest: test };
 if (process.env.MODES) modes(useCluster, framework);
+else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll: before, afterAll: after, failingTest: test.expectFailure });
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);

@@ -1,6 +1,7 @@
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest';
 
 import { useCluster } from '../../vitest.mjs';
+import { away } from './away.js';
 import { hooks } from './hooks.js';
 import { notices } from './notices.js';
 import { roles } from './roles.js';
@@ -9,6 +10,7 @@ import { verdicts } from './verdicts.js';
 
 const framework = { describe, concurrently: describe, beforeAll, test, concurrentTest: test.concurrent };
 if (process.env.MODES) modes(useCluster, framework);
+else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll, afterAll, failingTest: test.fails });
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);

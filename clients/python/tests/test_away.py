@@ -1,0 +1,147 @@
+"""A test that uses Keyrum sends nothing to AWS, and signs with no real secret."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+import keyrum
+from keyrum._services import ENDPOINT_VARIABLES
+
+# A failed look-up shows that a request has passed the guard, and keeps it on this machine.
+CONFTEST = """
+import os, socket, subprocess
+import pytest
+
+class Left(BaseException):
+    pass
+
+resolve = socket.getaddrinfo
+def local_only(host, *more, **keywords):
+    if host != "127.0.0.1":
+        raise Left(host)
+    return resolve(host, *more, **keywords)
+socket.getaddrinfo = local_only
+
+def in_child(name, **settings):
+    return subprocess.check_output(f"echo ${name}", shell=True, text=True, **settings).strip()
+"""
+
+GUARDED = """
+import asyncio, os
+import boto3, keyrum, pytest
+from botocore.config import Config
+from conftest import Left, in_child
+
+s3, tagging = boto3.client("s3", "us-east-1"), boto3.client("resourcegroupstaggingapi", "us-east-1")
+copied = dict(os.environ)
+
+with pytest.raises(keyrum.KeyrumError, match="still importing"):
+    boto3.client("kms", "us-east-1").list_keys()
+
+@pytest.fixture(scope="module")
+def wider(): return in_child("AWS_ENDPOINT_URL")
+
+def test_refused(wider, keyrum_cluster):
+    assert wider.startswith("http://127.0.0.1:1/")
+    proxied = boto3.client("sqs", config=Config(proxies={"https": "http://127.0.0.1:3"}))
+    for call in (s3.list_buckets, proxied.list_queues):
+        with pytest.raises(keyrum.KeyrumError, match="amazonaws.com was not sent"):
+            call()
+
+def test_async(keyrum_cluster):
+    import aiobotocore.session
+
+    async def call():
+        async with aiobotocore.session.get_session().create_client("s3") as client:
+            await client.list_buckets()
+
+    with pytest.raises(keyrum.KeyrumError, match="was not sent"):
+        asyncio.run(call())
+
+def test_tagging(keyrum_cluster):
+    keyrum_cluster.client().create_key(Tags=[{"TagKey": "team", "TagValue": "orders"}])
+    assert tagging.get_tag_keys()["TagKeys"] == ["team"]
+
+def test_children(keyrum_cluster):
+    assert os.environ["AWS_SECRET_ACCESS_KEY"] == "test"
+    for env in (None, {}, copied):
+        assert in_child("AWS_SECRET_ACCESS_KEY", env=env) == "test"
+        for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM"):
+            assert in_child(name, env=env) == keyrum_cluster.endpoint
+
+def test_without_the_fixture():
+    assert os.environ["AWS_SECRET_ACCESS_KEY"] == "real"
+    with pytest.raises(Left):
+        s3.list_buckets()
+
+@pytest.mark.keyrum(environment=False)
+def test_way_out(keyrum_cluster):
+    test_without_the_fixture()
+"""
+
+PROFILES = """
+[default]
+aws_access_key_id = AKIADEFAULT
+aws_secret_access_key = real
+[profile real]
+region = eu-west-1
+aws_access_key_id = AKIAREAL
+aws_secret_access_key = real
+[profile keys]
+aws_access_key_id = 111122223333
+aws_secret_access_key = mine
+"""
+
+CALLER = """
+import boto3
+from conftest import in_child
+
+def test_it(keyrum_cluster):
+    session = boto3.Session()
+    account = session.client("sts").get_caller_identity()["Account"]
+    print("<", account, session.region_name, session.get_credentials().secret_key, in_child("AWS_PROFILE"), ">")
+"""
+
+
+@pytest.fixture(autouse=True)
+def _project(pytester: pytest.Pytester, _no_aws_configuration: None) -> None:
+    pytester.makeconftest(CONFTEST)
+
+
+@pytest.mark.gate
+def test_a_request_reaches_the_cluster_or_fails(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches a request or a secret that leaves by an import, a client or a child, and a lasting guard."""
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "AKIAREAL")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "real")
+    pytester.runpytest_subprocess(pytester.makepyfile(GUARDED)).assert_outcomes(passed=6)
+
+
+@pytest.mark.parametrize(
+    ("profile", "enforces", "expected"),
+    [
+        (None, True, "*< 000000000000 us-east-1 test  >*"),
+        ("real", False, "*< 000000000000 eu-west-1 test  >*"),
+        ("real", True, "*unset AWS_PROFILE, or pass --role*"),
+        ("keys", True, "*< 111122223333 us-east-1 mine keys >*"),
+    ],
+)
+def test_only_a_foreign_profile_is_overridden(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, profile: str | None, enforces: bool, expected: str
+) -> None:
+    """Catches a real profile that stays usable or silently acts as the root user, and a made-up one that is lost."""
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=PROFILES)))
+    if profile:
+        monkeypatch.setenv("AWS_PROFILE", profile)
+    flags = "--enforce-iam" if enforces else ""
+    result = pytester.runpytest_subprocess(pytester.makepyfile(CALLER), "-s", f"-okeyrum_flags={flags}")
+    result.stdout.fnmatch_lines([expected])
+
+
+@pytest.mark.gate
+def test_the_package_knows_the_services_of_the_binary() -> None:
+    """Catches a service that Keyrum serves, but whose clients the fixture does not redirect."""
+    with keyrum.Cluster(["us-east-1"]) as cluster:
+        printed = json.loads(cluster.command("env", "--json"))
+    assert {name for name in printed if name.startswith("AWS_ENDPOINT_URL")} == set(ENDPOINT_VARIABLES)
