@@ -284,7 +284,9 @@ impl Backend {
             injected.swap_remove(position);
         }
         let number = self.controller.inject(FaultRequest { spec: spec.clone(), for_ms: None }).await?.number;
-        injected.push((spec, number));
+        if let Some(number) = number {
+            injected.push((spec, number));
+        }
         Ok(json!({ "number": number }))
     }
 
