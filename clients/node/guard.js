@@ -1,20 +1,23 @@
 /**
  * Keeps a test file that imports a fixture away from AWS, also before its cluster starts and after it has stopped.
  *
- * A request of this process fails when it opens a connection to AWS. Mocks and recorded responses open none, and a
- * bundled SDK cannot avoid it. A child process gets a dead endpoint. `process.env` stays as it is, because an endpoint
- * there would hide the one that another block of the file configures for its own emulator.
+ * A request of this process fails when it opens a connection to AWS. Mocks and recorded responses open no real one,
+ * and a bundled SDK cannot avoid it. A child process or a worker thread gets a dead endpoint. `process.env` stays as it
+ * is, because an endpoint there would hide the one that another block of the file configures for its own emulator.
  */
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
+const { syncBuiltinESMExports } = require('node:module');
 const { Socket } = require('node:net');
 const { TLSSocket } = require('node:tls');
+const threads = require('node:worker_threads');
 
 const { hasProfileEndpoint } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
 const { AWS_HOST, DEAD_ENDPOINT, ENDPOINT_VARIABLES, isAws } = require('./services.js');
+const { realProcess } = require('./variables.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
@@ -30,6 +33,8 @@ const { AWS_HOST, DEAD_ENDPOINT, ENDPOINT_VARIABLES, isAws } = require('./servic
 
 /** The ports of AWS's APIs. A database on a host of AWS has another one. */
 const API_PORTS = [80, 443];
+
+const LOOPBACK = /^(127\.|::1$)/;
 
 const GUARDS = Symbol.for('keyrum.guards');
 
@@ -75,15 +80,14 @@ function install() {
   const { connect } = Socket.prototype;
   Socket.prototype.connect = function (/** @type {any[]} */ ...args) {
     // `net.connect` passes its arguments as one array.
-    const [first, second] = Array.isArray(args[0]) ? args[0] : args;
-    const { host, port } = typeof first === 'object' && first ? first : { port: first, host: second };
-    const guard = AWS_HOST.test(String(host)) && API_PORTS.includes(Number(port)) && active().at(-1);
+    const given = Array.isArray(args[0]) ? args[0] : args;
+    const hasOptions = typeof given[0] === 'object';
+    const options = hasOptions ? given[0] : { port: given[0], host: given[1] };
+    const guard = AWS_HOST.test(String(options?.host)) && API_PORTS.includes(Number(options.port)) && active().at(-1);
     if (!guard) return Reflect.apply(connect, this, args);
 
-    // The caller has yet to add its listeners, and can write to a socket that is connecting.
-    Reflect.set(this, 'connecting', true);
-    process.nextTick(() => this.destroy(guard.refusal(host)));
-    return this;
+    const lookup = loopbackOnly(options.lookup, guard.refusal(options.host));
+    return Reflect.apply(connect, this, [{ ...options, lookup }, given.find((each) => typeof each === 'function')]);
   };
 
   // A connection through a proxy names its real host only for TLS.
@@ -91,12 +95,47 @@ function install() {
   const secure = TLSSocket.prototype;
   const { setServername } = secure;
   secure.setServername = function (/** @type {string} */ host) {
-    const guard = AWS_HOST.test(host) && active().find(({ inSdk }) => inSdk.getStore());
+    const isTunneled = this._parent instanceof Socket;
+    const guard = isTunneled && AWS_HOST.test(host) && active().find(({ inSdk }) => inSdk.getStore());
     return guard ? this.destroy(guard.refusal(host)) : setServername.call(this, host);
   };
 
   interceptChildren((env) => active().at(-1)?.withDeadEndpoints(env) ?? env);
+  interceptWorkers((env) => active().at(-1)?.withDeadEndpoints(env));
   return guards;
+}
+
+/**
+ * Replaces the variables of each new worker thread, which has its own classes and so no guard.
+ * @param {(env: Environment) => Environment | undefined} variables Returns undefined for no change.
+ */
+function interceptWorkers(variables) {
+  /** @type {ProxyHandler<typeof threads.Worker>} */
+  const handler = {
+    construct(Worker, [file, options], target) {
+      const env = options?.env !== threads.SHARE_ENV && variables(options?.env ?? realProcess.env);
+      return Reflect.construct(Worker, [file, env ? { ...options, env } : options], target);
+    },
+  };
+  Reflect.set(threads, 'Worker', new Proxy(threads.Worker, handler));
+  syncBuiltinESMExports();
+}
+
+/**
+ * Returns a DNS look-up that fails, unless the connection has its own and that one stays on this machine, as a mock's does.
+ * @param {import('node:net').LookupFunction | undefined} lookup
+ * @param {Error} refused
+ * @returns {import('node:net').LookupFunction}
+ */
+function loopbackOnly(lookup, refused) {
+  return (host, options, callback) => {
+    if (!lookup) return process.nextTick(callback, refused);
+    lookup(host, options, (error, found, family) => {
+      const addresses = Array.isArray(found) ? found.map(({ address }) => address) : [found];
+      const isLocal = !error && addresses.every((address) => LOOPBACK.test(address));
+      callback(isLocal ? null : refused, found, family);
+    });
+  };
 }
 
 /** @param {string} host */

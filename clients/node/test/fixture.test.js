@@ -73,10 +73,12 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
       'outer beforeAll: nothing, http://127.0.0.1:1 real',
       'KMS: the cluster, http://127.0.0.1:PORT test',
       'S3: nothing, http://127.0.0.1:PORT test',
+      'worker: http://127.0.0.1:1',
       'way out: AWS, real',
       'outer afterAll: nothing, http://127.0.0.1:1 real',
     ], output);
     assert.match(output, /affected nothing.*\s+Keyrum is strict/);
+    assert.doesNotMatch(output, /s3\.amazonaws\.com was not sent/);
     assert.equal(status, 1, output);
   });
 

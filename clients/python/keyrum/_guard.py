@@ -24,7 +24,7 @@ def refuse_aws_in_test() -> contextlib.AbstractContextManager[None]:
     """Refuse all requests to AWS for the duration of a `with` block."""
     return _refuse(
         lambda _: True,
-        "because this test uses Keyrum. Mock that service, give its client another emulator's endpoint (with "
+        "because the test uses Keyrum. Mock that service, give its client another emulator's endpoint (with "
         "--forward, keyrum_cluster.endpoint), or use @pytest.mark.keyrum(environment=False)",
     )
 

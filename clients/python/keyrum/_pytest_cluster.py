@@ -65,6 +65,11 @@ class SharedFixture:
     saved: Snapshot | KeyrumError | None = None
 
 
+def _keep_from_aws(stack: contextlib.ExitStack) -> None:
+    stack.enter_context(refuse_aws_in_test())
+    stack.enter_context(keep_children_from_aws())
+
+
 class ClusterPlugin:
     """Starts the cluster on first use, resets it, and points AWS clients at it while a test uses it."""
 
@@ -178,6 +183,9 @@ class ClusterPlugin:
             self._save(fixture)
             environment = self._sets_environment
             request.addfinalizer(lambda: self._begin_teardown(fixture, teardown, environment=environment))
+        elif fixture and self._is_redirecting and self._sets_environment:
+            # The set-up could not reach AWS, so the teardown must not either, even after a test without Keyrum.
+            request.addfinalizer(lambda: _keep_from_aws(teardown))
 
     def pytest_unconfigure(self) -> None:
         """Stop the cluster."""
@@ -327,7 +335,7 @@ class ClusterPlugin:
             self._is_redirecting = True
 
     def _redirect(self, stack: contextlib.ExitStack) -> None:
-        stack.enter_context(keep_children_from_aws())
+        _keep_from_aws(stack)
         if not importlib.util.find_spec("botocore"):
             return
         self._configured |= configured_endpoints()
@@ -346,7 +354,6 @@ class ClusterPlugin:
             return url in self._endpoints or is_aws(url) or url in self._configured
 
         credentials = ClusterCredentials(self._cluster, self._default_identity)
-        stack.enter_context(refuse_aws_in_test())
         stack.enter_context(default_region(first_region(self._config)))
         stack.enter_context(redirect_clients(endpoint, is_replaced, credentials, lambda: self._replaced_url))
 

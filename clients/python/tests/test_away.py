@@ -41,7 +41,10 @@ with pytest.raises(keyrum.KeyrumError, match="still importing"):
     boto3.client("kms", "us-east-1").list_keys()
 
 @pytest.fixture(scope="module")
-def wider(): return in_child("AWS_ENDPOINT_URL")
+def wider():
+    yield in_child("AWS_ENDPOINT_URL")
+    with pytest.raises(keyrum.KeyrumError, match="was not sent"):
+        s3.list_buckets()
 
 def test_refused(wider, keyrum_cluster):
     assert wider.startswith("http://127.0.0.1:1/")

@@ -3,6 +3,8 @@
 
 const { execFileSync } = require('node:child_process');
 const dns = require('node:dns');
+const { once } = require('node:events');
+const net = require('node:net');
 
 /**
  * @param {typeof import('../../jest.js').useCluster} useCluster
@@ -30,6 +32,18 @@ function away(useCluster, { describe, test, beforeAll, afterAll, failingTest }) 
     const cluster = useCluster();
     test('KMS', () => probe('KMS', listKeys));
     test('another service', () => probe('S3', () => fetch('https://s3.us-east-1.amazonaws.com')));
+    test('a worker thread', async () => {
+      const code = "require('node:worker_threads').parentPort.postMessage(process.env.AWS_ENDPOINT_URL)";
+      const [url] = await once(new (require('node:worker_threads').Worker)(code, { eval: true }), 'message');
+      process.stdout.write(`<worker: ${url}>\n`);
+    });
+    // nock and MSW connect to the real host name, with their own look-up.
+    test('a mock', () => {
+      const lookup = (_host, _options, callback) => process.nextTick(callback, null, '127.0.0.1', 4);
+      const socket = net.connect({ host: 's3.amazonaws.com', port: 443, family: 4, lookup });
+      socket.once('lookup', (error) => socket.destroy(error));
+      return once(socket, 'close');
+    });
     failingTest('expected to fail', async () => {
       await cluster.answer('ThrottlingException');
       throw new Error('expected');
